@@ -16,7 +16,9 @@ def report_voters(current: ClusterMap, command: ReportVoters) -> ClusterMap:
         partition = current.partitions.get(report.partition)
         # A group that has not heard yet of the removal of a member may still count it.
         voters = tuple(node for node in report.voters if node in current.members)
-        if partition is None or report.configuration <= partition.configuration or not voters:
+        if partition is None or not voters:
+            continue
+        if partition.voters and report.configuration <= partition.configuration:
             continue
         changed.append(
             replace(

@@ -191,6 +191,9 @@ class MapPartition(Value, frozen=True):
         placements: where replicas should be.
         voters: members of the group, as its leader last reported them.
         configuration: index of that configuration in the group's log; 0 for the first one.
+        parent: the partition that this one was split from. `voters` is empty until the leader
+            of the new group first reports.
+        is_split: whether slots were ever split off this partition.
     """
 
     number: Number
@@ -201,6 +204,8 @@ class MapPartition(Value, frozen=True):
     configuration: Number = 0
     is_pinned: bool = False
     transition: Transition | None = None
+    parent: Number | None = None
+    is_split: bool = False
 
     def replicas(self, datacenter: str) -> Replicas:
         """Return the replicas in one datacenter, the one to lead first."""
