@@ -158,7 +158,7 @@ def _plane_maker(
         return ControlPlane(
             identity=state.identity,
             endpoint=options.announced,
-            facts=options.facts,
+            metadata=options.metadata,
             recovered=state.records,
             options=options.control,
             data=data,

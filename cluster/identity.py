@@ -1,7 +1,7 @@
 """Who a node is: its id, where it can be reached, and which of its lives is meant.
 
 A node id is a random UUID that is made once and kept in the data directory; 128 bits, written in
-the usual 36 characters and sent as 16 bytes. A `Boot` counts the starts of that directory. It is
+the usual 36 characters and sent as 16 bytes. A `Generation` counts its starts. It is
 made durable before it is used, so what was said about an earlier life never holds for this one.
 Its nonce is drawn anew at each start: a cloned directory counts the same generations, and only
 the nonce tells the two processes apart. Within one life the incarnation counts refutations.
@@ -142,23 +142,23 @@ def parse_endpoint(text: str, default_port: int) -> Endpoint:
     return Endpoint(host, int(port_text))
 
 
-class Boot(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class Generation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """One life of a data directory: how many starts it has seen, and a number drawn at this one.
 
     The generation is at least 1 and durable before the node says anything; the nonce has 64 bits.
     """
 
-    generation: Counter
+    number: Counter
     nonce: Nonce
 
-    def next(self, rng: Random) -> Boot:
+    def next(self, rng: Random) -> Generation:
         """Return the boot that a restart of this directory makes durable."""
-        return Boot(self.generation + 1, rng.getrandbits(64))
+        return Generation(self.number + 1, rng.getrandbits(64))
 
 
-def first_boot(rng: Random) -> Boot:
+def first_generation(rng: Random) -> Generation:
     """Return the boot of a directory that was never started."""
-    return Boot(1, rng.getrandbits(64))
+    return Generation(1, rng.getrandbits(64))
 
 
 class Precedence(msgspec.Struct, frozen=True, array_like=True, order=True):

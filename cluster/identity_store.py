@@ -16,7 +16,7 @@ from random import Random
 
 from attrs import frozen
 
-from cluster.identity import Boot, NodeId, first_boot, new_id
+from cluster.identity import Generation, NodeId, first_generation, new_id
 from storage.codec import checksum
 from storage.errors import CorruptionError, FormatVersionError
 from storage.files import FileSystem
@@ -40,15 +40,15 @@ class Identity:
     """Which node this is, and which of its lives."""
 
     node: NodeId
-    boot: Boot
+    generation: Generation
 
 
 def encode_identity(identity: Identity) -> bytes:
     """Return the bytes of the file."""
-    boot = identity.boot
+    generation = identity.generation
     text = (
         f"meridian-node {FORMAT}\nid {identity.node}\n"
-        f"generation {boot.generation}\nnonce {boot.nonce:016x}\n"
+        f"generation {generation.number}\nnonce {generation.nonce:016x}\n"
     ).encode("ascii")
     return text + b"crc32c %08x\n" % checksum(text)
 
@@ -69,8 +69,8 @@ def decode_identity(data: bytes) -> Identity:
     found = _TEXT.fullmatch(text.decode("ascii", "replace"))
     if found is None:
         raise CorruptionError(DISPLAY_NAME, None, "it does not name a node and its start")
-    boot = Boot(int(found["generation"]), int(found["nonce"], 16))
-    return Identity(NodeId(found["id"]), boot)
+    generation = Generation(int(found["generation"]), int(found["nonce"], 16))
+    return Identity(NodeId(found["id"]), generation)
 
 
 def read_identity(files: FileSystem) -> Identity | None:
@@ -86,12 +86,12 @@ def read_identity(files: FileSystem) -> Identity | None:
 
 def new_identity(rng: Random) -> Identity:
     """Return somebody who never was before; `write_identity` makes it count."""
-    return Identity(NodeId(new_id(rng)), first_boot(rng))
+    return Identity(NodeId(new_id(rng)), first_generation(rng))
 
 
 def next_life(former: Identity, rng: Random) -> Identity:
     """Return the next life of a node; `write_identity` makes it count."""
-    return Identity(former.node, former.boot.next(rng))
+    return Identity(former.node, former.generation.next(rng))
 
 
 def write_identity(files: FileSystem, identity: Identity) -> None:

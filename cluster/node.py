@@ -177,7 +177,7 @@ class ClusterNode:
                 logger.info(
                     "Node %s in its life %d, reached at %s",
                     self._identity.node,
-                    self._identity.boot.generation,
+                    self._identity.generation.number,
                     self.endpoint,
                 )
                 task_status.started()
@@ -311,7 +311,10 @@ class ClusterNode:
         (state,) = states
         self._identity = state.identity
         identity = evolve(
-            self._peers.identity, node=self.own_id, boot=state.identity.boot, cluster=None
+            self._peers.identity,
+            node=self.own_id,
+            generation=state.identity.generation,
+            cluster=None,
         )
         self._peers.renew(identity)
         self._datagrams.renew(identity)
@@ -518,4 +521,6 @@ class ClusterNode:
 def peer_identity(options: ClusterOptions, state: OpenedState) -> PeerIdentity:
     """Return what a node says of itself to its peers before it knows its cluster."""
     identity = state.identity
-    return PeerIdentity(options.cluster_name, identity.node, identity.boot, options.announced)
+    return PeerIdentity(
+        options.cluster_name, identity.node, identity.generation, options.announced
+    )

@@ -11,7 +11,7 @@ from attrs import field, frozen
 from cluster.control.options import ControlOptions
 from cluster.errors import OptionError
 from cluster.identity import Endpoint
-from cluster.membership.facts import NodeFacts
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.transport.frames import FRAME_BYTES_MAX
 from cluster.transport.options import TransportOptions
 
@@ -116,7 +116,7 @@ class ClusterOptions:
     cluster_name: str = "meridian"
     secret: bytes = field(default=b"", repr=False)
     tls: TlsFiles | None = None
-    facts: NodeFacts = field(factory=NodeFacts)
+    metadata: NodeMetadata = field(factory=NodeMetadata)
     control: ControlOptions = field(factory=ControlOptions)
     transport: TransportOptions = field(factory=TransportOptions)
     journal: JournalOptions = field(factory=JournalOptions)

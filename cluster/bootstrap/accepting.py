@@ -37,18 +37,18 @@ from cluster.bootstrap.composing import is_claim_shown
 from cluster.bootstrap.events import Contact, Hold, Release, Send
 from cluster.bootstrap.proposing import Phase, Proposing
 from cluster.bootstrap.records import cluster_record, genesis_record
-from cluster.bootstrap.state import BirthState
+from cluster.bootstrap.state import BootstrapState
 from cluster.identity import ClusterId, Endpoint, NodeId
 from cluster.journal.records import RecordKind
 from cluster.membership.messages import MemberStatus
-from cluster.metadata.values import Genesis
+from cluster.metadata.values import InitialCluster
 from cluster.transport.messages import (
-    GenesisAccepted,
-    GenesisDropped,
-    GenesisHeld,
-    GenesisOffer,
-    GenesisQuery,
-    GenesisRefused,
+    BootstrapAbort,
+    BootstrapCommit,
+    BootstrapPrepare,
+    BootstrapPrepared,
+    BootstrapQuery,
+    BootstrapRefused,
     PeerMessage,
 )
 
@@ -64,7 +64,7 @@ class Accepting:
 
     def __init__(
         self,
-        state: BirthState,
+        state: BootstrapState,
         proposing: Proposing,
         *,
         holds_entries: Callable[[], bool],
@@ -82,7 +82,7 @@ class Accepting:
         #: Since when offers are refused for nodes that their proposers have not heard of.
         self._incomplete_since = float("-inf")
 
-    def undecided(self) -> Genesis | None:
+    def undecided(self) -> InitialCluster | None:
         """Return the genesis whose outcome this node does not know."""
         durable = self._state.durable
         return (durable.accepted or durable.held) if durable.cluster is None else None
@@ -95,121 +95,121 @@ class Accepting:
 
     def on_time(self, now: float) -> None:
         """Ask what became of the genesis, and judge what is known."""
-        genesis = self._watch(now)
-        if genesis is None or now < self._query_at:
+        initial = self._watch(now)
+        if initial is None or now < self._query_at:
             return
         self._query_at = now + self._state.options.query_s
-        self._judge(genesis, now)
-        if self.undecided() is genesis:
-            self._ask(genesis)
+        self._judge(initial, now)
+        if self.undecided() is initial:
+            self._ask(initial)
 
     def watch(self, now: float) -> None:
         """Begin to wait for the outcome, if there is something new to wait for."""
         self._watch(now)
 
-    def _watch(self, now: float) -> Genesis | None:
-        genesis = self.undecided()
-        watched = None if genesis is None else genesis.identifier
+    def _watch(self, now: float) -> InitialCluster | None:
+        initial = self.undecided()
+        watched = None if initial is None else initial.identifier
         if watched != self._watched:
             self._watched = watched
             self._proposer_heard_at = self._majority_at = now
             self._query_at = now + self._state.options.query_s
             self._not_held.clear()
             self._dropped_by.clear()
-        return genesis
+        return initial
 
-    def _ask(self, genesis: Genesis) -> None:
+    def _ask(self, initial: InitialCluster) -> None:
         state = self._state
-        for member in genesis.members:
-            is_asked = member.node in genesis.voters or member.node == genesis.proposer
+        for member in initial.members:
+            is_asked = member.node in initial.voters or member.node == initial.proposer
             if is_asked and member.node != state.own:
-                is_proposer = member.node == genesis.proposer
-                message = GenesisQuery(genesis.identifier, is_proposer=is_proposer)
+                is_proposer = member.node == initial.proposer
+                message = BootstrapQuery(initial.identifier, is_proposer=is_proposer)
                 state.send(member.node, member.endpoint, message)
 
     # Judging.
 
-    def _judge(self, genesis: Genesis, now: float) -> None:
+    def _judge(self, initial: InitialCluster, now: float) -> None:
         if self._state.durable.accepted is not None:
-            self._judge_accepted(genesis, now)
+            self._judge_accepted(initial, now)
         else:
-            self._judge_held(genesis, now)
+            self._judge_held(initial, now)
 
-    def _judge_accepted(self, genesis: Genesis, now: float) -> None:
+    def _judge_accepted(self, initial: InitialCluster, now: float) -> None:
         state, options = self._state, self._state.options
-        if state.contacts.is_live(genesis.proposer):
+        if state.contacts.is_live(initial.proposer):
             self._proposer_heard_at = now
             return
         waited_s = now - self._proposer_heard_at
         fresh_s = _FRESH_QUERIES * options.query_s
         may_hold = [
             node
-            for node in genesis.voters
-            if node not in (state.own, genesis.proposer)
+            for node in initial.voters
+            if node not in (state.own, initial.proposer)
             and state.contacts.is_live(node)
             and now - self._not_held.get(node, float("-inf")) > fresh_s
         ]
         is_silence = waited_s >= _SILENT_ABANDONS * options.abandon_s
         if waited_s >= options.abandon_s and (not may_hold or is_silence):
-            self._drop(genesis, "its proposer is gone")
+            self._drop(initial, "its proposer is gone")
 
-    def _judge_held(self, genesis: Genesis, now: float) -> None:
+    def _judge_held(self, initial: InitialCluster, now: float) -> None:
         state = self._state
-        majority = len(genesis.voters) // 2 + 1
-        remaining = [node for node in genesis.voters if node not in self._dropped_by]
+        majority = len(initial.voters) // 2 + 1
+        remaining = [node for node in initial.voters if node not in self._dropped_by]
         if len(remaining) < majority:
-            self._drop(genesis, "too many voters have given it up")
+            self._drop(initial, "too many voters have given it up")
             return
         live = [n for n in remaining if n == state.own or state.contacts.is_live(n)]
         if len(live) >= majority:
             self._majority_at = now
         elif now - self._majority_at >= state.options.abandon_s and not self._holds_entries():
-            self._drop(genesis, "too few voters are alive to begin")
+            self._drop(initial, "too few voters are alive to begin")
 
-    def _drop(self, genesis: Genesis, reason: str) -> None:
+    def _drop(self, initial: InitialCluster, reason: str) -> None:
         state = self._state
         if state.durable.held is not None:
             # The group stops before the record is written: it must acknowledge nothing any more.
-            state.put(Release(genesis.identifier))
-        state.write(cluster_record(RecordKind.GENESIS_DROPPED, genesis.identifier))
-        state.send_to_members(genesis, GenesisDropped(genesis.identifier))
-        text = f"genesis of cluster {genesis.identifier} is given up: {reason}"
+            state.put(Release(initial.identifier))
+        state.write(cluster_record(RecordKind.BOOTSTRAP_ABORTED, initial.identifier))
+        state.send_to_members(initial, BootstrapAbort(initial.identifier))
+        text = f"genesis of cluster {initial.identifier} is given up: {reason}"
         state.notice(text, logging.WARNING)
 
     # Messages.
 
     def offer(
-        self, node: NodeId, endpoint: Endpoint, *, message: GenesisOffer, now: float
+        self, node: NodeId, endpoint: Endpoint, *, message: BootstrapPrepare, now: float
     ) -> None:
         """Accept a genesis, or say why not."""
-        genesis = message.genesis
-        if genesis.proposer != node or node == self._state.own:
+        initial = message.initial
+        if initial.proposer != node or node == self._state.own:
             return
         durable = self._state.durable
-        cluster = genesis.identifier
+        cluster = initial.identifier
         known = (durable.held and durable.held.identifier, durable.cluster)
         if cluster in known:
             return  # an old copy of the offer: the proposer has decided
-        if durable.accepted != genesis:
+        if durable.accepted != initial:
             if cluster in durable.dropped:
-                self._reply(endpoint, GenesisDropped(cluster))
+                self._reply(endpoint, BootstrapAbort(cluster))
                 return
-            refusal = self._refusal(genesis)
+            refusal = self._refusal(initial)
             if refusal is not None:
-                self._reply(endpoint, GenesisRefused(cluster, refusal, is_incomplete=False))
+                self._reply(endpoint, BootstrapRefused(cluster, refusal, is_incomplete=False))
                 return
-            if self._is_incomplete(genesis, message.left_out, now):
-                self._reply(endpoint, GenesisRefused(cluster, INCOMPLETE, is_incomplete=True))
+            if self._is_incomplete(initial, message.left_out, now):
+                self._reply(endpoint, BootstrapRefused(cluster, INCOMPLETE, is_incomplete=True))
                 proposer = self._state.contacts.get(node)
                 if proposer is not None:
                     self._state.put(Contact((proposer.endpoint,)))
                 return
             self._proposing.give_way()
-            self._state.write(genesis_record(RecordKind.GENESIS_ACCEPTED, genesis))
+            self._state.write(genesis_record(RecordKind.BOOTSTRAP_PREPARED, initial))
             self._watch(now)
-        self._reply(endpoint, GenesisAccepted(cluster))
+        self._reply(endpoint, BootstrapPrepared(cluster))
 
-    def _refusal(self, genesis: Genesis) -> str | None:
+    def _refusal(self, initial: InitialCluster) -> str | None:
         state = self._state
         if state.durable.cluster is not None:
             return "it is in a cluster"
@@ -217,17 +217,17 @@ class Accepting:
             return "it takes part in another genesis"
         if state.has_data:
             return "it holds data and forms a cluster of its own"
-        if state.own not in [member.node for member in genesis.members]:
+        if state.own not in [member.node for member in initial.members]:
             return "it is no member of this genesis"
-        if not is_claim_shown(genesis, state.durable.claim):
+        if not is_claim_shown(initial, state.durable.claim):
             return "its claims have changed"
-        if self._proposing.phase is not Phase.IDLE and state.own < genesis.proposer:
+        if self._proposing.phase is not Phase.IDLE and state.own < initial.proposer:
             return "it proposes a genesis itself, and its id is lower"
         return None
 
-    def _is_incomplete(self, genesis: Genesis, left_out: list[NodeId], now: float) -> bool:
+    def _is_incomplete(self, initial: InitialCluster, left_out: list[NodeId], now: float) -> bool:
         """Say whether the proposer has not heard of a node and should be told first."""
-        known = {member.node for member in genesis.members}.union(left_out)
+        known = {member.node for member in initial.members}.union(left_out)
         contacts, options = self._state.contacts, self._state.options
         if all(
             member.node in known
@@ -239,14 +239,14 @@ class Accepting:
             self._incomplete_since = now
         return now - self._incomplete_since < options.complete_s
 
-    def held(self, endpoint: Endpoint, genesis: Genesis, now: float) -> None:
+    def held(self, endpoint: Endpoint, initial: InitialCluster, now: float) -> None:
         """Learn that a genesis holds."""
         state = self._state
-        if genesis.identifier in state.durable.dropped:
-            self._reply(endpoint, GenesisDropped(genesis.identifier))
-        elif genesis == state.durable.accepted and state.own in genesis.voters:
-            state.write(genesis_record(RecordKind.GENESIS_HELD, genesis))
-            state.put(Hold(genesis))
+        if initial.identifier in state.durable.dropped:
+            self._reply(endpoint, BootstrapAbort(initial.identifier))
+        elif initial == state.durable.accepted and state.own in initial.voters:
+            state.write(genesis_record(RecordKind.BOOTSTRAP_COMMITTED, initial))
+            state.put(Hold(initial))
             self._proposer_heard_at = self._majority_at = now
 
     def accepted(self, node: NodeId, cluster: ClusterId, now: float) -> None:
@@ -256,15 +256,15 @@ class Accepting:
 
     def dropped(self, node: NodeId, cluster: ClusterId, now: float) -> None:
         """A node will never hold this genesis."""
-        genesis = self.undecided()
-        if genesis is None or genesis.identifier != cluster:
+        initial = self.undecided()
+        if initial is None or initial.identifier != cluster:
             return
         if self._state.durable.held is not None:
-            if node in genesis.voters:
+            if node in initial.voters:
                 self._dropped_by.add(node)
-                self._judge_held(genesis, now)
-        elif node == genesis.proposer:
-            self._drop(genesis, "its proposer withdrew it")
+                self._judge_held(initial, now)
+        elif node == initial.proposer:
+            self._drop(initial, "its proposer withdrew it")
         else:
             self._not_held[node] = now
 
@@ -272,21 +272,21 @@ class Accepting:
         """Tell what became of a genesis."""
         durable = self._state.durable
         if durable.held is not None and durable.held.identifier == cluster:
-            self._reply(endpoint, GenesisHeld(durable.held))
+            self._reply(endpoint, BootstrapCommit(durable.held))
         elif durable.accepted is not None and durable.accepted.identifier == cluster:
-            self._reply(endpoint, GenesisAccepted(cluster))
+            self._reply(endpoint, BootstrapPrepared(cluster))
         elif cluster == durable.cluster or self._proposing.is_offering(cluster):
             return  # the map tells, or the outcome is open
         elif cluster in durable.dropped or is_proposer:
-            self._reply(endpoint, GenesisDropped(cluster))
+            self._reply(endpoint, BootstrapAbort(cluster))
         else:
             reason = "it is not known here"
-            self._reply(endpoint, GenesisRefused(cluster, reason, is_incomplete=False))
+            self._reply(endpoint, BootstrapRefused(cluster, reason, is_incomplete=False))
 
     def heard(self, node: NodeId, now: float) -> None:
         """A message came from this node."""
-        genesis = self.undecided()
-        if genesis is not None and genesis.proposer == node:
+        initial = self.undecided()
+        if initial is not None and initial.proposer == node:
             self._proposer_heard_at = now
 
     def _reply(self, endpoint: Endpoint, message: PeerMessage) -> None:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from cluster.bootstrap.events import Answer, ClaimSlots, SetClaimEpoch, UnclaimSlots
 from cluster.bootstrap.records import claims_record
-from cluster.bootstrap.state import BirthState
+from cluster.bootstrap.state import BootstrapState
 from cluster.control.requests import Done, RequestRefused
 from cluster.metadata.values import COUNTER_MAX, Claim
 from cluster.slots import SlotSet
@@ -23,7 +23,7 @@ IN_A_CLUSTER = "ERR this node is in a cluster, its map says who owns which slots
 ClaimRequest = ClaimSlots | UnclaimSlots | SetClaimEpoch
 
 
-def change_claims(state: BirthState, request: ClaimRequest, *, is_offered: bool) -> None:
+def change_claims(state: BootstrapState, request: ClaimRequest, *, is_offered: bool) -> None:
     """Do what is asked, or refuse it; `is_offered`: this node's own offer is out."""
     durable = state.durable
     if durable.cluster is not None:
@@ -70,5 +70,5 @@ def _first_common(slots: SlotSet, wanted: SlotSet) -> int | None:
     return next((slot for slot in wanted if slot in held), None)
 
 
-def _refuse(state: BirthState, request: ClaimRequest, text: str) -> None:
+def _refuse(state: BootstrapState, request: ClaimRequest, text: str) -> None:
     state.put(Answer(request.token, RequestRefused(text)))

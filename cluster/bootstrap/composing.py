@@ -11,16 +11,16 @@ from collections.abc import Mapping, Sequence
 
 from cluster.identity import ClusterId, NodeId
 from cluster.membership.events import MemberView
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.metadata.duties import member_of
-from cluster.metadata.values import Claim, Genesis
+from cluster.metadata.values import Claim, InitialCluster
 from cluster.metadata.voters import voters_wanted
 
 
 def choose_voters(proposer: MemberView, members: Sequence[MemberView]) -> tuple[NodeId, ...]:
     """Return the voters among the members, the proposer first."""
     eligible = sorted(
-        (m for m in members if Role.REBALANCER in m.facts.roles and m.node != proposer.node),
+        (m for m in members if Role.REBALANCER in m.metadata.roles and m.node != proposer.node),
         key=lambda member: member.node,
     )
     chosen = [proposer]
@@ -30,17 +30,17 @@ def choose_voters(proposer: MemberView, members: Sequence[MemberView]) -> tuple[
     return tuple(member.node for member in chosen)
 
 
-def compose_genesis(
+def compose_initial(
     identifier: ClusterId,
     proposer: MemberView,
     *,
     others: Sequence[MemberView],
     claims: Mapping[NodeId, Claim],
     replicas: int,
-) -> Genesis:
+) -> InitialCluster:
     """Return the genesis of these members; empty claims are left out."""
     members = sorted((proposer, *others), key=lambda member: member.node)
-    return Genesis(
+    return InitialCluster(
         identifier,
         proposer.node,
         choose_voters(proposer, members),
@@ -54,14 +54,14 @@ def compose_genesis(
     )
 
 
-def claim_in(genesis: Genesis, node: NodeId) -> Claim | None:
+def claim_in(initial: InitialCluster, node: NodeId) -> Claim | None:
     """Return what the genesis takes for the claim of a node; None: nothing."""
-    return next((claim for claim in genesis.claims if claim.node == node), None)
+    return next((claim for claim in initial.claims if claim.node == node), None)
 
 
-def is_claim_shown(genesis: Genesis, claim: Claim) -> bool:
+def is_claim_shown(initial: InitialCluster, claim: Claim) -> bool:
     """Whether the genesis shows this claim as it is."""
-    shown = claim_in(genesis, claim.node)
+    shown = claim_in(initial, claim.node)
     return _is_empty(claim) if shown is None else shown == claim
 
 
@@ -71,9 +71,11 @@ def _is_empty(claim: Claim) -> bool:
 
 def _nearness(member: MemberView, chosen: Sequence[MemberView]) -> tuple[int, int, NodeId]:
     """How many voters are on the same machine and in the same rack; then the id decides."""
-    facts = member.facts
-    rack = (facts.datacenter, facts.rack)
-    in_rack = [v for v in chosen if (v.facts.datacenter, v.facts.rack) == rack]
+    metadata = member.metadata
+    rack = (metadata.datacenter, metadata.rack)
+    in_rack = [v for v in chosen if (v.metadata.datacenter, v.metadata.rack) == rack]
     # Nodes that do not name their machine are taken to have one each.
-    on_machine = [v for v in in_rack if facts.machine and v.facts.machine == facts.machine]
+    on_machine = [
+        v for v in in_rack if metadata.machine and v.metadata.machine == metadata.machine
+    ]
     return len(on_machine), len(in_rack), member.node

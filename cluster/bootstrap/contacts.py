@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from cluster.identity import Endpoint, NodeId
 from cluster.membership.events import MemberView
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 
 
 class Contacts:
@@ -26,7 +26,7 @@ class Contacts:
         """Take the table over; tell whether the quiet was disturbed."""
         self._live = {m.node: m for m in members if m.status.is_live}
         picture = frozenset(
-            (m.node, m.endpoint, m.cluster, m.facts.roles) for m in self._live.values()
+            (m.node, m.endpoint, m.cluster, m.metadata.roles) for m in self._live.values()
         )
         if picture == self._picture:
             return False
@@ -64,5 +64,5 @@ class Contacts:
         return sorted(
             m.node
             for m in self._live.values()
-            if (m.cluster is None or m.node == self._own) and Role.REBALANCER in m.facts.roles
+            if (m.cluster is None or m.node == self._own) and Role.REBALANCER in m.metadata.roles
         )

@@ -16,7 +16,7 @@ from cluster.control.requests import Done, RequestRefused
 from cluster.identity import ClusterId, Endpoint, NodeId
 from cluster.journal.records import Record
 from cluster.membership.events import MemberView
-from cluster.metadata.values import Genesis
+from cluster.metadata.values import InitialCluster
 from cluster.slots import SlotSet
 from cluster.transport.messages import PeerMessage
 
@@ -141,7 +141,7 @@ class Hold:
     cluster, be it that the group was dropped: a voter never begins twice.
     """
 
-    genesis: Genesis
+    initial: InitialCluster
 
 
 @frozen

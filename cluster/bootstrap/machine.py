@@ -51,22 +51,22 @@ from cluster.bootstrap.events import (
     SetClaimEpoch,
     UnclaimSlots,
 )
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.bootstrap.proposing import Phase, Proposing
 from cluster.bootstrap.records import cluster_record, genesis_record
-from cluster.bootstrap.state import BirthState, Stage
+from cluster.bootstrap.state import BootstrapState, Stage
 from cluster.identity import ClusterId, Endpoint, NodeId
 from cluster.journal.records import Record, RecordKind
 from cluster.metadata.values import Claim
 from cluster.transport.messages import (
+    BootstrapAbort,
+    BootstrapCommit,
+    BootstrapPrepare,
+    BootstrapPrepared,
+    BootstrapQuery,
+    BootstrapRefused,
     ClaimsReply,
-    GenesisAccepted,
-    GenesisCall,
-    GenesisDropped,
-    GenesisHeld,
-    GenesisOffer,
-    GenesisQuery,
-    GenesisRefused,
+    ClaimsRequest,
 )
 
 DATA_STAYS_OUT = (
@@ -75,7 +75,7 @@ DATA_STAYS_OUT = (
 )
 
 
-class Birth:
+class Bootstrap:
     """The birth core of one node; a `Machine` of `events.Input` and `events.Output`."""
 
     def __init__(
@@ -84,7 +84,7 @@ class Birth:
         endpoint: Endpoint,
         *,
         recovered: Sequence[Record],
-        options: BirthOptions,
+        options: BootstrapOptions,
         rng: Random,
         now: float,
         has_data: bool = False,
@@ -109,7 +109,7 @@ class Birth:
             EncodingError: a record cannot be read.
         """
         options.validate()
-        state = BirthState(own, endpoint, options=options, rng=rng, now=now)
+        state = BootstrapState(own, endpoint, options=options, rng=rng, now=now)
         state.durable.apply(recovered)
         state.has_data, state.is_sent_away = has_data, is_sent_away
         self._state = state
@@ -182,8 +182,8 @@ class Birth:
     @property
     def undecided(self) -> ClusterId | None:
         """The cluster that this node accepted or holds, while it is not formed."""
-        genesis = self._accepting.undecided()
-        return None if genesis is None else genesis.identifier
+        initial = self._accepting.undecided()
+        return None if initial is None else initial.identifier
 
     @property
     def claim(self) -> Claim:
@@ -218,14 +218,14 @@ class Birth:
             return
         self._accepting.heard(node, now)
         match event.message:
-            case GenesisCall(call):
+            case ClaimsRequest(call):
                 self._called(node, endpoint, call)
             case ClaimsReply():
                 self._proposing.claims_reply(node, event.message, now)
-            case GenesisOffer():
+            case BootstrapPrepare():
                 self._accepting.offer(node, endpoint, message=event.message, now=now)
-            case GenesisHeld(genesis):
-                self._accepting.held(endpoint, genesis, now)
+            case BootstrapCommit(initial):
+                self._accepting.held(endpoint, initial, now)
             case _:
                 self._outcome(event, now)
 
@@ -233,20 +233,20 @@ class Birth:
         """Take a message about a genesis that is named by its cluster."""
         node = event.node
         match event.message:
-            case GenesisAccepted(cluster):
+            case BootstrapPrepared(cluster):
                 self._proposing.accepted(node, cluster)
                 self._accepting.accepted(node, cluster, now)
-            case GenesisRefused(cluster, reason, is_incomplete):
+            case BootstrapRefused(cluster, reason, is_incomplete):
                 if is_incomplete:
                     self._proposing.postponed(node, cluster, reason=reason, now=now)
                 else:
                     self._proposing.refused(node, cluster, reason=reason, now=now)
                 self._accepting.accepted(node, cluster, now)
-            case GenesisDropped(cluster):
+            case BootstrapAbort(cluster):
                 reason = "it has given it up"
                 self._proposing.refused(node, cluster, reason=reason, now=now)
                 self._accepting.dropped(node, cluster, now)
-            case GenesisQuery(cluster, is_proposer):
+            case BootstrapQuery(cluster, is_proposer):
                 self._accepting.query(event.endpoint, cluster, is_proposer=is_proposer)
             case _:
                 pass  # of another core
@@ -274,9 +274,9 @@ class Birth:
         unused = len(durable.claim.slots)
         accepted, records = durable.accepted, []
         if accepted is not None and accepted.identifier != event.cluster:
-            records.append(cluster_record(RecordKind.GENESIS_DROPPED, accepted.identifier))
+            records.append(cluster_record(RecordKind.BOOTSTRAP_ABORTED, accepted.identifier))
         elif accepted is not None and state.own in accepted.voters:
-            records.append(genesis_record(RecordKind.GENESIS_HELD, accepted))
+            records.append(genesis_record(RecordKind.BOOTSTRAP_COMMITTED, accepted))
             unused = 0
         elif accepted is not None or durable.held is not None:
             unused = 0

@@ -8,7 +8,7 @@ from cluster.errors import OptionError
 
 
 @frozen
-class BirthOptions:
+class BootstrapOptions:
     """Options of the birth core.
 
     Attributes:

@@ -24,23 +24,23 @@ from __future__ import annotations
 import enum
 from collections.abc import Sequence
 
-from cluster.bootstrap.composing import compose_genesis
+from cluster.bootstrap.composing import compose_initial
 from cluster.bootstrap.events import Answer, Hold
 from cluster.bootstrap.records import genesis_record
-from cluster.bootstrap.state import BirthState
+from cluster.bootstrap.state import BootstrapState
 from cluster.control.requests import Done, RequestRefused
 from cluster.identity import ClusterId, NodeId, new_id
 from cluster.journal.records import RecordKind
 from cluster.membership.events import MemberView
-from cluster.membership.facts import Role
-from cluster.metadata.values import Claim, Genesis
+from cluster.membership.node_metadata import Role
+from cluster.metadata.values import Claim, InitialCluster
 from cluster.slots import SLOT_COUNT
 from cluster.transport.messages import (
+    BootstrapAbort,
+    BootstrapCommit,
+    BootstrapPrepare,
     ClaimsReply,
-    GenesisCall,
-    GenesisDropped,
-    GenesisHeld,
-    GenesisOffer,
+    ClaimsRequest,
 )
 
 _BACKOFFS_MAX = 4
@@ -65,13 +65,13 @@ class Phase(enum.Enum):
 class Proposing:
     """The proposals of one node."""
 
-    def __init__(self, state: BirthState) -> None:
+    def __init__(self, state: BootstrapState) -> None:
         self._state = state
         self.phase = Phase.IDLE
         self._call = 0
         self._asked: dict[NodeId, MemberView] = {}
         self._replies: dict[NodeId, ClaimsReply] = {}
-        self._genesis: Genesis | None = None
+        self._initial: InitialCluster | None = None
         self._awaited: set[NodeId] = set()
         self._ends_at = 0.0
         self._resend_at = 0.0
@@ -89,7 +89,7 @@ class Proposing:
             return
         own = state.contacts.own()
         assert own is not None
-        if Role.REBALANCER not in own.facts.roles:
+        if Role.REBALANCER not in own.metadata.roles:
             self._retry_at = now + state.options.notice_s
             state.notice_rarely(DATA_CANNOT_FORM if state.has_data else NOBODY_PROPOSES, now)
         elif state.has_data or not state.contacts.unformed():
@@ -125,7 +125,7 @@ class Proposing:
         if own is None or state.is_bound or self.phase is not Phase.IDLE:
             return None
         quiet_at = contacts.changed_at + state.options.quiet_s
-        is_able = Role.REBALANCER in own.facts.roles
+        is_able = Role.REBALANCER in own.metadata.roles
         if state.has_data and state.is_sent_away and not self._requests:
             return None
         if state.has_data:
@@ -159,7 +159,7 @@ class Proposing:
         refusal = None
         if state.durable.cluster is not None:
             refusal = "ERR this node is in a cluster already"
-        elif own is None or Role.REBALANCER not in own.facts.roles:
+        elif own is None or Role.REBALANCER not in own.metadata.roles:
             refusal = "ERR this node does not have the rebalancer role, ask one that has it"
         elif state.contacts.has_formed() and not state.has_data:
             refusal = "ERR a formed cluster is in contact and takes this node in"
@@ -190,8 +190,8 @@ class Proposing:
         """Whether an offer is out: this one, or any."""
         if self.phase is not Phase.OFFERING:
             return False
-        assert self._genesis is not None
-        return cluster is None or self._genesis.identifier == cluster
+        assert self._initial is not None
+        return cluster is None or self._initial.identifier == cluster
 
     # Answers of others.
 
@@ -210,8 +210,8 @@ class Proposing:
         if self.is_offering(cluster):
             self._awaited.discard(node)
             if not self._awaited:
-                assert self._genesis is not None
-                self._decide(self._genesis)
+                assert self._initial is not None
+                self._decide(self._initial)
 
     def refused(self, node: NodeId, cluster: ClusterId, *, reason: str, now: float) -> None:
         """Our genesis will not be accepted there."""
@@ -247,13 +247,13 @@ class Proposing:
         if self.phase is Phase.CALLING:
             for member in self._asked.values():
                 if member.node not in self._replies:
-                    state.send(member.node, member.endpoint, GenesisCall(self._call))
+                    state.send(member.node, member.endpoint, ClaimsRequest(self._call))
         else:
-            assert self._genesis is not None
-            members = {member.node for member in self._genesis.members}
+            assert self._initial is not None
+            members = {member.node for member in self._initial.members}
             unformed = [member.node for member in self._state.contacts.unformed()]
             left_out = [node for node in unformed if node not in members]
-            offer = GenesisOffer(self._genesis, left_out)
+            offer = BootstrapPrepare(self._initial, left_out)
             for member in self._asked.values():
                 if member.node in self._awaited:
                     state.send(member.node, member.endpoint, offer)
@@ -277,23 +277,25 @@ class Proposing:
             self._fail("nobody in contact can take part", now)
             return
         claims = {member.node: self._replies[member.node].claim for member in joining}
-        self._genesis = self._compose(joining, claims)
+        self._initial = self._compose(joining, claims)
         self._awaited = {member.node for member in joining}
         if not joining:
-            self._decide(self._genesis)
+            self._decide(self._initial)
             return
         self.phase = Phase.OFFERING
         self._asked = {member.node: member for member in joining}
         self._ends_at = now + self._state.options.offer_timeout_s
         self._send_again(now)
 
-    def _compose(self, others: Sequence[MemberView], claims: dict[NodeId, Claim]) -> Genesis:
+    def _compose(
+        self, others: Sequence[MemberView], claims: dict[NodeId, Claim]
+    ) -> InitialCluster:
         state = self._state
         own = state.contacts.own()
         assert own is not None
         if not state.has_data:
             claims[state.own] = state.durable.claim
-        return compose_genesis(
+        return compose_initial(
             ClusterId(new_id(state.rng)),
             own,
             others=others,
@@ -301,23 +303,23 @@ class Proposing:
             replicas=state.options.replicas,
         )
 
-    def _decide(self, genesis: Genesis) -> None:
+    def _decide(self, initial: InitialCluster) -> None:
         state = self._state
         assert not state.is_bound, "the proposer's own acceptance comes last"
-        self.phase, self._genesis = Phase.IDLE, None
-        state.write(genesis_record(RecordKind.GENESIS_HELD, genesis))
-        state.send_to_members(genesis, GenesisHeld(genesis))
-        state.put(Hold(genesis))
-        count = len(genesis.members)
+        self.phase, self._initial = Phase.IDLE, None
+        state.write(genesis_record(RecordKind.BOOTSTRAP_COMMITTED, initial))
+        state.send_to_members(initial, BootstrapCommit(initial))
+        state.put(Hold(initial))
+        count = len(initial.members)
         nodes = "1 node" if count == 1 else f"{count} nodes"
-        state.notice(f"genesis of cluster {genesis.identifier} with {nodes} is decided")
+        state.notice(f"genesis of cluster {initial.identifier} with {nodes} is decided")
 
     def _give_way(self) -> None:
         if self.phase is Phase.OFFERING:
-            assert self._genesis is not None
-            dropped = GenesisDropped(self._genesis.identifier)
-            self._state.send_to_members(self._genesis, dropped)
-        self.phase, self._genesis = Phase.IDLE, None
+            assert self._initial is not None
+            dropped = BootstrapAbort(self._initial.identifier)
+            self._state.send_to_members(self._initial, dropped)
+        self.phase, self._initial = Phase.IDLE, None
 
     def _fail(self, reason: str, now: float) -> None:
         state = self._state

@@ -3,8 +3,8 @@
 | kind | payload |
 |---|---|
 | CLAIMS | the claim |
-| GENESIS_ACCEPTED, GENESIS_HELD | the genesis |
-| GENESIS_DROPPED, CLUSTER_ADOPTED | the id of the cluster |
+| BOOTSTRAP_PREPARED, BOOTSTRAP_COMMITTED | the genesis |
+| BOOTSTRAP_ABORTED, CLUSTER_ADOPTED | the id of the cluster |
 
 Records add up in order: `Durable.apply` is used for what is written now and for what is read at a
 start, so both lead to the same state by construction. What is applied is in the journal or on its
@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from cluster.encoding import decode, encode
 from cluster.identity import ClusterId, NodeId
 from cluster.journal.records import Record, RecordKind
-from cluster.metadata.values import Claim, Genesis
+from cluster.metadata.values import Claim, InitialCluster
 from cluster.slots import SlotSet
 
 
@@ -30,14 +30,14 @@ def claims_record(claim: Claim) -> Record:
     return Record(RecordKind.CLAIMS, encode(claim))
 
 
-def genesis_record(kind: RecordKind, genesis: Genesis) -> Record:
-    """Return a record of GENESIS_ACCEPTED or GENESIS_HELD."""
-    assert kind in (RecordKind.GENESIS_ACCEPTED, RecordKind.GENESIS_HELD), kind
-    return Record(kind, encode(genesis))
+def genesis_record(kind: RecordKind, initial: InitialCluster) -> Record:
+    """Return a record of BOOTSTRAP_PREPARED or BOOTSTRAP_COMMITTED."""
+    assert kind in (RecordKind.BOOTSTRAP_PREPARED, RecordKind.BOOTSTRAP_COMMITTED), kind
+    return Record(kind, encode(initial))
 
 
 def cluster_record(kind: RecordKind, cluster: ClusterId) -> Record:
-    """Return a record of GENESIS_DROPPED or CLUSTER_ADOPTED."""
+    """Return a record of BOOTSTRAP_ABORTED or CLUSTER_ADOPTED."""
     return Record(kind, encode(cluster))
 
 
@@ -48,8 +48,8 @@ class Durable:
         self._own = own
         self._dropped_max = dropped_max
         self.claim = Claim(own, SlotSet())
-        self.accepted: Genesis | None = None
-        self.held: Genesis | None = None
+        self.accepted: InitialCluster | None = None
+        self.held: InitialCluster | None = None
         self.cluster: ClusterId | None = None
         #: Geneses that this node will never accept or hold (again), the newest last.
         self.dropped: dict[ClusterId, None] = {}
@@ -60,11 +60,11 @@ class Durable:
             match record.kind:
                 case RecordKind.CLAIMS:
                     self.claim = decode(record.payload, Claim)
-                case RecordKind.GENESIS_ACCEPTED:
-                    self.accepted = decode(record.payload, Genesis)
-                case RecordKind.GENESIS_HELD:
-                    self.held, self.accepted = decode(record.payload, Genesis), None
-                case RecordKind.GENESIS_DROPPED:
+                case RecordKind.BOOTSTRAP_PREPARED:
+                    self.accepted = decode(record.payload, InitialCluster)
+                case RecordKind.BOOTSTRAP_COMMITTED:
+                    self.held, self.accepted = decode(record.payload, InitialCluster), None
+                case RecordKind.BOOTSTRAP_ABORTED:
                     self._drop(decode(record.payload, ClusterId))
                 case RecordKind.CLUSTER_ADOPTED:
                     self._adopt(decode(record.payload, ClusterId))
@@ -74,14 +74,14 @@ class Durable:
 
     def compacted(self) -> list[Record]:
         """Return records that say the same."""
-        dropped = [cluster_record(RecordKind.GENESIS_DROPPED, c) for c in self.dropped]
+        dropped = [cluster_record(RecordKind.BOOTSTRAP_ABORTED, c) for c in self.dropped]
         records = dropped
         if self.claim.slots.ranges or self.claim.config_epoch:
             records.append(claims_record(self.claim))
         if self.accepted is not None:
-            records.append(genesis_record(RecordKind.GENESIS_ACCEPTED, self.accepted))
+            records.append(genesis_record(RecordKind.BOOTSTRAP_PREPARED, self.accepted))
         if self.held is not None:
-            records.append(genesis_record(RecordKind.GENESIS_HELD, self.held))
+            records.append(genesis_record(RecordKind.BOOTSTRAP_COMMITTED, self.held))
         if self.cluster is not None:
             records.append(cluster_record(RecordKind.CLUSTER_ADOPTED, self.cluster))
         return records
@@ -89,8 +89,8 @@ class Durable:
     def check_invariants(self) -> None:
         """Assert what always holds."""
         assert self.accepted is None or self.held is None
-        for genesis in (self.accepted, self.held):
-            assert genesis is None or genesis.identifier not in self.dropped, genesis.identifier
+        for initial in (self.accepted, self.held):
+            assert initial is None or initial.identifier not in self.dropped, initial.identifier
         if self.cluster is not None:
             assert self.accepted is None
             assert self.held is None or self.held.identifier == self.cluster

@@ -12,12 +12,12 @@ from random import Random
 
 from cluster.bootstrap.contacts import Contacts
 from cluster.bootstrap.events import Notice, Output, Send
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.bootstrap.outbox import Outbox
 from cluster.bootstrap.records import Durable
 from cluster.identity import Endpoint, NodeId
 from cluster.journal.records import Record
-from cluster.metadata.values import Genesis
+from cluster.metadata.values import InitialCluster
 from cluster.transport.messages import PeerMessage
 
 
@@ -31,11 +31,17 @@ class Stage(enum.Enum):
     FORMED = "formed"
 
 
-class BirthState:
+class BootstrapState:
     """The state of one node's birth core; changed by its parts."""
 
     def __init__(
-        self, own: NodeId, endpoint: Endpoint, *, options: BirthOptions, rng: Random, now: float
+        self,
+        own: NodeId,
+        endpoint: Endpoint,
+        *,
+        options: BootstrapOptions,
+        rng: Random,
+        now: float,
     ) -> None:
         self.own = own
         self.endpoint = endpoint
@@ -68,9 +74,9 @@ class BirthState:
         """Send to where the node is now, or else to where it was."""
         self.put(Send(self.contacts.endpoint_of(node, default), message))
 
-    def send_to_members(self, genesis: Genesis, message: PeerMessage) -> None:
+    def send_to_members(self, initial: InitialCluster, message: PeerMessage) -> None:
         """Send to all members of a genesis but this node."""
-        for member in genesis.members:
+        for member in initial.members:
             if member.node != self.own:
                 self.send(member.node, member.endpoint, message)
 

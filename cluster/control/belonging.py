@@ -42,11 +42,11 @@ class Belonging:
         parts = self._parts
         if parts.own_id not in newer.members:
             self.retire("it was removed from its cluster")
-        elif parts.birth.cluster != newer.cluster:
+        elif parts.bootstrap.cluster != newer.cluster:
             # Adopting comes first; the map counts from then on.
             self._waiting = newer
             formed = birth_events.ClusterFormed(newer.cluster, tuple(newer.members))
-            parts.birth.handle(formed, parts.now)
+            parts.bootstrap.handle(formed, parts.now)
         else:
             self._route_by(newer)
 
@@ -67,7 +67,7 @@ class Belonging:
         parts.notice(logging.WARNING, "Other nodes say that this node was removed")
         if held is None:
             # It was made a member and removed again before it had heard of either.
-            if parts.birth.stage is Stage.UNFORMED and not parts.birth.has_claims:
+            if parts.bootstrap.stage is Stage.UNFORMED and not parts.bootstrap.has_claims:
                 self.retire("it was removed before it came to be a member")
             return
         for member in parts.live_members():

@@ -57,7 +57,7 @@ class Duplicates:
         if held is not None:
             # The map names the process that the cluster knows; no other claim counts.
             start = held.members[parts.own_id].start
-            is_known = news.claimed_boot.nonce == start != news.held_boot.nonce
+            is_known = news.claimed_generation.nonce == start != news.held_generation.nonce
             if not is_known or news.claimed_endpoint == parts.endpoint:
                 return
         if news.claimed_endpoint == self._answered:

@@ -102,16 +102,16 @@ class Incoming:
             case wire.ClusterRecovered():
                 self._recovery.told(node, message)
             case (
-                wire.GenesisCall()
+                wire.ClaimsRequest()
                 | wire.ClaimsReply()
-                | wire.GenesisOffer()
-                | wire.GenesisAccepted()
-                | wire.GenesisRefused()
-                | wire.GenesisHeld()
-                | wire.GenesisDropped()
-                | wire.GenesisQuery()
+                | wire.BootstrapPrepare()
+                | wire.BootstrapPrepared()
+                | wire.BootstrapRefused()
+                | wire.BootstrapCommit()
+                | wire.BootstrapAbort()
+                | wire.BootstrapQuery()
             ):
-                parts.birth.handle(BirthMessage(node, endpoint, message), parts.now)
+                parts.bootstrap.handle(BirthMessage(node, endpoint, message), parts.now)
             case _:
                 parts.count("messages_unexpected")
 
@@ -129,7 +129,7 @@ class Incoming:
                 parts.count("packets_uninvited")
                 return
             parts.is_sent_away = False
-        own = parts.birth.cluster
+        own = parts.bootstrap.cluster
         if own is None or packet.cluster in (None, own):
             is_beat = any(isinstance(message, Heartbeat) for message in packet.messages)
             if is_beat and parts.knows(node, start):

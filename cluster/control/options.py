@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import field, frozen
 
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.errors import OptionError
 from cluster.identity import Endpoint
 from cluster.membership.options import SwimOptions
@@ -43,7 +43,7 @@ class ControlOptions:
 
     swim: SwimOptions = SwimOptions(packet_reserve_bytes=SEAL_BYTES)
     phi: PhiOptions = field(factory=PhiOptions)
-    birth: BirthOptions = field(factory=BirthOptions)
+    bootstrap: BootstrapOptions = field(factory=BootstrapOptions)
     metadata: MetadataOptions = field(factory=MetadataOptions)
     seeds: tuple[Endpoint, ...] = ()
     is_auto_rebalance: bool = True
@@ -67,7 +67,7 @@ class ControlOptions:
             OptionError: with the name of the first option that does not fit.
         """
         self.swim.validate()
-        self.birth.validate()
+        self.bootstrap.validate()
         self.metadata.validate()
         hold_s = self.metadata.proposal_deadline_s + self.inquiry_timeout_s
         for name, is_right, allowed in (

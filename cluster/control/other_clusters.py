@@ -85,7 +85,7 @@ class OtherClusters:
         parts = self._parts
         reply = NodeStateReply(
             message.token,
-            parts.birth.cluster,
+            parts.bootstrap.cluster,
             0 if parts.map is None else parts.map.epoch,
             parts.data.key_count(),
             parts.log.leaderless_ms(parts.now),
@@ -97,7 +97,7 @@ class OtherClusters:
         parts, meeting = self._parts, self._meetings.get(message.token)
         if meeting is None:
             return
-        own = parts.birth.cluster
+        own = parts.bootstrap.cluster
         if own is None or message.cluster in (None, own):
             self._join(message.token, meeting.endpoints)
             return
@@ -125,7 +125,7 @@ class OtherClusters:
     def _warn(self, cluster: ClusterId, endpoint: Endpoint) -> None:
         text = (
             f"{endpoint} is in another cluster, {cluster}, and this node is in "
-            f"{self._parts.birth.cluster}. Clusters never merge: the two ignore each other. If "
+            f"{self._parts.bootstrap.cluster}. Clusters never merge: they ignore each other. If "
             "they should be one, empty one of them, send CLUSTER RESET to its nodes, then "
             "CLUSTER MEET. If not, correct the seeds"
         )

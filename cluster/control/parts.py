@@ -13,7 +13,7 @@ from random import Random
 
 from attrs import define, field
 
-from cluster.bootstrap.machine import Birth
+from cluster.bootstrap.machine import Bootstrap
 from cluster.control import outputs as out
 from cluster.control.data_port import DataPort
 from cluster.control.group_records import GroupRecords
@@ -25,9 +25,9 @@ from cluster.identity import Endpoint, NodeId
 from cluster.identity_store import Identity
 from cluster.journal.records import Record, RecordKind
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.swim import Swim
-from cluster.metadata.group import GENESIS_INDEX
+from cluster.metadata.group import INITIAL_INDEX
 from cluster.metadata.metadata_log import MetadataLog
 from cluster.metadata.records import recover
 from cluster.metadata.values import ClusterMap
@@ -52,13 +52,13 @@ class Parts:
 
     own_id: NodeId
     endpoint: Endpoint
-    facts: NodeFacts
+    metadata: NodeMetadata
     options: ControlOptions
     data: DataPort
     rng: Random
     now: float
     swim: Swim
-    birth: Birth
+    bootstrap: Bootstrap
     log: MetadataLog
     heartbeats: Heartbeats
     saves: Saves
@@ -144,7 +144,7 @@ def make_parts(
     identity: Identity,
     endpoint: Endpoint,
     *,
-    facts: NodeFacts,
+    metadata: NodeMetadata,
     recovered: Sequence[Record],
     options: ControlOptions,
     data: DataPort,
@@ -155,23 +155,23 @@ def make_parts(
     own = identity.node
     is_sent_away = was_sent_away(recovered)
     log = MetadataLog(own, options.metadata, recover(recovered), rng=rng, now=now)
-    birth = Birth(
+    bootstrap = Bootstrap(
         own,
         endpoint,
         recovered=recovered,
-        options=options.birth,
+        options=options.bootstrap,
         rng=rng,
         now=now,
         has_data=data.key_count() > 0,
         is_sent_away=is_sent_away,
-        holds_entries=lambda: log.status.last_index > GENESIS_INDEX,
+        holds_entries=lambda: log.status.last_index > INITIAL_INDEX,
     )
     swim = Swim(
         own,
         endpoint,
-        boot=identity.boot,
-        facts=facts,
-        cluster=birth.cluster,
+        generation=identity.generation,
+        metadata=metadata,
+        cluster=bootstrap.cluster,
         options=options.swim,
         rng=rng,
         now=now,
@@ -179,13 +179,13 @@ def make_parts(
     parts = Parts(
         own_id=own,
         endpoint=endpoint,
-        facts=facts,
+        metadata=metadata,
         options=options,
         data=data,
         rng=rng,
         now=now,
         swim=swim,
-        birth=birth,
+        bootstrap=bootstrap,
         log=log,
         heartbeats=Heartbeats(own, options.phi, now),
         saves=Saves(options.journal_rewrite_bytes),
@@ -193,7 +193,7 @@ def make_parts(
     )
     if log.map is not None and log.map.members.keys() - {own}:
         parts.confirm_at = now
-    if is_sent_away and birth.cluster is None:
+    if is_sent_away and bootstrap.cluster is None:
         parts.is_sent_away = True
         if data.key_count():
             parts.notice(logging.WARNING, KEYS_OF_NOBODY)
@@ -204,7 +204,7 @@ def was_sent_away(recovered: Sequence[Record]) -> bool:
     """Say whether the journal ends with a removal or reset, and no invitation since."""
     is_sent_away = False
     for record in recovered:
-        if record.kind in (RecordKind.GENESIS_ACCEPTED, RecordKind.CLUSTER_ADOPTED):
+        if record.kind in (RecordKind.BOOTSTRAP_PREPARED, RecordKind.CLUSTER_ADOPTED):
             is_sent_away = False  # somebody has invited it since
         elif record == SENT_AWAY:
             is_sent_away = True

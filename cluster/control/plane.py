@@ -6,7 +6,7 @@ carries packets, messages, saves and answers. So the simulator runs the very sam
 How the parts hang together:
 
     Swim        says who is there        -> birth, metadata log, heartbeats
-    Birth       says which cluster       -> membership (its id), metadata log (its first voters)
+    Bootstrap   says which cluster       -> membership (its id), metadata log (its first voters)
     MetadataLog says what the map is     -> birth (formed), membership (epoch), the server
     Rebalancing moves partitions on      -> metadata log, while this node leads it
 
@@ -45,8 +45,8 @@ from cluster.identity import Endpoint, NodeId
 from cluster.identity_store import Identity
 from cluster.journal.records import Record
 from cluster.membership import events as swim_events
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import MemberStatus, Packet
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata import events as log_events
 from cluster.metadata.status import MetadataStatus
 from cluster.metadata.values import Claim, ClusterMap
@@ -63,7 +63,7 @@ class ControlPlane:
         *,
         identity: Identity,
         endpoint: Endpoint,
-        facts: NodeFacts,
+        metadata: NodeMetadata,
         recovered: Sequence[Record],
         options: ControlOptions,
         data: DataPort,
@@ -80,7 +80,7 @@ class ControlPlane:
         self._parts = parts = make_parts(
             identity,
             endpoint,
-            facts=facts,
+            metadata=metadata,
             recovered=recovered,
             options=options,
             data=data,
@@ -88,7 +88,7 @@ class ControlPlane:
             now=now,
         )
         self._duplicates = Duplicates(parts)
-        self._starts = Starts(parts, identity.boot, recovered)
+        self._starts = Starts(parts, identity.generation, recovered)
         self._belonging = Belonging(parts, self._starts)
         self._others = OtherClusters(parts)
         self._holds = Holds(parts, recovered, now)
@@ -102,9 +102,13 @@ class ControlPlane:
         self._is_spread_wanted = True
         self._check_data_at = now
         self._has_data = data.key_count() > 0
-        is_given_up = parts.log.cluster not in (None, parts.birth.cluster, parts.birth.undecided)
+        is_given_up = parts.log.cluster not in (
+            None,
+            parts.bootstrap.cluster,
+            parts.bootstrap.undecided,
+        )
         if is_given_up and parts.log.map is None:
-            # Birth has dropped this genesis, and a crash came before its group was.
+            # Bootstrap has dropped this genesis, and a crash came before its group was.
             parts.log.handle(log_events.Release(), now)
         self._drain()
         self._make_contact()
@@ -157,7 +161,7 @@ class ControlPlane:
             return None
         known = (
             parts.swim.deadline(),
-            parts.birth.deadline(),
+            parts.bootstrap.deadline(),
             parts.log.deadline(),
             parts.heartbeats.deadline(),
             self._proposals.deadline(),
@@ -179,13 +183,13 @@ class ControlPlane:
             return
         for endpoint in parts.heartbeats.on_deadline(now):
             epoch = 0 if parts.map is None else parts.map.epoch
-            packet = Packet(parts.birth.cluster, parts.own_id, epoch, HEARTBEAT)
+            packet = Packet(parts.bootstrap.cluster, parts.own_id, epoch, HEARTBEAT)
             parts.put(outputs.SendDatagram(endpoint, encode(packet)))
         if now >= self._check_data_at:
             self._check_data_at = now + parts.options.data_check_s
             self._check_data()
         parts.swim.on_deadline(now)
-        parts.birth.on_deadline(now)
+        parts.bootstrap.on_deadline(now)
         parts.log.on_deadline(now)
         self._duplicates.on_deadline(now)
         self._starts.on_deadline(now)
@@ -244,7 +248,7 @@ class ControlPlane:
 
     def claims(self) -> Claim:
         """What this node claims while it is unformed."""
-        return self._parts.birth.claim
+        return self._parts.bootstrap.claim
 
     def phi(self, now: float) -> Mapping[NodeId, PhiReading]:
         """Phi of the nodes whose heartbeats this node gets."""
@@ -273,8 +277,8 @@ class ControlPlane:
         """The figures of this moment."""
         parts = self._parts
         return ControlStatistics(
-            stage=parts.birth.stage.value,
-            cluster=parts.birth.cluster,
+            stage=parts.bootstrap.stage.value,
+            cluster=parts.bootstrap.cluster,
             map_epoch=0 if parts.map is None else parts.map.epoch,
             swim=parts.swim.statistics(),
             open_transitions=self._rebalancing.open_transitions(),
@@ -286,9 +290,9 @@ class ControlPlane:
         """Assert what the cores promise."""
         parts = self._parts
         parts.swim.check_invariants()
-        parts.birth.check_invariants()
+        parts.bootstrap.check_invariants()
         parts.log.check_invariants()
-        assert parts.map is None or parts.map.cluster == parts.birth.cluster
+        assert parts.map is None or parts.map.cluster == parts.bootstrap.cluster
         assert (parts.map is None) == (parts.view is None)
 
     # Requests.
@@ -304,8 +308,8 @@ class ControlPlane:
             case requests.Leave():
                 self._leave_tokens.append(token)
                 parts.swim.handle(swim_events.Leave(), parts.now)
-            case requests.ChangeFacts():
-                self._change_facts(request)
+            case requests.ChangeMetadata():
+                self._change_metadata(request)
                 parts.answer(token, requests.Done())
             case requests.ScaleSuspicions(scale):
                 parts.swim.handle(swim_events.ScaleSuspicions(scale), parts.now)
@@ -321,24 +325,24 @@ class ControlPlane:
             case _:
                 ask_unformed(parts, token, request)
 
-    def _change_facts(self, change: requests.ChangeFacts) -> None:
+    def _change_metadata(self, change: requests.ChangeMetadata) -> None:
         parts = self._parts
-        old, weight = parts.facts, change.capacity_weight
-        parts.facts = replace(
+        old, weight = parts.metadata, change.capacity_weight
+        parts.metadata = replace(
             old,
             rack=old.rack if change.rack is None else change.rack,
             machine=old.machine if change.machine is None else change.machine,
             capacity_weight=old.capacity_weight if weight is None else weight,
             client_port=old.client_port if change.client_port is None else change.client_port,
         )
-        parts.swim.handle(swim_events.ChangeFacts(parts.facts), parts.now)
+        parts.swim.handle(swim_events.ChangeMetadata(parts.metadata), parts.now)
 
     def _check_data(self) -> None:
         """Notice the first key: a node with keys takes part in no other node's genesis."""
         parts = self._parts
         if not self._has_data and parts.data.key_count():
             self._has_data = True
-            parts.birth.handle(birth_events.DataChanged(has_data=True), parts.now)
+            parts.bootstrap.handle(birth_events.DataChanged(has_data=True), parts.now)
 
     # What the cores have to say.
 
@@ -346,12 +350,12 @@ class ControlPlane:
         """Carry news between the cores until nobody has anything more to say."""
         parts = self._parts
         while not parts.is_retired:
-            swim, birth, log = parts.swim.take(), parts.birth.take(), parts.log.take()
-            if not (swim or birth or log or self._is_spread_wanted):
+            swim, bootstrap, log = parts.swim.take(), parts.bootstrap.take(), parts.log.take()
+            if not (swim or bootstrap or log or self._is_spread_wanted):
                 break
             for news in swim:
                 self._act_on_swim(news)
-            for duty in birth:
+            for duty in bootstrap:
                 self._act_on_birth(duty)
             for change in _newest_map_only(log):
                 self._act_on_log(change)
@@ -360,7 +364,7 @@ class ControlPlane:
         if not parts.is_retired and parts.saves.is_rewrite_wanted:
             own = (*self._starts.records(), *self._belonging.records(), *self._holds.records())
             records = (
-                *parts.birth.compacted(),
+                *parts.bootstrap.compacted(),
                 *parts.log.records(),
                 *parts.groups.records(),
                 *own,
@@ -371,7 +375,7 @@ class ControlPlane:
         self._is_spread_wanted = False
         parts = self._parts
         members = tuple(parts.swim.members())
-        parts.birth.handle(birth_events.MembersChanged(members), parts.now)
+        parts.bootstrap.handle(birth_events.MembersChanged(members), parts.now)
         parts.log.handle(log_events.Members(members), parts.now)
         self._rebalancing.members_changed(parts.now)
         peers: set[NodeId] = set()
@@ -434,8 +438,8 @@ class ControlPlane:
                 parts.put(parts.saves.add(self._birth_saved, number, records))
             case birth_events.Answer(token, answer):
                 parts.answer(token, answer)
-            case birth_events.Hold(genesis):
-                parts.log.handle(log_events.Hold(genesis), parts.now)
+            case birth_events.Hold(initial):
+                parts.log.handle(log_events.Hold(initial), parts.now)
             case birth_events.Release():
                 parts.log.handle(log_events.Release(), parts.now)
             case birth_events.Adopt(cluster):
@@ -470,7 +474,7 @@ class ControlPlane:
                 parts.refuse(node, reason)
 
     def _birth_saved(self, number: int, now: float) -> None:
-        self._parts.birth.handle(birth_events.Saved(number), now)
+        self._parts.bootstrap.handle(birth_events.Saved(number), now)
 
     def _log_saved(self, number: int, now: float) -> None:
         self._parts.log.handle(log_events.Saved(number), now)

@@ -224,7 +224,7 @@ class Leave:
 
 
 @frozen
-class ChangeFacts:
+class ChangeMetadata:
     """This node's facts changed by configuration (weight, rack, ...); None leaves one as it is."""
 
     client_port: int | None = field(default=None)
@@ -267,6 +267,6 @@ Request = Union[
     ReportVoters,
     ForceSync,
     Leave,
-    ChangeFacts,
+    ChangeMetadata,
     ScaleSuspicions,
 ]

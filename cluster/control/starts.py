@@ -1,7 +1,7 @@
 """Recognises a data directory that was set back to an older copy.
 
 The cluster map holds the newest start of each member, by the random number that is drawn and
-fsynced before each start (`Boot.nonce`). The leader of the metadata log enters a start if it
+fsynced before each start (`Generation.nonce`). The leader of the metadata log enters a start if it
 follows the one in the map. This module keeps the starts that the directory has seen. If the map
 holds one that is not among them, the cluster has known a later state of this node: acknowledged
 writes are missing here, and votes are forgotten. The process stops, after each start, until an
@@ -29,9 +29,9 @@ from msgspec.structs import replace
 
 from cluster.control import outputs
 from cluster.control.parts import Parts
-from cluster.identity import Boot, Endpoint, NodeId
+from cluster.identity import Endpoint, Generation, NodeId
 from cluster.journal.records import Record, RecordKind
-from cluster.membership.events import ChangeFacts, EpochSeen
+from cluster.membership.events import ChangeMetadata, EpochSeen
 from cluster.metadata.values import ClusterMap
 from cluster.transport.messages import NodeStateReply, NodeStateRequest
 from storage.errors import CorruptionError
@@ -52,9 +52,9 @@ _TOKEN_BITS = 62
 class Starts:
     """The starts of one data directory since the one in the cluster map."""
 
-    def __init__(self, parts: Parts, boot: Boot, recovered: Sequence[Record]) -> None:
+    def __init__(self, parts: Parts, generation: Generation, recovered: Sequence[Record]) -> None:
         self._parts = parts
-        self._own = boot.nonce
+        self._own = generation.nonce
         self._former = [_read(record) for record in recovered if record.kind is RecordKind.STARTED]
         #: Repeated in answers, so that none of them is from before this start.
         self._token = parts.rng.getrandbits(_TOKEN_BITS)
@@ -87,9 +87,9 @@ class Starts:
         elif start in (0, *self._former):
             if start:
                 del self._former[: self._former.index(start)]
-            if parts.facts.follows != start:
-                parts.facts = replace(parts.facts, follows=start)
-                parts.swim.handle(ChangeFacts(parts.facts), parts.now)
+            if parts.metadata.follows != start:
+                parts.metadata = replace(parts.metadata, follows=start)
+                parts.swim.handle(ChangeMetadata(parts.metadata), parts.now)
         elif parts.confirm_at is None:
             self._stop_if_set_back(newer)
 

@@ -15,18 +15,18 @@ NO_CLUSTER_TEXT = "ERR this node is in no cluster yet; CLUSTER MEET it with anot
 
 def ask_unformed(parts: Parts, token: int, request: r.Request) -> None:
     """Do what a request asks of an unformed node, or refuse it."""
-    birth, now = parts.birth, parts.now
+    bootstrap, now = parts.bootstrap, parts.now
     match request:
         case r.AddSlots(slots):
-            birth.handle(birth_events.ClaimSlots(token, slots), now)
+            bootstrap.handle(birth_events.ClaimSlots(token, slots), now)
         case r.DelSlots(slots):
-            birth.handle(birth_events.UnclaimSlots(token, slots), now)
+            bootstrap.handle(birth_events.UnclaimSlots(token, slots), now)
         case r.FlushSlots():
-            birth.handle(birth_events.UnclaimSlots(token, None), now)
+            bootstrap.handle(birth_events.UnclaimSlots(token, None), now)
         case r.SetConfigEpoch(config_epoch):
-            birth.handle(birth_events.SetClaimEpoch(token, config_epoch), now)
+            bootstrap.handle(birth_events.SetClaimEpoch(token, config_epoch), now)
         case r.Form():
-            birth.handle(birth_events.FormNow(token), now)
+            bootstrap.handle(birth_events.FormNow(token), now)
         case r.Forget(node):
             _forget(parts, token, node)
         case _:

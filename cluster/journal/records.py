@@ -16,9 +16,9 @@ class RecordKind(enum.IntEnum):
     """What a record says; do not change the numbers."""
 
     CLAIMS = 1
-    GENESIS_ACCEPTED = 2
-    GENESIS_HELD = 3
-    GENESIS_DROPPED = 4
+    BOOTSTRAP_PREPARED = 2
+    BOOTSTRAP_COMMITTED = 3
+    BOOTSTRAP_ABORTED = 4
     CLUSTER_ADOPTED = 5
     MAP = 6
     RAFT_HARD_STATE = 7

@@ -111,7 +111,7 @@ def renew_state(
 
 def _started(former: Identity) -> Record:
     """Return the record of a start, which must be durable before the next one takes its place."""
-    return Record(RecordKind.STARTED, former.boot.nonce.to_bytes(8, "big"))
+    return Record(RecordKind.STARTED, former.generation.nonce.to_bytes(8, "big"))
 
 
 def _require_journal(files: FileSystem, former: Identity) -> None:

@@ -134,7 +134,7 @@ class Claims:
             if member is not None and is_newer and self._is_founded(claim):
                 self.forget(member, is_removed=False)
             return
-        if member is not None and claim.boot == member.boot:
+        if member is not None and claim.generation == member.generation:
             if claim.incarnation <= member.incarnation:
                 return  # what most claims are: heard before
         elif not self._is_founded(claim):
@@ -148,7 +148,7 @@ class Claims:
         )
         if self._is_other_process(member, claim) and not replaces:
             self._notice_conflict(member, claim, now)
-            is_copy = claim.boot.generation == member.boot.generation
+            is_copy = claim.generation.number == member.generation.number
             if is_copy and now >= self._tell_copies_at.get(node, now):
                 # A copied directory. It takes part unnoticed until it hears who has its id.
                 # Without the pause, two nodes that hold different claims would never stop.
@@ -158,9 +158,9 @@ class Claims:
         if claim.precedence <= member.precedence and not replaces:
             return
         previous = member.status
-        member.endpoint, member.boot = claim.endpoint, claim.boot
+        member.endpoint, member.generation = claim.endpoint, claim.generation
         member.incarnation, member.cluster = claim.incarnation, claim.cluster
-        member.facts = claim.facts
+        member.metadata = claim.metadata
         local.table.set_status(member, MemberStatus.ALIVE, now)
         local.tell(claim)
         local.announce(member, previous)
@@ -324,10 +324,10 @@ class Claims:
         member = Member(
             claim.node,
             claim.endpoint,
-            claim.boot,
+            claim.generation,
             claim.incarnation,
             claim.cluster,
-            claim.facts,
+            claim.metadata,
             MemberStatus.ALIVE,
             changed_at=now,
         )
@@ -340,7 +340,7 @@ class Claims:
 
     def _held(self, node: NodeId, precedence: Precedence) -> Member | None:
         member = self._local.table.get(node)
-        if member is None or precedence.generation != member.boot.generation:
+        if member is None or precedence.generation != member.generation.number:
             return None
         ahead = precedence.incarnation - member.incarnation
         return member if 0 <= ahead <= INCARNATION_STEP_MAX else None
@@ -386,11 +386,11 @@ class Claims:
         if precedence < member.precedence:
             # When an earlier life is being buried, those who refused this one while the other
             # seemed to live, at another address, will take it now.
-            is_earlier_life = precedence.generation < member.boot.generation
+            is_earlier_life = precedence.generation < member.generation.number
             if is_earlier_life and member.node not in local.broadcasts:
                 local.tell(member.claim)
             return
-        if precedence.generation > member.boot.generation:
+        if precedence.generation > member.generation.number:
             return  # a later life of this id: whoever leads it refutes
         if precedence.incarnation > member.incarnation + INCARNATION_STEP_MAX:
             return  # no node accepts that
@@ -401,12 +401,12 @@ class Claims:
 
     def _own_word(self, claim: Alive, now: float) -> None:
         member = self._local.member
-        is_same_life = claim.boot == member.boot
+        is_same_life = claim.generation == member.generation
         if is_same_life:
             if claim.incarnation > member.incarnation:
                 # Said in this life and forgotten: only a defect elsewhere can do that.
                 self._refute(claim.precedence, now)
-        elif claim.boot.generation >= member.boot.generation or (
+        elif claim.generation.number >= member.generation.number or (
             claim.endpoint != member.endpoint
         ):
             self._notice_conflict(member, claim, now)
@@ -414,24 +414,24 @@ class Claims:
     def _is_founded(self, claim: Alive) -> bool:
         """Whether the map allows a start: it holds that one, or the one that it follows."""
         known = self._local.starts.get(claim.node, 0)
-        return known in (0, claim.boot.nonce, claim.facts.follows)
+        return known in (0, claim.generation.nonce, claim.metadata.follows)
 
     def _is_registered(self, claim: Alive, held: Member) -> bool:
         """Whether the map names a start and not the one that is held, whatever they count."""
         known = self._local.starts.get(claim.node)
-        if known == 0 and claim.boot != held.boot:
+        if known == 0 and claim.generation != held.generation:
             # An older copy that was accepted: it takes the place of the process that was there.
             return not held.status.is_live or claim.endpoint == held.endpoint
-        return known == claim.boot.nonce != held.boot.nonce
+        return known == claim.generation.nonce != held.generation.nonce
 
     def _is_unproven(self, held: Member) -> bool:
         """Whether only hearsay says that there was a life, which is over, of a node."""
         return not held.status.is_live and held.node not in self._local.starts
 
     def _is_other_process(self, member: Member, claim: Alive) -> bool:
-        if claim.boot.generation == member.boot.generation:
-            return claim.boot.nonce != member.boot.nonce
-        is_newer = claim.boot.generation > member.boot.generation
+        if claim.generation.number == member.generation.number:
+            return claim.generation.nonce != member.generation.nonce
+        is_newer = claim.generation.number > member.generation.number
         return is_newer and member.status.is_live and claim.endpoint != member.endpoint
 
     def _notice_conflict(self, member: Member, claim: Alive, now: float) -> None:
@@ -442,7 +442,9 @@ class Claims:
             return
         self._noticed[member.node] = now
         local.outputs.append(
-            IdentityConflict(member.node, member.endpoint, member.boot, claim.endpoint, claim.boot)
+            IdentityConflict(
+                member.node, member.endpoint, member.generation, claim.endpoint, claim.generation
+            )
         )
 
     def _remember(self, entry: SyncEntry, now: float) -> None:
@@ -458,10 +460,10 @@ class Claims:
         member = Member(
             claim.node,
             claim.endpoint,
-            claim.boot,
+            claim.generation,
             claim.incarnation,
             claim.cluster,
-            claim.facts,
+            claim.metadata,
             entry.status,
             changed_at=now - entry.age_s,
             is_met=self._is_in_map(claim.node),

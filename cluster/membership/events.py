@@ -13,9 +13,9 @@ from typing import Union
 
 from attrs import frozen
 
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId, Precedence
-from cluster.membership.facts import NodeFacts
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId, Precedence
 from cluster.membership.messages import MemberStatus, Packet
+from cluster.membership.node_metadata import NodeMetadata
 
 
 @frozen
@@ -55,10 +55,10 @@ class AdoptCluster:
 
 
 @frozen
-class ChangeFacts:
+class ChangeMetadata:
     """This node says something else about itself from now on."""
 
-    facts: NodeFacts
+    metadata: NodeMetadata
 
 
 @frozen
@@ -100,7 +100,7 @@ Input = Union[
     Leave,
     Remove,
     AdoptCluster,
-    ChangeFacts,
+    ChangeMetadata,
     ChangeEndpoint,
     ScaleSuspicions,
     AdvertiseEpoch,
@@ -118,10 +118,10 @@ class MemberView:
 
     node: NodeId
     endpoint: Endpoint
-    boot: Boot
+    generation: Generation
     incarnation: int
     cluster: ClusterId | None
-    facts: NodeFacts
+    metadata: NodeMetadata
     status: MemberStatus
     changed_at: float
     is_met: bool = True
@@ -129,7 +129,7 @@ class MemberView:
     @property
     def precedence(self) -> Precedence:
         """The age of what is held."""
-        return Precedence(self.boot.generation, self.incarnation)
+        return Precedence(self.generation.number, self.incarnation)
 
 
 @frozen
@@ -179,9 +179,9 @@ class IdentityConflict:
 
     node: NodeId
     held_endpoint: Endpoint
-    held_boot: Boot
+    held_generation: Generation
     claimed_endpoint: Endpoint
-    claimed_boot: Boot
+    claimed_generation: Generation
 
 
 @frozen

@@ -14,11 +14,10 @@ from random import Random
 from msgspec.structs import replace
 
 from cluster.encoding import encode
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.membership.awareness import Awareness
 from cluster.membership.broadcasts import Broadcasts, retransmit_limit
 from cluster.membership.events import MemberChanged, Output, SendPacket, SendStream
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import (
     Alive,
     Claim,
@@ -27,6 +26,7 @@ from cluster.membership.messages import (
     Packet,
     SyncStates,
 )
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.table import Member, MemberTable
 from cluster.membership.timers import Timers
@@ -42,8 +42,8 @@ class LocalNode:
         node: NodeId,
         endpoint: Endpoint,
         *,
-        boot: Boot,
-        facts: NodeFacts,
+        generation: Generation,
+        metadata: NodeMetadata,
         cluster: ClusterId | None,
         options: SwimOptions,
         rng: Random,
@@ -59,10 +59,10 @@ class LocalNode:
         self.member = Member(
             node,
             endpoint,
-            boot,
+            generation,
             incarnation,
             cluster,
-            facts,
+            metadata,
             MemberStatus.ALIVE,
             changed_at=now,
         )

@@ -29,8 +29,8 @@ from attrs import astuple, frozen
 
 from cluster.identity import NodeId
 from cluster.membership.events import MemberView
-from cluster.membership.facts import Role
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import Role
 
 FILE_NAME = "membership.sqlite3"
 SCHEMA_VERSION = 1
@@ -115,7 +115,7 @@ def member_row(
         now: on the local monotonic clock.
         wall_ms: the same moment as Unix milliseconds.
     """
-    facts = view.facts
+    metadata = view.metadata
     if silent_s is None:
         is_heard = view.status is MemberStatus.ALIVE
         silent_s = 0.0 if is_heard else max(0.0, now - view.changed_at)
@@ -124,28 +124,28 @@ def member_row(
         view.endpoint.host,
         view.endpoint.port,
         view.status.name.lower(),
-        view.boot.generation,
-        facts.datacenter,
-        facts.rack,
-        facts.capacity_weight,
+        view.generation.number,
+        metadata.datacenter,
+        metadata.rack,
+        metadata.capacity_weight,
         timestamp_text(wall_ms - round(silent_s * 1000)),
         _metadata(view, phi),
     )
 
 
 def _metadata(view: MemberView, phi: float | None) -> str:
-    facts = view.facts
+    metadata = view.metadata
     content = {
-        "boot_nonce": f"{view.boot.nonce:016x}",
-        "client_port": facts.client_port,
+        "boot_nonce": f"{view.generation.nonce:016x}",
+        "client_port": metadata.client_port,
         "cluster_id": view.cluster,
         "incarnation": view.incarnation,
-        "machine": facts.machine,
+        "machine": metadata.machine,
         "phi": None if phi is None else round(min(phi, PHI_MAX), 3),
-        "protocol_max": facts.protocol_max,
-        "protocol_min": facts.protocol_min,
-        "roles": [str(role.name).lower() for role in Role if role in facts.roles],
-        "software_version": facts.software_version,
+        "protocol_max": metadata.protocol_max,
+        "protocol_min": metadata.protocol_min,
+        "roles": [str(role.name).lower() for role in Role if role in metadata.roles],
+        "software_version": metadata.software_version,
     }
     return json.dumps(content)
 

@@ -14,8 +14,8 @@ import enum
 from typing import Union
 
 from cluster.encoding import Number, Value
-from cluster.identity import Boot, ClusterId, Counter, Endpoint, NodeId, Precedence
-from cluster.membership.facts import NodeFacts
+from cluster.identity import ClusterId, Counter, Endpoint, Generation, NodeId, Precedence
+from cluster.membership.node_metadata import NodeMetadata
 
 
 class MemberStatus(enum.IntEnum):
@@ -68,15 +68,15 @@ class Alive(Value, frozen=True, tag=5):
 
     node: NodeId
     endpoint: Endpoint
-    boot: Boot
+    generation: Generation
     incarnation: Counter
     cluster: ClusterId | None
-    facts: NodeFacts
+    metadata: NodeMetadata
 
     @property
     def precedence(self) -> Precedence:
         """The age of the claim."""
-        return Precedence(self.boot.generation, self.incarnation)
+        return Precedence(self.generation.number, self.incarnation)
 
 
 class Suspect(Value, frozen=True, tag=6):

@@ -22,13 +22,13 @@ from random import Random
 
 from attrs import evolve, frozen
 
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.membership.claims import Claims
 from cluster.membership.events import (
     AdoptCluster,
     AdvertiseEpoch,
     ChangeEndpoint,
-    ChangeFacts,
+    ChangeMetadata,
     EpochSeen,
     ForceSync,
     ForeignCluster,
@@ -44,7 +44,6 @@ from cluster.membership.events import (
     ScaleSuspicions,
 )
 from cluster.membership.exchange import Exchange
-from cluster.membership.facts import NodeFacts
 from cluster.membership.local_node import LocalNode
 from cluster.membership.messages import (
     Ack,
@@ -62,6 +61,7 @@ from cluster.membership.messages import (
     SyncDigest,
     SyncStates,
 )
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.probing import Prober
 from cluster.membership.table import Member
@@ -94,8 +94,8 @@ class Swim:
         node: NodeId,
         endpoint: Endpoint,
         *,
-        boot: Boot,
-        facts: NodeFacts,
+        generation: Generation,
+        metadata: NodeMetadata,
         cluster: ClusterId | None,
         options: SwimOptions,
         rng: Random,
@@ -111,8 +111,8 @@ class Swim:
         self._local = local = LocalNode(
             node,
             endpoint,
-            boot=boot,
-            facts=facts,
+            generation=generation,
+            metadata=metadata,
             cluster=cluster,
             options=options,
             rng=rng,
@@ -143,8 +143,8 @@ class Swim:
                 self._claims.removed(node, seconds, core_now)
             case AdoptCluster(cluster):
                 self._adopt(cluster, core_now)
-            case ChangeFacts(facts):
-                self._local.member.facts = facts
+            case ChangeMetadata(metadata):
+                self._local.member.metadata = metadata
                 self._claims.renew(core_now)
             case ChangeEndpoint(endpoint):
                 self._local.member.endpoint = endpoint
@@ -187,7 +187,7 @@ class Swim:
     def start_of(self, node: NodeId) -> int | None:
         """Return the nonce of the boot that is held for a node; None for an unknown one."""
         member = self._local.table.get(node)
-        return None if member is None else member.boot.nonce
+        return None if member is None else member.generation.nonce
 
     def statistics(self) -> SwimStatistics:
         """Return the figures of this moment."""
@@ -334,7 +334,11 @@ class Swim:
         local.starts = starts
         for node, start in starts.items():
             member = local.table.get(node)
-            if member is not None and start not in (0, member.boot.nonce) and node != local.node:
+            if (
+                member is not None
+                and start not in (0, member.generation.nonce)
+                and node != local.node
+            ):
                 self._exchange.with_member(member, now)
 
     def _notice_foreign(

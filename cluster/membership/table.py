@@ -18,10 +18,10 @@ from random import Random
 
 from attrs import define
 
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId, Precedence
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId, Precedence
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import Alive, MemberStatus, Removed, SyncEntry
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.suspicion import Suspicion
 
 BUCKETS = 32
@@ -33,10 +33,10 @@ class Member:
 
     node: NodeId
     endpoint: Endpoint
-    boot: Boot
+    generation: Generation
     incarnation: int
     cluster: ClusterId | None
-    facts: NodeFacts
+    metadata: NodeMetadata
     status: MemberStatus
     changed_at: float
     suspicion: Suspicion | None = None
@@ -46,13 +46,18 @@ class Member:
     @property
     def precedence(self) -> Precedence:
         """The age of what is held."""
-        return Precedence(self.boot.generation, self.incarnation)
+        return Precedence(self.generation.number, self.incarnation)
 
     @property
     def claim(self) -> Alive:
         """What the node last said about itself."""
         return Alive(
-            self.node, self.endpoint, self.boot, self.incarnation, self.cluster, self.facts
+            self.node,
+            self.endpoint,
+            self.generation,
+            self.incarnation,
+            self.cluster,
+            self.metadata,
         )
 
     def view(self, paused_s: float) -> MemberView:
@@ -60,10 +65,10 @@ class Member:
         return MemberView(
             self.node,
             self.endpoint,
-            self.boot,
+            self.generation,
             self.incarnation,
             self.cluster,
-            self.facts,
+            self.metadata,
             self.status,
             self.changed_at + paused_s,
             self.is_met,
@@ -72,7 +77,7 @@ class Member:
     def digest(self) -> int:
         """Return a checksum of everything that must agree between tables."""
         status = MemberStatus.ALIVE if self.status.is_live else self.status
-        key = f"{self.node}/{status:d}/{self.boot.generation}/{self.incarnation}"
+        key = f"{self.node}/{status:d}/{self.generation.number}/{self.incarnation}"
         return row_hash(key)
 
 

@@ -14,7 +14,7 @@ from msgspec import Meta
 
 from cluster.encoding import EncodingError, Number, Value, decode
 from cluster.identity import NodeId
-from cluster.membership.facts import WEIGHT_MAX
+from cluster.membership.node_metadata import WEIGHT_MAX
 from cluster.metadata.values import (
     ConfigEpoch,
     MapMember,

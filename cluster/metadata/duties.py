@@ -108,17 +108,17 @@ class Duties:
 
 def member_of(view: MemberView) -> MapMember:
     """Return a member as it shows itself."""
-    facts = view.facts
+    metadata = view.metadata
     return MapMember(
         view.node,
         view.endpoint,
-        client_port=facts.client_port,
-        datacenter=facts.datacenter,
-        rack=facts.rack,
-        machine=facts.machine,
-        capacity_weight=facts.capacity_weight,
-        roles=facts.roles,
-        start=view.boot.nonce,
+        client_port=metadata.client_port,
+        datacenter=metadata.datacenter,
+        rack=metadata.rack,
+        machine=metadata.machine,
+        capacity_weight=metadata.capacity_weight,
+        roles=metadata.roles,
+        start=view.generation.nonce,
     )
 
 
@@ -133,7 +133,7 @@ def _updated(
         shown = member_of(view)
         if shown.start != member.start and not _is_next_start(member, view, status):
             continue
-        if member.with_facts_of(shown) != member:
+        if member.with_metadata_of(shown) != member:
             commands.append(UpdateMember(shown))
     return commands
 
@@ -145,4 +145,4 @@ def _is_next_start(member: MapMember, view: MemberView, status: RaftStatus) -> b
     """
     if member.is_set_back and status.configuration.is_voter(member.node):
         return False
-    return member.start in (0, view.facts.follows)
+    return member.start in (0, view.metadata.follows)

@@ -14,7 +14,7 @@ from cluster.identity import ClusterId, Endpoint, NodeId
 from cluster.journal.records import Record
 from cluster.membership.events import EpochSeen, MemberView
 from cluster.metadata.commands import MapCommand
-from cluster.metadata.values import ClusterMap, CommandResult, Genesis
+from cluster.metadata.values import ClusterMap, CommandResult, InitialCluster
 from cluster.transport.messages import (
     MapReply,
     MapRequest,
@@ -34,7 +34,7 @@ class Hold:
     Given again after a restart it changes nothing.
     """
 
-    genesis: Genesis
+    initial: InitialCluster
 
 
 @frozen

@@ -73,8 +73,8 @@ from cluster.raft.messages import (
 )
 from cluster.transport.messages import RaftMessage
 
-GENESIS_INDEX = 1
-GENESIS_TERM = 1
+INITIAL_INDEX = 1
+INITIAL_TERM = 1
 
 
 @frozen
@@ -117,8 +117,8 @@ def first_durable(
     cluster: ClusterId, voters: tuple[NodeId, ...], first: ClusterMap
 ) -> DurableGroup:
     """Return what every first voter of a cluster begins with."""
-    snapshot = Snapshot(GENESIS_INDEX, GENESIS_TERM, Configuration.of(*voters))
-    state = HardState(term=GENESIS_TERM, commit=GENESIS_INDEX)
+    snapshot = Snapshot(INITIAL_INDEX, INITIAL_TERM, Configuration.of(*voters))
+    state = HardState(term=INITIAL_TERM, commit=INITIAL_INDEX)
     return DurableGroup(cluster, snapshot, first, state)
 
 
@@ -148,7 +148,7 @@ class MetadataGroup:
         self.cluster = durable.cluster
         self.map = durable.map
         """The state machine: the map at the last applied entry; None before a first snapshot."""
-        self.is_formed = durable.snapshot.index > GENESIS_INDEX
+        self.is_formed = durable.snapshot.index > INITIAL_INDEX
         """Whether an entry of the log is known to be committed."""
         self.news: list[News] = []
         self.is_closed = False
@@ -216,7 +216,7 @@ class MetadataGroup:
         if isinstance(inner, ForwardedProposal | ReadRequest | ReadReply):
             return "kind"  # proposals have messages of their own, and nothing is read
         if isinstance(inner, AppendRequest):
-            if inner.previous_index < GENESIS_INDEX:
+            if inner.previous_index < INITIAL_INDEX:
                 return "index"  # no log begins with an entry that follows nothing
             # What is in the log must be applied one day, by every member.
             return "" if all(map(is_readable, inner.entries)) else "command"

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from cluster.identity import NodeId
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.metadata.values import ClusterMap
 from cluster.raft import Configuration
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
-from cluster.membership.facts import WEIGHT_MIN
+from cluster.membership.node_metadata import WEIGHT_MIN
 from cluster.metadata.commands import (
     AcceptOldCopy,
     AddMember,
@@ -66,7 +66,7 @@ def add_member(current: ClusterMap, command: AddMember) -> ClusterMap:
         return current
     require(len(current.members) < MEMBERS_MAX, f"there are {MEMBERS_MAX} members already")
     fresh = MapMember(given.node, given.endpoint, config_epoch=given.config_epoch)
-    return with_member(current, fresh.with_facts_of(given))
+    return with_member(current, fresh.with_metadata_of(given))
 
 
 def update_member(current: ClusterMap, command: UpdateMember) -> ClusterMap:
@@ -75,7 +75,7 @@ def update_member(current: ClusterMap, command: UpdateMember) -> ClusterMap:
     A member that moves to another datacenter keeps its places until the next plan.
     """
     member = known_member(current, command.member.node)
-    return with_member(current, member.with_facts_of(command.member))
+    return with_member(current, member.with_metadata_of(command.member))
 
 
 def set_member_state(current: ClusterMap, command: SetMemberState) -> ClusterMap:

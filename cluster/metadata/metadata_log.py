@@ -32,7 +32,6 @@ from cluster.metadata.answers import Answer, Answers
 from cluster.metadata.commands import ID_BITS, Proposal
 from cluster.metadata.duties import Duties
 from cluster.metadata.follower import MapFollower
-from cluster.metadata.genesis import genesis_map
 from cluster.metadata.group import (
     CommandApplied,
     MapAdvanced,
@@ -42,6 +41,7 @@ from cluster.metadata.group import (
     first_durable,
 )
 from cluster.metadata.held_map import HeldMap
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.known_voters import KnownVoters
 from cluster.metadata.leader_desk import LeaderDesk
 from cluster.metadata.options import MetadataOptions
@@ -210,19 +210,19 @@ class MetadataLog:
     # Events.
 
     def _hold(self, event: events.Hold, now: float) -> None:
-        genesis = event.genesis
-        cluster = genesis.identifier
+        initial = event.initial
+        cluster = initial.identifier
         if self.cluster not in (None, cluster):
             self._release(events.Release(), now)
         is_known = self._group is not None or cluster in self._past_votes
-        if is_known or self._node not in genesis.voters:
+        if is_known or self._node not in initial.voters:
             return
-        durable = first_durable(cluster, genesis.voters, genesis_map(genesis))
+        durable = first_durable(cluster, initial.voters, initial_map(initial))
         records = compacted(RecoveredMetadata(group=durable))
         group = self._start(durable, now)
         # Everything the group says is saved behind this, or says nothing about a vote.
         self._saves.add(records, _nothing, now=now)
-        if genesis.proposer == self._node and len(genesis.voters) > 1:
+        if initial.proposer == self._node and len(initial.voters) > 1:
             group.campaign(now)  # a voter alone does so anyway
 
     def _receive(self, event: events.MessageReceived, now: float) -> None:
@@ -326,7 +326,7 @@ class MetadataLog:
         self._members = {view.node: view for view in event.members}
         held = self._held.map
         if held is not None and any(
-            node in self._members and self._members[node].boot.nonce != member.start
+            node in self._members and self._members[node].generation.nonce != member.start
             for node, member in held.members.items()
         ):
             self._duties_at = now  # a node serves nothing until its start is in the map

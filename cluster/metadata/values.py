@@ -37,7 +37,7 @@ from msgspec.structs import force_setattr, replace
 
 from cluster.encoding import Number, Value, encode
 from cluster.identity import ClusterId, Endpoint, NodeId, Nonce
-from cluster.membership.facts import (
+from cluster.membership.node_metadata import (
     ALL_ROLES,
     Name,
     Port,
@@ -119,7 +119,7 @@ class MapMember(Value, frozen=True):
         """Whether it stores data at all."""
         return Role.STORAGE in self.roles
 
-    def with_facts_of(self, other: MapMember) -> MapMember:
+    def with_metadata_of(self, other: MapMember) -> MapMember:
         """Return this member with the endpoint and the facts of another value of the same node.
 
         State, epoch, chosen weight and whom it replicates are the map's and stay.
@@ -411,7 +411,7 @@ class Claim(Value, frozen=True):
     config_epoch: ConfigEpoch = 0
 
 
-class Genesis(Value, frozen=True):
+class InitialCluster(Value, frozen=True):
     """A proposed cluster.
 
     Attributes:

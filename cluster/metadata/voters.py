@@ -24,7 +24,7 @@ from typing import Union
 from attrs import field, frozen
 
 from cluster.identity import NodeId
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.metadata.values import ClusterMap, MemberState
 from cluster.raft import ChangeMembership, RaftStatus, TransferLeadership
 from cluster.raft.progress import ProgressState

@@ -71,7 +71,7 @@ class Datagrams:
         self._options = options
         self._monotonic = monotonic
         self._names: Names = NumericNames() if names is None else names
-        self._sealer = Sealer(self._key, identity.node, identity.boot)
+        self._sealer = Sealer(self._key, identity.node, identity.generation)
         self._opener = Opener(self._key, identity.node)
         self.on_datagram: Callable[[Endpoint, Opened], None] = lambda source, opened: None
         self._refusals = Refusals(options.log_interval_s)
@@ -79,7 +79,7 @@ class Datagrams:
 
     def renew(self, identity: PeerIdentity) -> None:
         """Go on as this node, which may be another one, or another life of it."""
-        self._sealer = Sealer(self._key, identity.node, identity.boot)
+        self._sealer = Sealer(self._key, identity.node, identity.generation)
         self._opener = Opener(self._key, identity.node)
 
     def send(self, endpoint: Endpoint, payload: bytes) -> bool:

@@ -200,7 +200,7 @@ class Handshake:
         elif theirs.cluster_name != ours.cluster_name:
             self.refuse(Refusal.CLUSTER_NAME, f"its cluster is called {theirs.cluster_name!r}")
         elif theirs.node == ours.node:
-            is_self = theirs.boot == ours.boot
+            is_self = theirs.generation == ours.generation
             self.refuse(Refusal.OWN_ID if is_self else Refusal.DUPLICATE_ID)
         else:
             self.peer, self.protocol, self._peer_hello = theirs, version, body

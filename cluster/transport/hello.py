@@ -18,9 +18,9 @@ from attrs import frozen
 from cluster.errors import ClusterError, OptionError
 from cluster.identity import (
     ID_BYTES,
-    Boot,
     ClusterId,
     Endpoint,
+    Generation,
     NodeId,
     id_from_bytes,
     id_to_bytes,
@@ -56,7 +56,7 @@ class PeerIdentity:
 
     cluster_name: str
     node: NodeId
-    boot: Boot
+    generation: Generation
     endpoint: Endpoint
     protocol_min: int = PROTOCOL_MIN
     protocol_max: int = PROTOCOL_MAX
@@ -101,8 +101,8 @@ def encode_hello(hello: Hello) -> bytes:
             bytes((HELLO, identity.protocol_min, identity.protocol_max)),
             encode_blob(identity.cluster_name.encode()),
             id_to_bytes(identity.node),
-            encode_varint(identity.boot.generation),
-            U64.pack(identity.boot.nonce),
+            encode_varint(identity.generation.number),
+            U64.pack(identity.generation.nonce),
             encode_blob(identity.endpoint.host.encode()),
             U16.pack(identity.endpoint.port),
             _NO_CLUSTER if identity.cluster is None else id_to_bytes(identity.cluster),
@@ -144,7 +144,7 @@ def _decode(data: bytes) -> Hello:
         PeerIdentity(
             name.decode(),
             NodeId(id_from_bytes(node)),
-            Boot(generation, U64.unpack(nonce)[0]),
+            Generation(generation, U64.unpack(nonce)[0]),
             Endpoint(host.decode(), port_number),
             protocol_min,
             protocol_max,

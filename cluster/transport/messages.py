@@ -24,7 +24,7 @@ from cluster.identity import ClusterId, NodeId
 from cluster.membership.messages import Packet
 from cluster.metadata.commands import Proposal
 from cluster.metadata.deltas import Delta
-from cluster.metadata.values import Claim, ClusterMap, Genesis
+from cluster.metadata.values import Claim, ClusterMap, InitialCluster
 from cluster.raft import Message
 from cluster.slots import SlotSet
 
@@ -97,7 +97,7 @@ class SlotKeysReply(msgspec.Struct, frozen=True, array_like=True, tag=5):
 # The birth of a cluster: 10 to 19.
 
 
-class GenesisCall(msgspec.Struct, frozen=True, array_like=True, tag=10):
+class ClaimsRequest(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """The node that is about to propose a genesis asks for claims."""
 
     call: int
@@ -112,23 +112,23 @@ class ClaimsReply(msgspec.Struct, frozen=True, array_like=True, tag=11):
     is_bound: bool
 
 
-class GenesisOffer(msgspec.Struct, frozen=True, array_like=True, tag=12):
+class BootstrapPrepare(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """A proposed genesis, and whom it leaves out.
 
     `left_out` are the ids of unformed nodes that the proposer is in contact with all the same.
     """
 
-    genesis: Genesis
+    initial: InitialCluster
     left_out: list[NodeId]
 
 
-class GenesisAccepted(msgspec.Struct, frozen=True, array_like=True, tag=13):
+class BootstrapPrepared(msgspec.Struct, frozen=True, array_like=True, tag=13):
     """It is durable here that this genesis, and no other, may hold."""
 
     cluster: ClusterId
 
 
-class GenesisRefused(msgspec.Struct, frozen=True, array_like=True, tag=14):
+class BootstrapRefused(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """This genesis is not accepted here, for a reason in words.
 
     `is_incomplete`: because the proposer has not heard yet of nodes that it should ask.
@@ -139,19 +139,19 @@ class GenesisRefused(msgspec.Struct, frozen=True, array_like=True, tag=14):
     is_incomplete: bool
 
 
-class GenesisHeld(msgspec.Struct, frozen=True, array_like=True, tag=15):
+class BootstrapCommit(msgspec.Struct, frozen=True, array_like=True, tag=15):
     """All voters accepted, and the proposer has made that durable."""
 
-    genesis: Genesis
+    initial: InitialCluster
 
 
-class GenesisDropped(msgspec.Struct, frozen=True, array_like=True, tag=16):
+class BootstrapAbort(msgspec.Struct, frozen=True, array_like=True, tag=16):
     """The sender will never hold this genesis."""
 
     cluster: ClusterId
 
 
-class GenesisQuery(msgspec.Struct, frozen=True, array_like=True, tag=17):
+class BootstrapQuery(msgspec.Struct, frozen=True, array_like=True, tag=17):
     """What became of this genesis? `is_proposer`: the receiver proposed it, and must know."""
 
     cluster: ClusterId
@@ -319,14 +319,14 @@ PeerMessage = Union[
     MapReply,
     SlotKeysRequest,
     SlotKeysReply,
-    GenesisCall,
+    ClaimsRequest,
     ClaimsReply,
-    GenesisOffer,
-    GenesisAccepted,
-    GenesisRefused,
-    GenesisHeld,
-    GenesisDropped,
-    GenesisQuery,
+    BootstrapPrepare,
+    BootstrapPrepared,
+    BootstrapRefused,
+    BootstrapCommit,
+    BootstrapAbort,
+    BootstrapQuery,
     NodeStateRequest,
     NodeStateReply,
     ClusterRecovered,

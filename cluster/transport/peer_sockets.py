@@ -388,7 +388,7 @@ class PeerSockets:
         peer = link.core.peer
         assert peer is not None, "up without a peer"
         link.state = LinkState.UP
-        link.node, link.endpoint, link.start = peer.node, peer.endpoint, peer.boot.nonce
+        link.node, link.endpoint, link.start = peer.node, peer.endpoint, peer.generation.nonce
         link.created_ms = self._wall_ms()
         link.up_at = link.used_at = now
         self._pending.pop(link, None)

@@ -22,7 +22,7 @@ from typing import Final
 
 from attrs import frozen
 
-from cluster.identity import ID_BYTES, Boot, NodeId, id_from_bytes, id_to_bytes
+from cluster.identity import ID_BYTES, Generation, NodeId, id_from_bytes, id_to_bytes
 from cluster.transport.messages import WireError
 from cluster.transport.replay_window import WINDOWS_MAX, ReplayWindows
 
@@ -54,10 +54,10 @@ class Opened:
 class Sealer:
     """Seals what one life of a node sends."""
 
-    def __init__(self, key: bytes, node: NodeId, boot: Boot) -> None:
+    def __init__(self, key: bytes, node: NodeId, generation: Generation) -> None:
         self._key = key
         self._sender = id_to_bytes(node)
-        self._nonce = boot.nonce.to_bytes(8, "big")
+        self._nonce = generation.nonce.to_bytes(8, "big")
         self._counter = 0
 
     def seal(self, payload: bytes) -> bytes:

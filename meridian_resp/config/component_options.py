@@ -5,10 +5,10 @@ from __future__ import annotations
 import ipaddress
 import socket
 
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.control.options import SEAL_BYTES, ControlOptions
 from cluster.identity import Endpoint, is_loopback, is_wildcard, parse_endpoint
-from cluster.membership.facts import TEXT_CHARACTERS_MAX, NodeFacts
+from cluster.membership.node_metadata import TEXT_CHARACTERS_MAX, NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.phi import PhiOptions
 from cluster.options import ClusterOptions, TlsFiles
@@ -88,7 +88,7 @@ def cluster_options(settings: Parameters) -> ClusterOptions:
         cluster_name=settings.cluster_name,
         secret=settings.cluster_secret,
         tls=_tls_files(settings),
-        facts=_node_facts(settings),
+        metadata=_node_metadata(settings),
         control=control,
         transport=TransportOptions(queue_bytes_max=settings.peer_queue_max_bytes),
     )
@@ -160,8 +160,8 @@ def announced_client_port(settings: Parameters) -> int:
     return settings.cluster_announce_port or settings.port
 
 
-def _node_facts(settings: Parameters) -> NodeFacts:
-    return NodeFacts(
+def _node_metadata(settings: Parameters) -> NodeMetadata:
+    return NodeMetadata(
         datacenter=settings.datacenter,
         rack=settings.rack,
         machine=settings.machine or socket.gethostname()[:TEXT_CHARACTERS_MAX],
@@ -190,7 +190,7 @@ def _control_options(settings: Parameters) -> ControlOptions:
         phi=PhiOptions(
             threshold_suspected=settings.phi_suspect, threshold_dead=settings.phi_threshold
         ),
-        birth=BirthOptions(
+        bootstrap=BootstrapOptions(
             replicas=settings.cluster_replicas, is_bootstrap=settings.cluster_bootstrap
         ),
         seeds=tuple(parse_endpoint(seed, gossip_port(settings)) for seed in settings.seeds),

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import attrs
 
-from cluster.membership.facts import ALL_ROLES, WEIGHT_MAX, WEIGHT_MIN, Role
+from cluster.membership.node_metadata import ALL_ROLES, WEIGHT_MAX, WEIGHT_MIN, Role
 from cluster.metadata.values import REPLICAS_MAX
 from meridian_resp.config.choices import (
     AppendFsync,

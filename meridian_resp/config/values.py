@@ -21,7 +21,7 @@ from decimal import Decimal
 from typing import Generic, TypeVar
 
 from cluster.identity import parse_endpoint
-from cluster.membership.facts import ALL_ROLES, TEXT_CHARACTERS_MAX, Role
+from cluster.membership.node_metadata import ALL_ROLES, TEXT_CHARACTERS_MAX, Role
 from meridian_resp.config.errors import ValueRefusedError
 
 Value = TypeVar("Value")

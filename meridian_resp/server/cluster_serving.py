@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from attrs import frozen
 
-from cluster.control.requests import ChangeFacts, ScaleSuspicions
+from cluster.control.requests import ChangeMetadata, ScaleSuspicions
 from cluster.membership.messages import MemberStatus
 from cluster.membership.phi import Level
 from cluster.redis_ids import to_redis_id
@@ -204,7 +204,7 @@ class ClusterServing:
 
     def _take_client_port(self) -> None:
         port = announced_client_port(self._settings)
-        self._port.request_nowait(ChangeFacts(client_port=port), lambda answer: None)
+        self._port.request_nowait(ChangeMetadata(client_port=port), lambda answer: None)
 
     # --- running ---
 

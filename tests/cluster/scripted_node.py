@@ -12,12 +12,12 @@ from attrs import define, field, frozen
 from cluster.control.heartbeats import PhiReading
 from cluster.control.inputs import Input
 from cluster.control.outputs import Output, Retire
-from cluster.identity import Boot, Endpoint, NodeId
+from cluster.identity import Endpoint, Generation, NodeId
 from cluster.journal.state_directory import OpenedState, open_state, renew_state
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
 from cluster.membership.membership_table import TableBatch
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.values import Claim, ClusterMap
 from cluster.metadata.views import SlotView
 from cluster.node import ClusterNode, NodeParts, peer_identity
@@ -46,7 +46,9 @@ OPTIONS = ClusterOptions(
 def view_of(node: NodeId, endpoint: Endpoint = PEER) -> MemberView:
     """An alive member."""
     alive = MemberStatus.ALIVE
-    return MemberView(node, endpoint, Boot(1, 1), 0, None, NodeFacts(), alive, changed_at=0.0)
+    return MemberView(
+        node, endpoint, Generation(1, 1), 0, None, NodeMetadata(), alive, changed_at=0.0
+    )
 
 
 @define(eq=False)

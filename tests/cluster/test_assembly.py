@@ -138,7 +138,7 @@ async def test_a_node_forms_a_cluster_and_remembers_it(tmp_path: Path) -> None:
             again = node.map()
             assert again is not None and again.cluster == formed.cluster
             (member,) = node.members()
-            assert member.boot.generation == 2
+            assert member.generation.number == 2
             await wait_until(lambda: batches(node) > 0)
     path = tmp_path / "cluster" / "membership.sqlite3"
     with contextlib.closing(sqlite3.connect(path)) as connection:

@@ -11,18 +11,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.encoding import NUMBER_MAX, EncodingError, decode, encode
-from cluster.identity import COUNTER_MAX, Boot, Endpoint, NodeId
-from cluster.membership.facts import NodeFacts
+from cluster.identity import COUNTER_MAX, Endpoint, Generation, NodeId
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import Proposal, SetSetting
 from cluster.metadata.deltas import Delta
-from cluster.metadata.values import DIGEST_BYTES, Claim, ClusterMap, Genesis
+from cluster.metadata.values import DIGEST_BYTES, Claim, ClusterMap, InitialCluster
 from cluster.raft import Configuration, Entry, EntryKind, Message
 from cluster.raft.messages import Heartbeat
 from cluster.slots import SlotSet
 from tests.cluster.metadata.maps import (
     apply,
     first_map,
-    genesis_of,
+    initial_of,
     member,
     node_id,
     run,
@@ -56,10 +56,10 @@ def test_equal_maps_have_equal_bytes(seed: int) -> None:
 def test_a_proposed_cluster_survives_its_bytes() -> None:
     """With claims and settings."""
     claims = Claim(node_id(0), SlotSet.parse("0-5 9"), 3), Claim(node_id(1), SlotSet())
-    genesis = msgspec.structs.replace(
-        genesis_of([member(0), member(1)], *claims), replicas=2, settings={"b": "1", "a": "2"}
+    initial = msgspec.structs.replace(
+        initial_of([member(0), member(1)], *claims), replicas=2, settings={"b": "1", "a": "2"}
     )
-    assert decode(encode(genesis), Genesis) == genesis
+    assert decode(encode(initial), InitialCluster) == initial
 
 
 def test_the_digest_is_of_what_followers_hold() -> None:
@@ -92,7 +92,7 @@ def test_damaged_bytes_are_refused_or_give_a_value(data: st.DataObject) -> None:
 @given(st.binary(max_size=40))
 def test_garbage_is_refused(garbage: bytes) -> None:
     """By one error."""
-    for kind in (ClusterMap, Proposal, Genesis, Delta):
+    for kind in (ClusterMap, Proposal, InitialCluster, Delta):
         with pytest.raises(EncodingError):
             decode(garbage, kind)
 
@@ -103,10 +103,10 @@ _HEARTBEAT = Heartbeat(source=node_id(0), target=node_id(1), term=1, commit=0, r
 @pytest.mark.parametrize(
     ("data", "kind", "reason"),
     [
-        (encode([1, 2, 3]), Boot, "at most length 2"),
-        (encode([COUNTER_MAX, 1]), Boot, "<="),
-        (encode(NodeFacts(capacity_weight=0.0)), NodeFacts, ">= 0.001"),
-        (encode(NodeFacts(rack="r" * 65)), NodeFacts, "length <= 64"),
+        (encode([1, 2, 3]), Generation, "at most length 2"),
+        (encode([COUNTER_MAX, 1]), Generation, "<="),
+        (encode(NodeMetadata(capacity_weight=0.0)), NodeMetadata, ">= 0.001"),
+        (encode(NodeMetadata(rack="r" * 65)), NodeMetadata, "length <= 64"),
         (encode(["", 7400]), Endpoint, "length >= 1"),
         (encode(["host", 0]), Endpoint, ">= 1"),
         (encode([b"short"]), list[NodeId], "an id of 5 bytes"),
@@ -132,6 +132,6 @@ def test_wrong_values_are_refused_by_name(data: bytes, kind: Any, reason: str) -
 
 def test_a_cluster_that_cannot_exist_is_refused() -> None:
     """A proposer that does not belong to it."""
-    data = encode(genesis_of([member(0)])).replace(encode(node_id(0)), encode(node_id(7)), 1)
+    data = encode(initial_of([member(0)])).replace(encode(node_id(0)), encode(node_id(7)), 1)
     with pytest.raises(EncodingError, match="no cluster can be made"):
-        decode(data, Genesis)
+        decode(data, InitialCluster)

@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.identity import (
-    Boot,
     Endpoint,
+    Generation,
     Precedence,
-    first_boot,
+    first_generation,
     id_from_bytes,
     id_to_bytes,
     new_id,
@@ -71,12 +71,12 @@ def test_wrong_endpoints_are_refused(text: str) -> None:
 
 def test_a_restart_counts_and_draws_a_nonce() -> None:
     """Two restarts of copies of one directory have one generation and different nonces."""
-    boot = first_boot(Random(1))
-    one, other = boot.next(Random(2)), boot.next(Random(3))
-    assert boot.generation == 1
-    assert 2 == one.generation == other.generation
+    generation = first_generation(Random(1))
+    one, other = generation.next(Random(2)), generation.next(Random(3))
+    assert generation.number == 1
+    assert 2 == one.number == other.number
     assert one != other
-    assert one == Boot(2, one.nonce)
+    assert one == Generation(2, one.nonce)
 
 
 def test_a_later_life_beats_any_incarnation() -> None:

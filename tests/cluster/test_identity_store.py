@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from cluster.identity import Boot, NodeId
+from cluster.identity import Generation, NodeId
 from cluster.identity_store import (
     Identity,
     decode_identity,
@@ -22,12 +22,12 @@ from tests.harness.failing_files import FailWhile, crash_at
 from tests.tidy.sources import ROOT
 
 NODE = NodeId("01234567-89ab-4cde-8f01-23456789abcd")
-THIRD_LIFE = Identity(NODE, Boot(3, 0x1122334455667788))
+THIRD_LIFE = Identity(NODE, Generation(3, 0x1122334455667788))
 
 
 def test_round_trip() -> None:
     """What is written is read, up to the largest numbers."""
-    for identity in (THIRD_LIFE, Identity(NODE, Boot((1 << 63) - 1, (1 << 64) - 1))):
+    for identity in (THIRD_LIFE, Identity(NODE, Generation((1 << 63) - 1, (1 << 64) - 1))):
         assert decode_identity(encode_identity(identity)) == identity
 
 
@@ -70,9 +70,9 @@ def test_a_restart_keeps_the_id_and_counts() -> None:
     files, rng = CrashableFileSystem(), Random(1)
     first = load_identity(files, rng)
     second = load_identity(files, rng)
-    assert first.boot.generation == 1
+    assert first.generation.number == 1
     assert second.node == first.node
-    assert second.boot.generation == 2 and second.boot.nonce != first.boot.nonce
+    assert second.generation.number == 2 and second.generation.nonce != first.generation.nonce
     assert read_identity(files) == second
 
 
@@ -82,8 +82,8 @@ def test_clones_differ_by_their_nonces() -> None:
     load_identity(files, Random(1))
     copies = [files.crash_clone(Random(1), "kept") for _ in range(2)]
     one, other = (load_identity(copy, Random(seed)) for seed, copy in enumerate(copies))
-    assert (one.node, one.boot.generation) == (other.node, other.boot.generation)
-    assert one.boot.nonce != other.boot.nonce
+    assert (one.node, one.generation.number) == (other.node, other.generation.number)
+    assert one.generation.nonce != other.generation.nonce
 
 
 def test_a_life_begins_when_it_is_durable() -> None:
@@ -94,7 +94,7 @@ def test_a_life_begins_when_it_is_durable() -> None:
     with pytest.raises(OSError, match="Input/output"):
         load_identity(files, rng)
     fault.active = False
-    assert load_identity(files, rng).boot.generation == 2
+    assert load_identity(files, rng).generation.number == 2
 
 
 def test_no_boot_is_used_twice() -> None:
@@ -110,6 +110,8 @@ def test_no_boot_is_used_twice() -> None:
             files.on_call = None
         for mode in MODES:
             found = load_identity(files.crash_clone(Random(number), mode), Random(number + 1))
-            boots = [identity.boot.generation for identity in used if identity.node == found.node]
-            assert found.boot.generation > max(boots, default=0)
+            boots = [
+                identity.generation.number for identity in used if identity.node == found.node
+            ]
+            assert found.generation.number > max(boots, default=0)
             assert boots or not used, f"call {number}, {mode}: the id was forgotten"

@@ -8,10 +8,10 @@ from cluster.control.inputs import Asked, DatagramReceived, LinkFailed, MessageR
 from cluster.control.requests import Form
 from cluster.identity import ClusterId, Endpoint, NodeId
 from cluster.inbox import Inbox
-from cluster.transport.messages import GenesisRefused, NodeStateRequest, PeerMessage
+from cluster.transport.messages import BootstrapRefused, NodeStateRequest, PeerMessage
 
 PEER = Endpoint("127.0.0.1", 7400)
-LONG = GenesisRefused(ClusterId("0" * 8 + "-0000-4000-8000-" + "0" * 12), "x" * 6000, False)
+LONG = BootstrapRefused(ClusterId("0" * 8 + "-0000-4000-8000-" + "0" * 12), "x" * 6000, False)
 
 
 def make(*, count_max: int = 3, bytes_max: int = 10_000) -> Inbox:

@@ -10,11 +10,11 @@ import pytest
 import trio
 from attrs import define, evolve, field, frozen
 
-from cluster.identity import Boot, Endpoint, NodeId
+from cluster.identity import Endpoint, Generation, NodeId
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
 from cluster.membership.membership_table import TableBatch
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership_writer import MembershipWriter, Reading
 from storage.blocking import run_inline
 from tests.harness.slow_thread import SlowThread
@@ -26,7 +26,9 @@ WALL_MS = 1_700_000_000_000
 def view_of(node: NodeId, status: MemberStatus = MemberStatus.ALIVE) -> MemberView:
     """What is held about a node."""
     endpoint = Endpoint("127.0.0.1", 7400)
-    return MemberView(node, endpoint, Boot(1, 1), 0, None, NodeFacts(), status, changed_at=0.0)
+    return MemberView(
+        node, endpoint, Generation(1, 1), 0, None, NodeMetadata(), status, changed_at=0.0
+    )
 
 
 @define

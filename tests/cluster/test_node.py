@@ -30,12 +30,12 @@ from cluster.control.requests import (
     RequestRefused,
 )
 from cluster.errors import ClusterStopped
-from cluster.identity import Boot, ClusterId, Endpoint
+from cluster.identity import ClusterId, Endpoint, Generation
 from cluster.journal.records import Record, RecordKind
 from cluster.journal.state_directory import open_state
 from cluster.membership.messages import MemberStatus
-from cluster.metadata.genesis import genesis_map
-from cluster.metadata.values import ClusterMap, Genesis, MapMember
+from cluster.metadata.initial_map import initial_map
+from cluster.metadata.values import ClusterMap, InitialCluster, MapMember
 from cluster.metadata.views import SlotView
 from cluster.options import ShellOptions
 from cluster.transport.hello import PeerIdentity
@@ -64,7 +64,7 @@ def sealed(payload: bytes) -> Opened:
 
 
 DISK_S = 0.01
-OPTIONS_IDENTITY = PeerIdentity(OPTIONS.cluster_name, PEER_ID, Boot(1, 1), OWN)
+OPTIONS_IDENTITY = PeerIdentity(OPTIONS.cluster_name, PEER_ID, Generation(1, 1), OWN)
 
 
 @pytest.fixture
@@ -88,7 +88,7 @@ def make_map(desk: ScriptedNode) -> ClusterMap:
     """A map with this node in it."""
     own = desk.node.own_id
     member = MapMember(own, OWN)
-    return genesis_map(Genesis(ClusterId(own), own, (own,), (member,)))
+    return initial_map(InitialCluster(ClusterId(own), own, (own,), (member,)))
 
 
 async def test_what_is_durable_before_it_is_sent(
@@ -429,8 +429,8 @@ async def test_beginning_anew(desk: ScriptedNode, autojump_clock: trio.testing.M
     assert own != former
     assert desk.plane is not former_plane
     assert desk.plane.state.records == (left,)
-    boot = desk.plane.state.identity.boot
-    assert desk.peers.identity == evolve(OPTIONS_IDENTITY, node=own, boot=boot)
+    generation = desk.plane.state.identity.generation
+    assert desk.peers.identity == evolve(OPTIONS_IDENTITY, node=own, generation=generation)
     assert desk.datagrams.identity.node == own
     assert former in desk.table.batches[-1].removed
     desk.say(outputs.Save(1, (VOTE,)))

@@ -22,10 +22,10 @@ from cluster.control.requests import (
     Request,
     RequestRefused,
 )
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.phi import Level
 from cluster.metadata.status import MetadataStatus
 from cluster.metadata.values import Claim, ClusterMap, MapMember, MapPartition
@@ -100,10 +100,10 @@ def member(number: int, status: MemberStatus = MemberStatus.ALIVE) -> MemberView
     return MemberView(
         node_id(number),
         gossip_endpoint(number),
-        Boot(1, number),
+        Generation(1, number),
         0,
         CLUSTER,
-        NodeFacts(client_port=client_port(number)),
+        NodeMetadata(client_port=client_port(number)),
         status,
         0.0,
     )

@@ -17,10 +17,10 @@ from random import Random
 
 from attrs import evolve
 
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId, new_id
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId, new_id
 from cluster.transport.hello import PeerIdentity
 from cluster.transport.link import Link
-from cluster.transport.messages import GenesisCall, PeerMessage
+from cluster.transport.messages import ClaimsRequest, PeerMessage
 from cluster.transport.options import TransportOptions
 from cluster.transport.peer_sockets import PeerSockets
 from cluster.transport.poller import Connection, Names, PeerListener
@@ -174,7 +174,7 @@ def identity_of(seed: int, **changes: object) -> PeerIdentity:
     identity = PeerIdentity(
         "test",
         NodeId(new_id(Random(seed))),
-        Boot(1, 1000 + seed),
+        Generation(1, 1000 + seed),
         Endpoint(f"10.0.0.{seed}", PORT),
         cluster=ClusterId(new_id(Random(99))),
     )
@@ -327,14 +327,14 @@ class PeerGroup:
 
 def numbers(node: PeerNode) -> list[int]:
     """The numbers of the genesis calls that a node was sent, in order."""
-    return [m.call for _, m in node.received if isinstance(m, GenesisCall)]
+    return [m.call for _, m in node.received if isinstance(m, ClaimsRequest)]
 
 
 def joined(options: TransportOptions | None = None) -> tuple[PeerGroup, PeerNode, PeerNode]:
     """Two nodes, the first with a link to the second."""
     group = PeerGroup(2, options)
     first, second = group.nodes
-    assert first.peers.send(second.endpoint, GenesisCall(1))
+    assert first.peers.send(second.endpoint, ClaimsRequest(1))
     group.run()
     assert numbers(second) == [1]
     return group, first, second

@@ -18,15 +18,15 @@ import msgspec
 from cluster.identity import ClusterId, NodeId, id_from_bytes
 from cluster.metadata.commands import Proposal, SetSetting
 from cluster.metadata.deltas import Delta
-from cluster.metadata.genesis import genesis_map
-from cluster.metadata.values import Claim, ClusterMap, Genesis
+from cluster.metadata.initial_map import initial_map
+from cluster.metadata.values import Claim, ClusterMap, InitialCluster
 from cluster.slots import SlotSet
 from cluster.transport.frames import encode_frame
 from cluster.transport.handshake import Handshake
 from cluster.transport.hello import PROTOCOL_MAX
 from cluster.transport.messages import PeerMessage, encode_message
 from cluster.transport.seal import Sealer, seal_key
-from tests.cluster.metadata.maps import genesis_of, member, node_id
+from tests.cluster.metadata.maps import initial_of, member, node_id
 from tests.harness.memory_peers import identity_of
 
 _ROOT = Path(__file__).resolve().parents[2]
@@ -99,7 +99,7 @@ def captures() -> list[tuple[str, bytes]]:
         for message in samples()
     ]
     identity = identity_of(1)
-    sealer = Sealer(seal_key(identity.cluster_name, SECRET), identity.node, identity.boot)
+    sealer = Sealer(seal_key(identity.cluster_name, SECRET), identity.node, identity.generation)
     return [*found, ("datagram", sealer.seal(PAYLOAD))]
 
 
@@ -161,12 +161,12 @@ def _sample(hint: Any, number: int) -> object:
 @cache
 def _examples() -> dict[Any, object]:
     """Values whose parts must fit together."""
-    genesis = genesis_of([member(1)], Claim(node_id(1), SlotSet.of([5]), 1))
+    initial = initial_of([member(1)], Claim(node_id(1), SlotSet.of([5]), 1))
     proposal = Proposal(7, SetSetting("a", "b"))
     return {
         SlotSet: SlotSet.parse("0-5 9"),
-        Genesis: genesis,
-        ClusterMap: genesis_map(genesis),
+        InitialCluster: initial,
+        ClusterMap: initial_map(initial),
         Proposal: proposal,
         Delta: Delta(1, 2, (proposal,), b"d" * 16),
     }

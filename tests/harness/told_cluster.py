@@ -21,10 +21,10 @@ from cluster.control.requests import (
     RequestRefused,
 )
 from cluster.control.statistics import ControlStatistics
-from cluster.identity import Boot, Endpoint, NodeId
+from cluster.identity import Endpoint, Generation, NodeId
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.swim import SwimStatistics
 from cluster.metadata.status import MetadataStatus
 from cluster.metadata.values import Claim, ClusterMap, MapMember
@@ -190,7 +190,7 @@ class ToldCluster:
 
 def view_of(member: MapMember, status: MemberStatus = MemberStatus.ALIVE) -> MemberView:
     """What membership holds about a member of a map."""
-    facts = NodeFacts(
+    metadata = NodeMetadata(
         datacenter=member.datacenter,
         rack=member.rack,
         machine=member.machine,
@@ -199,7 +199,9 @@ def view_of(member: MapMember, status: MemberStatus = MemberStatus.ALIVE) -> Mem
         client_port=member.client_port,
         software_version="1.2.3",
     )
-    return MemberView(member.node, member.endpoint, Boot(2, 7), 5, None, facts, status, 0.0)
+    return MemberView(
+        member.node, member.endpoint, Generation(2, 7), 5, None, metadata, status, 0.0
+    )
 
 
 def told_cluster(current: ClusterMap, *dead: NodeId) -> ToldCluster:

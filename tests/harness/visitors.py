@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from random import Random
 
-from cluster.identity import Boot, Endpoint, NodeId
+from cluster.identity import Endpoint, Generation, NodeId
 from cluster.transport.handshake import Handshake
 from cluster.transport.hello import CHALLENGE_BYTES, PeerIdentity
 from cluster.transport.link_core import LinkCore
@@ -19,16 +19,16 @@ class Visitor:
     """One process that has made a link to a node, and can send it datagrams."""
 
     def __init__(self, port: int, node: NodeId, start: int, rng: Random) -> None:
-        boot = Boot(1 + rng.getrandbits(8), start)
+        generation = Generation(1 + rng.getrandbits(8), start)
         name, secret = "meridian", b""
-        identity = PeerIdentity(name, node, boot, Endpoint("127.0.0.1", 1))
+        identity = PeerIdentity(name, node, generation, Endpoint("127.0.0.1", 1))
         challenge = rng.randbytes(CHALLENGE_BYTES)
         handshake = Handshake(identity, secret, is_outgoing=True, challenge=challenge)
         self._core = LinkCore(handshake, tls=None, queue_bytes_max=1 << 26)
         self._target = ("127.0.0.1", port)
         self._link = socket.create_connection(self._target, _TIMEOUT_S)
         self._datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self._sealer = Sealer(seal_key(name, secret), node, boot)
+        self._sealer = Sealer(seal_key(name, secret), node, generation)
         while not self._core.is_up:
             self._link.sendall(self._core.take(1 << 20))
             data = self._link.recv(1 << 16)

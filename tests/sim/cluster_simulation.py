@@ -87,7 +87,7 @@ class Simulation:
         workloads = Workloads(world, faults, self.options)
         nemeses.begin()
         workloads.begin()
-        self._watch_birth()
+        self._watch_bootstrap()
         network.run_until(faults.duration_s)
         nemeses.end()
         workloads.end()
@@ -147,12 +147,12 @@ class Simulation:
         if self.network.now < self.faults.duration_s + self.faults.settle_s / 2:
             self.network.after(5.0, partial(self._introduce_again, one, other))
 
-    def _watch_birth(self) -> None:
+    def _watch_bootstrap(self) -> None:
         machines = self._first
         if all(m.map is not None or m.process is None for m in machines):
             self.formed_s = self.network.now
             return
-        self.network.after(0.1, self._watch_birth)
+        self.network.after(0.1, self._watch_bootstrap)
 
 
 def run_seed(seed: int, name: str) -> Outcome:

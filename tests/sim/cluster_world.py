@@ -23,7 +23,7 @@ from cluster.identity import Endpoint, NodeId
 from cluster.journal.journal import Journal
 from cluster.journal.records import RecordKind
 from cluster.journal.state_directory import OpenedState, open_state, renew_state
-from cluster.membership.facts import NodeFacts
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.values import ClusterMap, is_write_held
 from cluster.metadata.views import SlotView
 from cluster.slots import SlotSet
@@ -115,7 +115,7 @@ class SimulatedMachine:
 
     name: str
     port: Port
-    facts: NodeFacts
+    metadata: NodeMetadata
     options: ControlOptions
     rng: Random
     disk: CrashableFileSystem = field(factory=CrashableFileSystem)
@@ -153,7 +153,11 @@ class World:
     # Machines.
 
     def add(
-        self, options: ControlOptions, *, clock_rate: float = 1.0, facts: NodeFacts | None = None
+        self,
+        options: ControlOptions,
+        *,
+        clock_rate: float = 1.0,
+        metadata: NodeMetadata | None = None,
     ) -> SimulatedMachine:
         """Put a fresh machine there and start its process."""
         number = len(self.machines) + 1
@@ -162,7 +166,7 @@ class World:
         machine = self.machines[name] = SimulatedMachine(
             name,
             self.network.add(endpoint),
-            facts or NodeFacts(machine=name),
+            metadata or NodeMetadata(machine=name),
             options,
             Random(self.random.getrandbits(64)),
             clock_rate=clock_rate,
@@ -180,7 +184,7 @@ class World:
         plane = ControlPlane(
             identity=state.identity,
             endpoint=machine.port.endpoint,
-            facts=machine.facts,
+            metadata=machine.metadata,
             recovered=state.records,
             options=machine.options,
             data=machine.data,
@@ -188,7 +192,7 @@ class World:
             now=self.local(machine),
         )
         machine.process = Process(
-            plane, state.journal, state.identity.node, state.identity.boot.nonce
+            plane, state.journal, state.identity.node, state.identity.generation.nonce
         )
         machine.node = state.identity.node
         machine.port.is_up = True

@@ -19,12 +19,20 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from cluster.encoding import encode
-from cluster.identity import COUNTER_MAX, Boot, ClusterId, Endpoint, NodeId, Precedence, new_id
+from cluster.identity import (
+    COUNTER_MAX,
+    ClusterId,
+    Endpoint,
+    Generation,
+    NodeId,
+    Precedence,
+    new_id,
+)
 from cluster.membership import messages as gossip
-from cluster.membership.facts import NodeFacts
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import AddMember, Proposal, RemoveMember, SetSetting
 from cluster.metadata.deltas import Delta
-from cluster.metadata.values import Claim, ClusterMap, Genesis, MapMember
+from cluster.metadata.values import Claim, ClusterMap, InitialCluster, MapMember
 from cluster.raft import Configuration, Entry, EntryKind, Snapshot
 from cluster.raft import messages as raft
 from cluster.slots import SlotSet
@@ -139,7 +147,7 @@ class Forger:
             "cluster": lambda: ClusterId(rng.choice((known.map.cluster, *self._others[:2]))),
             "message": lambda: self._raft(self._source, self._term()),
             "packet": lambda: self._packet(self._source),
-            "genesis": self._genesis,
+            "initial": self._initial,
             "proposal": self._proposal,
             "claim": lambda: Claim(self._node(), self._slots(), 1),
             "map": self._map,
@@ -198,12 +206,12 @@ class Forger:
         epoch = self._known.map.epoch
         return Delta(epoch, epoch + 1, (self._proposal(),), self._rng.randbytes(16))
 
-    def _genesis(self) -> Genesis:
+    def _initial(self) -> InitialCluster:
         node, target = self._source, self._known.target
         nodes = self._rng.choice(((node,), tuple({node, target})))
         members = tuple(MapMember(each, self._endpoint()) for each in sorted(nodes))
         cluster = ClusterId(self._rng.choice(self._others))
-        return Genesis(cluster, node, (node,), members)
+        return InitialCluster(cluster, node, (node,), members)
 
     def _proposal(self) -> Proposal:
         rng = self._rng
@@ -303,6 +311,6 @@ class Forger:
     def _alive(self, node: NodeId) -> gossip.Alive:
         rng = self._rng
         cluster = rng.choice((self._known.map.cluster, None, self._others[0]))
-        boot = Boot(self._counter(), rng.getrandbits(64))
-        facts = NodeFacts(machine="forged", follows=rng.choice((0, rng.getrandbits(64))))
-        return gossip.Alive(node, self._endpoint(), boot, self._counter(), cluster, facts)
+        generation = Generation(self._counter(), rng.getrandbits(64))
+        metadata = NodeMetadata(machine="forged", follows=rng.choice((0, rng.getrandbits(64))))
+        return gossip.Alive(node, self._endpoint(), generation, self._counter(), cluster, metadata)

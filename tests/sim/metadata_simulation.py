@@ -19,7 +19,7 @@ from cluster.metadata.events import Hold, Propose
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.values import MemberState
 from cluster.metadata.voters import able_members, voters_wanted
-from tests.sim.metadata_world import MetadataWorld, NetworkOptions, SimulatedNode, genesis_of
+from tests.sim.metadata_world import MetadataWorld, NetworkOptions, SimulatedNode, initial_of
 from tests.sim.raft_checkers import Violation
 from tests.sim.seeds import play_seeds
 
@@ -45,7 +45,7 @@ class MetadataSimulation:
         voters = 1 if members < 3 else 3 if members < 7 else 5
         for number in range(1, self.count + 1):
             self.world.add(number)
-        self.genesis = genesis_of(voters, members)
+        self.initial = initial_of(voters, members)
         self.is_trouble = True
         self.kills = 0
         self._values = 0
@@ -59,7 +59,7 @@ class MetadataSimulation:
             AssertionError: an invariant inside was.
         """
         world = self.world
-        world.hold(self.genesis)
+        world.hold(self.initial)
         world.after(0.1, world.gossip)
         world.after(0.5, self._work)
         world.after(self.random.uniform(0.5, 5.0), self._strike)
@@ -133,8 +133,8 @@ class MetadataSimulation:
 
     def _hold_again(self, node: SimulatedNode) -> None:
         """A genesis that holds is durable with the birth of the cluster, which tells it again."""
-        if node.node in self.genesis.voters and node.log and node.log.map is None:
-            self.world.tell(node, Hold(self.genesis))
+        if node.node in self.initial.voters and node.log and node.log.map is None:
+            self.world.tell(node, Hold(self.initial))
 
     # The end.
 

@@ -15,11 +15,11 @@ from random import Random
 
 import attrs
 
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.journal.records import Record, RecordKind
 from cluster.membership.events import EpochSeen, MemberView
-from cluster.membership.facts import NodeFacts, Role
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata, Role
 from cluster.metadata.events import (
     Formed,
     Hold,
@@ -39,7 +39,7 @@ from cluster.metadata.events import (
 from cluster.metadata.metadata_log import MetadataLog
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.records import RecordFold, recover
-from cluster.metadata.values import ClusterMap, Genesis, MapMember
+from cluster.metadata.values import ClusterMap, InitialCluster, MapMember
 from tests.sim.metadata_checkers import MetadataCheckers
 from tests.sim.virtual_time import VirtualTime
 
@@ -57,19 +57,19 @@ def endpoint_of(node: NodeId) -> Endpoint:
     return Endpoint(f"10.0.0.{int(node[-6:], 16)}", 7402)
 
 
-def facts_of(node: NodeId) -> NodeFacts:
+def metadata_of(node: NodeId) -> NodeMetadata:
     """What a numbered node says of itself; each stands in a machine of its own."""
-    return NodeFacts(machine=f"m{node[-2:]}", roles=ROLES)
+    return NodeMetadata(machine=f"m{node[-2:]}", roles=ROLES)
 
 
 #: Which start of a node it is plays no part here.
 START = 1
 
 
-def genesis_of(voters: int, members: int) -> Genesis:
+def initial_of(voters: int, members: int) -> InitialCluster:
     """A genesis of the first nodes, without partitions."""
     nodes = [node_id(number) for number in range(1, members + 1)]
-    return Genesis(
+    return InitialCluster(
         CLUSTER,
         nodes[0],
         tuple(nodes[:voters]),
@@ -99,7 +99,7 @@ class SimulatedNode:
     saving: deque[Save] = attrs.field(factory=deque)
     written: RecordFold = attrs.field(factory=RecordFold)
     log: MetadataLog | None = None
-    boot: int = 0
+    generation: int = 0
     changed_at: float = 0.0
     wake_at: float | None = None
     is_formed: bool = False
@@ -132,7 +132,7 @@ class MetadataWorld(VirtualTime):
     def start(self, node: SimulatedNode) -> None:
         """Start the process from its journal."""
         assert node.log is None
-        node.boot += 1
+        node.generation += 1
         node.changed_at = self.now
         node.written = RecordFold(recover(node.journal))
         node.log = MetadataLog(
@@ -170,11 +170,11 @@ class MetadataWorld(VirtualTime):
             node.log.handle(event, self.now)
             self._act(node)
 
-    def hold(self, genesis: Genesis) -> None:
+    def hold(self, initial: InitialCluster) -> None:
         """Let a genesis hold on all its voters, on each a little later."""
-        for voter in genesis.voters:
+        for voter in initial.voters:
             node = self.nodes[voter]
-            self.after(self.random.uniform(0, 0.5), partial(self.tell, node, Hold(genesis)))
+            self.after(self.random.uniform(0, 0.5), partial(self.tell, node, Hold(initial)))
 
     def propose(self, node: SimulatedNode, propose: Callable[[int], Propose]) -> int:
         """Let a node propose something; return the token."""
@@ -228,10 +228,10 @@ class MetadataWorld(VirtualTime):
         return MemberView(
             node.node,
             endpoint_of(node.node),
-            Boot(max(node.boot, 1), START),
+            Generation(max(node.generation, 1), START),
             0,
             held.cluster if held is not None else None,
-            facts_of(node.node),
+            metadata_of(node.node),
             MemberStatus.ALIVE if node.log is not None else MemberStatus.DEAD,
             node.changed_at,
         )
@@ -273,10 +273,10 @@ class MetadataWorld(VirtualTime):
 
     def _start_saving(self, node: SimulatedNode) -> None:
         delay = self.random.uniform(0.0005, self.network.disk_delay_max_s)
-        self.after(delay, partial(self._finish_saving, node, node.boot))
+        self.after(delay, partial(self._finish_saving, node, node.generation))
 
-    def _finish_saving(self, node: SimulatedNode, boot: int) -> None:
-        if node.boot != boot or node.log is None:
+    def _finish_saving(self, node: SimulatedNode, generation: int) -> None:
+        if node.generation != generation or node.log is None:
             return
         save = node.saving.popleft()
         node.journal += save.records
@@ -292,10 +292,10 @@ class MetadataWorld(VirtualTime):
         if node.wake_at is not None and self.now < node.wake_at <= due:
             return
         node.wake_at = due
-        self.after(due - self.now + 1e-9, partial(self._look, node, node.boot))
+        self.after(due - self.now + 1e-9, partial(self._look, node, node.generation))
 
-    def _look(self, node: SimulatedNode, boot: int) -> None:
-        if node.boot != boot or node.log is None:
+    def _look(self, node: SimulatedNode, generation: int) -> None:
+        if node.generation != generation or node.log is None:
             return
         node.wake_at = None
         node.log.on_deadline(self.now)

@@ -12,7 +12,7 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
-from cluster.membership.events import ChangeFacts, MemberChanged
+from cluster.membership.events import ChangeMetadata, MemberChanged
 from cluster.membership.messages import MemberStatus
 from cluster.membership.options import SwimOptions
 from tests.sim.swim_network import NetworkOptions
@@ -80,17 +80,17 @@ def measure_spread(world: World, origin: Node) -> Spread:
     """Let a node change its facts and see when the others know."""
     began = world.now
     heard: list[float] = []
-    facts = origin.core.member(origin.node)
-    assert facts is not None, origin.node
-    wanted = replace(facts.facts, software_version=f"0.1.{world.rng.randrange(10**6)}")
+    metadata = origin.core.member(origin.node)
+    assert metadata is not None, origin.node
+    wanted = replace(metadata.metadata, software_version=f"0.1.{world.rng.randrange(10**6)}")
 
     def watch(node: Node, change: MemberChanged) -> None:
-        if change.member.node == origin.node and change.member.facts == wanted:
+        if change.member.node == origin.node and change.member.metadata == wanted:
             heard.append(world.now - began)
 
     others = len(world.up()) - 1
     world.watch = watch
-    world.put(origin, ChangeFacts(wanted))
+    world.put(origin, ChangeMetadata(wanted))
     heard.clear()  # the origin itself
     world.run(60.0, lambda: len(heard) >= others)
     world.watch = None

@@ -10,7 +10,7 @@ from attrs import define, field
 from cluster.control.heartbeats import HEARTBEAT
 from cluster.control.options import SEAL_BYTES
 from cluster.encoding import decode, encode
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId, first_boot, new_id
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId, first_generation, new_id
 from cluster.membership.events import (
     Input,
     Join,
@@ -21,9 +21,9 @@ from cluster.membership.events import (
     SendPacket,
     SendStream,
 )
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import MemberStatus, Packet
 from cluster.membership.monitors import heartbeat_targets
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.phi import PhiOptions
 from cluster.membership.swim import Swim
@@ -39,7 +39,7 @@ class Node:
     node: NodeId
     core: Swim
     machine: Machine
-    boot: Boot
+    generation: Generation
     events: list[Output] = field(factory=list)
     wakes_at: float | None = None
     has_left: bool = False
@@ -85,13 +85,13 @@ class World:
         *,
         seeds: tuple[Endpoint, ...] = (),
         cluster: ClusterId | None = None,
-        facts: NodeFacts | None = None,
+        metadata: NodeMetadata | None = None,
     ) -> Node:
         """Start a node of a new id."""
         number = len(self.nodes)
         endpoint = Endpoint(f"10.0.{number // 250}.{number % 250 + 1}", 7400)
         node = NodeId(new_id(self.rng))
-        made = self._start(node, endpoint, first_boot(self.rng), cluster, facts)
+        made = self._start(node, endpoint, first_generation(self.rng), cluster, metadata)
         self.nodes.append(made)
         if seeds:
             self.put(made, Join(seeds))
@@ -136,8 +136,8 @@ class World:
     def restart(self, node: Node, *, seeds: tuple[Endpoint, ...] = ()) -> Node:
         """Start the next life of a node at its endpoint; the old object is out of use."""
         self.kill(node)
-        boot = node.boot.next(self.rng)
-        made = self._start(node.node, node.machine.endpoint, boot, None, None)
+        generation = node.generation.next(self.rng)
+        made = self._start(node.node, node.machine.endpoint, generation, None, None)
         self.nodes[self.nodes.index(node)] = made
         if seeds:
             self.put(made, Join(seeds))
@@ -173,21 +173,22 @@ class World:
         self,
         node: NodeId,
         endpoint: Endpoint,
-        boot: Boot,
+        generation: Generation,
         cluster: ClusterId | None,
-        facts: NodeFacts | None,
+        metadata: NodeMetadata | None,
     ) -> Node:
         core = Swim(
             node,
             endpoint,
-            boot=boot,
-            facts=facts or NodeFacts(rack="r1", machine=endpoint.host, software_version="0.1.0"),
+            generation=generation,
+            metadata=metadata
+            or NodeMetadata(rack="r1", machine=endpoint.host, software_version="0.1.0"),
             cluster=cluster,
             options=self.options,
             rng=Random(self.rng.getrandbits(64)),
             now=self.now,
         )
-        made = Node(node, core, self.network.add(endpoint), boot)
+        made = Node(node, core, self.network.add(endpoint), generation)
         self._by_endpoint[endpoint] = made
         self._drain(made)
         return made

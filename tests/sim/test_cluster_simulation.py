@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from cluster.control.requests import Form
 from cluster.identity import ClusterId, Endpoint, NodeId, new_id
-from cluster.metadata.genesis import genesis_map
-from cluster.metadata.values import ClusterMap, Genesis, MapMember
+from cluster.metadata.initial_map import initial_map
+from cluster.metadata.values import ClusterMap, InitialCluster, MapMember
 from cluster.raft import Entry
 from tests.sim import cluster_simulation
 from tests.sim.cluster_checkers import (
@@ -34,7 +34,7 @@ CLUSTER = ClusterId(new_id(Random(7)))
 def a_map() -> ClusterMap:
     """A map of one member."""
     member = MapMember(NODE, Endpoint("h", 7400))
-    return genesis_map(Genesis(CLUSTER, NODE, (NODE,), (member,)))
+    return initial_map(InitialCluster(CLUSTER, NODE, (NODE,), (member,)))
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from cluster.control.rebalancing import AUTO_REBALANCE
 from cluster.identity import Endpoint, NodeId, parse_endpoint
-from cluster.membership.facts import WEIGHT_MAX, WEIGHT_MIN
+from cluster.membership.node_metadata import WEIGHT_MAX, WEIGHT_MIN
 from cluster.redis_ids import from_redis_id
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import shown

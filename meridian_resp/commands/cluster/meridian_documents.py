@@ -173,17 +173,17 @@ def _facts(view: MemberView | None, member: MapMember | None) -> dict[str, JsonV
             "weight": member.weight,
             "roles": roles_of(member.roles),
         }
-    facts = view.facts
+    metadata = view.metadata
     return {
         "endpoint": str(view.endpoint),
-        "client_port": facts.client_port,
-        "datacenter": facts.datacenter,
-        "rack": facts.rack,
-        "machine": facts.machine,
-        "weight": facts.capacity_weight if member is None else member.weight,
-        "roles": roles_of(facts.roles),
-        "version": facts.software_version,
-        "generation": view.boot.generation,
+        "client_port": metadata.client_port,
+        "datacenter": metadata.datacenter,
+        "rack": metadata.rack,
+        "machine": metadata.machine,
+        "weight": metadata.capacity_weight if member is None else member.weight,
+        "roles": roles_of(metadata.roles),
+        "version": metadata.software_version,
+        "generation": view.generation.number,
         "incarnation": view.incarnation,
         "cluster": view.cluster,
     }

@@ -18,7 +18,7 @@ import attrs
 import msgspec
 
 from cluster.identity import Endpoint
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.slots import SlotSet
 
 JsonValue = Union[str, int, float, bool, None, Sequence["JsonValue"], Mapping[str, "JsonValue"]]

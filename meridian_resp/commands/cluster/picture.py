@@ -142,7 +142,7 @@ def _pictured(
     is_self = node == port.own_id
     # Membership is newer than the map where both know the node.
     if view is not None:
-        endpoint, client_port = view.endpoint, view.facts.client_port
+        endpoint, client_port = view.endpoint, view.metadata.client_port
     elif member is not None:
         endpoint, client_port = member.endpoint, member.client_port
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from cluster.bootstrap.composing import compose_genesis
+from cluster.bootstrap.composing import compose_initial
 from cluster.bootstrap.events import (
     BirthMessage,
     Input,
@@ -15,21 +15,21 @@ from cluster.bootstrap.events import (
     Saved,
     Send,
 )
-from cluster.bootstrap.machine import Birth
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.machine import Bootstrap
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.bootstrap.state import Stage
 from cluster.identity import ClusterId, new_id
 from cluster.journal.records import Record
-from cluster.metadata.values import Claim, Genesis
+from cluster.metadata.values import Claim, InitialCluster
 from cluster.transport.messages import PeerMessage
-from tests.sim.birth_nodes import endpoint, node_id, view
+from tests.sim.bootstrap_nodes import endpoint, node_id, view
 
 
-def genesis_of(
+def initial_of(
     proposer: int, *others: int, seed: int = 1, claims: Sequence[Claim] = ()
-) -> Genesis:
+) -> InitialCluster:
     """A genesis of these nodes."""
-    return compose_genesis(
+    return compose_initial(
         ClusterId(new_id(Random(seed))),
         view(proposer),
         others=[view(number) for number in others],
@@ -47,7 +47,7 @@ class LoneNode:
         *,
         others: Sequence[int] = (),
         journal: Sequence[Record] = (),
-        options: BirthOptions | None = None,
+        options: BootstrapOptions | None = None,
         has_data: bool = False,
         holds_entries: bool = False,
     ) -> None:
@@ -55,11 +55,11 @@ class LoneNode:
         self.journal: list[Record] = list(journal)
         self.outputs: list[Output] = []
         self.is_disk_held = False
-        self.core = Birth(
+        self.core = Bootstrap(
             node_id(number),
             endpoint(number),
             recovered=tuple(journal),
-            options=options or BirthOptions(),
+            options=options or BootstrapOptions(),
             rng=Random(number),
             now=0.0,
             has_data=has_data,

@@ -7,29 +7,29 @@ from cluster.bootstrap.accepting import INCOMPLETE
 from cluster.bootstrap.events import ClaimSlots, Contact, Hold, MembersChanged, Release
 from cluster.bootstrap.state import Stage
 from cluster.membership.messages import MemberStatus
-from cluster.metadata.values import Genesis
+from cluster.metadata.values import InitialCluster
 from cluster.slots import SlotSet
 from cluster.transport.messages import (
-    GenesisAccepted,
-    GenesisDropped,
-    GenesisHeld,
-    GenesisOffer,
-    GenesisQuery,
-    GenesisRefused,
+    BootstrapAbort,
+    BootstrapCommit,
+    BootstrapPrepare,
+    BootstrapPrepared,
+    BootstrapQuery,
+    BootstrapRefused,
 )
-from tests.cluster.bootstrap.lone_node import LoneNode, genesis_of
-from tests.sim.birth_nodes import endpoint, node_id, view
+from tests.cluster.bootstrap.lone_node import LoneNode, initial_of
+from tests.sim.bootstrap_nodes import endpoint, node_id, view
 
-GENESIS = genesis_of(1, 2, 3)
-CLUSTER = GENESIS.identifier
-OFFER = GenesisOffer(GENESIS, [])
-HELD = GenesisHeld(GENESIS)
+INITIAL = initial_of(1, 2, 3)
+CLUSTER = INITIAL.identifier
+OFFER = BootstrapPrepare(INITIAL, [])
+HELD = BootstrapCommit(INITIAL)
 
 
 def _accepted(*, holds_entries: bool = False) -> LoneNode:
     node = LoneNode(2, others=[1, 3], holds_entries=holds_entries)
     node.hear(1, OFFER)
-    assert node.sent() == [(1, GenesisAccepted(CLUSTER))]
+    assert node.sent() == [(1, BootstrapPrepared(CLUSTER))]
     return node
 
 
@@ -45,25 +45,25 @@ def test_an_acceptance_is_durable_before_it_is_told() -> None:
     assert node.sent() == []
     again = LoneNode(2, journal=_accepted().journal)
     assert again.stage() is Stage.ACCEPTED
-    assert again.core.undecided == GENESIS.identifier
+    assert again.core.undecided == INITIAL.identifier
 
 
 @pytest.mark.parametrize(
-    ("source", "genesis", "reason"),
+    ("source", "initial", "reason"),
     [
-        (1, genesis_of(1, 3), "it is no member of this genesis"),
-        (3, genesis_of(3, 1, 2), "it takes part in another genesis"),
+        (1, initial_of(1, 3), "it is no member of this genesis"),
+        (3, initial_of(3, 1, 2), "it takes part in another genesis"),
     ],
 )
-def test_refusals_say_why(source: int, genesis: Genesis, reason: str) -> None:
+def test_refusals_say_why(source: int, initial: InitialCluster, reason: str) -> None:
     """One genesis at a time, and only one that names this node."""
     node = _accepted() if "another" in reason else LoneNode(2, others=[1])
-    node.hear(source, GenesisOffer(genesis, []))
-    refused = GenesisRefused(genesis.identifier, reason, is_incomplete=False)
+    node.hear(source, BootstrapPrepare(initial, []))
+    refused = BootstrapRefused(initial.identifier, reason, is_incomplete=False)
     assert node.sent() == [(source, refused)]
 
 
-REFUSED = GenesisRefused(CLUSTER, INCOMPLETE, is_incomplete=True)
+REFUSED = BootstrapRefused(CLUSTER, INCOMPLETE, is_incomplete=True)
 
 
 def test_a_cluster_of_few_was_formed_beside_one_of_the_others() -> None:
@@ -81,8 +81,8 @@ def test_a_cluster_of_few_was_formed_beside_one_of_the_others() -> None:
 def test_whom_the_proposer_knows_it_may_leave_out() -> None:
     """For silence, data, or another genesis; that was refused once for each, with a long pause."""
     node = LoneNode(2, others=[1, 3, 4])
-    node.hear(1, GenesisOffer(OFFER.genesis, [node_id(4)]))
-    assert node.sent() == [(1, GenesisAccepted(CLUSTER))]
+    node.hear(1, BootstrapPrepare(OFFER.initial, [node_id(4)]))
+    assert node.sent() == [(1, BootstrapPrepared(CLUSTER))]
 
 
 def test_a_suspected_node_is_not_missed() -> None:
@@ -91,7 +91,7 @@ def test_a_suspected_node_is_not_missed() -> None:
     suspected = attrs.evolve(view(4), status=MemberStatus.SUSPECTED)
     node.tell(MembersChanged((view(1), view(2), view(3), suspected)))
     node.hear(1, OFFER)
-    assert node.sent() == [(1, GenesisAccepted(CLUSTER))]
+    assert node.sent() == [(1, BootstrapPrepared(CLUSTER))]
 
 
 def test_a_proposer_that_cannot_learn_of_a_node_is_not_refused_for_ever() -> None:
@@ -105,7 +105,7 @@ def test_a_proposer_that_cannot_learn_of_a_node_is_not_refused_for_ever() -> Non
         if answer == (1, REFUSED):
             refused_at.append(second)
         else:
-            assert answer == (1, GenesisAccepted(CLUSTER))
+            assert answer == (1, BootstrapPrepared(CLUSTER))
             break
     assert refused_at == list(range(10))
 
@@ -126,14 +126,14 @@ def test_claims_and_data_refuse() -> None:
     node.tell(ClaimSlots(1, SlotSet.of([5])))
     node.hear(1, OFFER)
     assert node.sent() == [
-        (1, GenesisRefused(CLUSTER, "its claims have changed", is_incomplete=False))
+        (1, BootstrapRefused(CLUSTER, "its claims have changed", is_incomplete=False))
     ]
     unable = LoneNode(2, has_data=True)
     unable.said()
     unable.hear(1, OFFER)
     assert unable.stage() is Stage.HELD
     assert unable.sent() == [
-        (1, GenesisRefused(CLUSTER, "it takes part in another genesis", is_incomplete=False))
+        (1, BootstrapRefused(CLUSTER, "it takes part in another genesis", is_incomplete=False))
     ]
 
 
@@ -152,7 +152,7 @@ def test_what_was_not_accepted_is_not_held() -> None:
     assert node.stage() is Stage.UNFORMED
     held = _accepted()
     held.hear(1, HELD)
-    assert [output for output in held.said() if isinstance(output, Hold)] == [Hold(GENESIS)]
+    assert [output for output in held.said() if isinstance(output, Hold)] == [Hold(INITIAL)]
     held.hear(1, HELD)
     assert held.said() == []
 
@@ -162,25 +162,25 @@ def test_a_holder_starts_its_group_again_after_a_restart() -> None:
     node = _accepted()
     node.hear(3, HELD)
     again = LoneNode(2, journal=node.journal)
-    assert Hold(GENESIS) in again.said()
+    assert Hold(INITIAL) in again.said()
 
 
 def test_questions_are_answered_by_state() -> None:
     """Unknown, accepted, held, dropped; the proposer of an unknown genesis has dropped it."""
     node = LoneNode(2, others=[1, 3])
-    node.hear(3, GenesisQuery(CLUSTER))
+    node.hear(3, BootstrapQuery(CLUSTER))
     assert node.sent() == [
-        (3, GenesisRefused(CLUSTER, "it is not known here", is_incomplete=False))
+        (3, BootstrapRefused(CLUSTER, "it is not known here", is_incomplete=False))
     ]
-    node.hear(3, GenesisQuery(CLUSTER, is_proposer=True))
-    assert node.sent() == [(3, GenesisDropped(CLUSTER))]
+    node.hear(3, BootstrapQuery(CLUSTER, is_proposer=True))
+    assert node.sent() == [(3, BootstrapAbort(CLUSTER))]
     node.hear(1, OFFER)
     node.said()
-    node.hear(3, GenesisQuery(CLUSTER))
-    assert node.sent() == [(3, GenesisAccepted(CLUSTER))]
+    node.hear(3, BootstrapQuery(CLUSTER))
+    assert node.sent() == [(3, BootstrapPrepared(CLUSTER))]
     node.hear(1, HELD)
     node.said()
-    node.hear(3, GenesisQuery(CLUSTER))
+    node.hear(3, BootstrapQuery(CLUSTER))
     assert node.sent() == [(3, HELD)]
 
 
@@ -188,24 +188,24 @@ def test_an_acceptor_asks_until_it_knows() -> None:
     """The proposer and the other voters, once a second."""
     node = _accepted()
     node.wait(1.0)
-    asked = [(1, GenesisQuery(CLUSTER, is_proposer=True)), (3, GenesisQuery(CLUSTER))]
+    asked = [(1, BootstrapQuery(CLUSTER, is_proposer=True)), (3, BootstrapQuery(CLUSTER))]
     assert node.sent() == asked
     node.wait(1.0)
     assert node.sent() == asked
-    node.hear(1, GenesisDropped(CLUSTER))
+    node.hear(1, BootstrapAbort(CLUSTER))
     assert node.stage() is Stage.UNFORMED
-    assert (1, GenesisDropped(CLUSTER)) in node.sent()
+    assert (1, BootstrapAbort(CLUSTER)) in node.sent()
 
 
 def test_a_dropped_genesis_is_never_accepted_again() -> None:
     """A copy of the offer, or of the decision, that comes late is answered so; restarts too."""
     node = _accepted()
-    node.hear(1, GenesisDropped(CLUSTER))
+    node.hear(1, BootstrapAbort(CLUSTER))
     for again in (node, LoneNode(2, others=[1, 3], journal=node.journal)):
         again.said()
         again.hear(1, OFFER)
         again.hear(1, HELD)
-        assert again.sent() == [(1, GenesisDropped(CLUSTER))] * 2
+        assert again.sent() == [(1, BootstrapAbort(CLUSTER))] * 2
         assert again.stage() is Stage.UNFORMED
 
 
@@ -216,9 +216,9 @@ def test_a_dead_proposer_is_waited_for_and_then_given_up() -> None:
     node.tell(MembersChanged((view(2), view(3))))
     for _ in range(59):
         node.wait(1.0)
-        node.hear(3, GenesisAccepted(CLUSTER))
+        node.hear(3, BootstrapPrepared(CLUSTER))
     assert node.stage() is Stage.ACCEPTED
-    node.hear(3, GenesisAccepted(CLUSTER))
+    node.hear(3, BootstrapPrepared(CLUSTER))
     node.wait(2.0)
     assert node.core.undecided is None
 
@@ -251,13 +251,13 @@ def test_a_holder_gives_up_when_no_majority_can_ever_form() -> None:
     """Two of three have dropped it; one is not enough, and whoever is no voter does not count."""
     node = _accepted(holds_entries=True)
     node.hear(1, HELD)
-    node.hear(1, GenesisDropped(CLUSTER))
-    node.hear(1, GenesisDropped(CLUSTER))
-    node.hear(4, GenesisDropped(CLUSTER))
+    node.hear(1, BootstrapAbort(CLUSTER))
+    node.hear(1, BootstrapAbort(CLUSTER))
+    node.hear(4, BootstrapAbort(CLUSTER))
     assert node.stage() is Stage.HELD
-    node.hear(3, GenesisDropped(CLUSTER))
+    node.hear(3, BootstrapAbort(CLUSTER))
     assert node.core.undecided is None
-    assert Release(GENESIS.identifier) in node.said()
+    assert Release(INITIAL.identifier) in node.said()
 
 
 def test_a_holder_stops_its_group_before_it_writes_that_down() -> None:
@@ -266,9 +266,9 @@ def test_a_holder_stops_its_group_before_it_writes_that_down() -> None:
     node.hear(1, HELD)
     node.said()
     node.is_disk_held = True
-    node.hear(1, GenesisDropped(CLUSTER))
-    node.hear(3, GenesisDropped(CLUSTER))
-    assert node.said()[0] == Release(GENESIS.identifier)
+    node.hear(1, BootstrapAbort(CLUSTER))
+    node.hear(3, BootstrapAbort(CLUSTER))
+    assert node.said()[0] == Release(INITIAL.identifier)
     assert node.sent() == []
 
 

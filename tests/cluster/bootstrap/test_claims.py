@@ -4,9 +4,9 @@ from cluster.bootstrap.claims import BEING_FORMED, IN_A_CLUSTER
 from cluster.bootstrap.events import Answer, ClaimSlots, ClusterFormed, SetClaimEpoch, UnclaimSlots
 from cluster.control.requests import Done
 from cluster.slots import SlotSet
-from cluster.transport.messages import GenesisOffer
-from tests.cluster.bootstrap.lone_node import LoneNode, genesis_of
-from tests.sim.birth_nodes import node_id
+from cluster.transport.messages import BootstrapPrepare
+from tests.cluster.bootstrap.lone_node import LoneNode, initial_of
+from tests.sim.bootstrap_nodes import node_id
 
 
 def _answers(node: LoneNode) -> list[tuple[int, str]]:
@@ -58,10 +58,10 @@ def test_claims_answer_as_redis_does() -> None:
 def test_claims_are_locked_until_the_outcome() -> None:
     """After an acceptance nothing changes; in a cluster the map decides."""
     node = LoneNode(2, others=[1])
-    genesis = genesis_of(1, 2)
-    node.hear(1, GenesisOffer(genesis, []))
+    initial = initial_of(1, 2)
+    node.hear(1, BootstrapPrepare(initial, []))
     node.tell(ClaimSlots(1, SlotSet.of([1])), SetClaimEpoch(2, 1), UnclaimSlots(3, None))
     assert _answers(node) == [(token, BEING_FORMED) for token in (1, 2, 3)]
-    node.tell(ClusterFormed(genesis.identifier, {node_id(1), node_id(2)}))
+    node.tell(ClusterFormed(initial.identifier, {node_id(1), node_id(2)}))
     node.tell(ClaimSlots(4, SlotSet.of([1])))
     assert _answers(node) == [(4, IN_A_CLUSTER)]

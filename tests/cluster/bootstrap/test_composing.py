@@ -5,11 +5,11 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.bootstrap.composing import choose_voters, is_claim_shown
-from cluster.membership.facts import NodeFacts, Role
+from cluster.membership.node_metadata import NodeMetadata, Role
 from cluster.metadata.values import Claim
 from cluster.slots import SlotSet
-from tests.cluster.bootstrap.lone_node import genesis_of
-from tests.sim.birth_nodes import node_id, view
+from tests.cluster.bootstrap.lone_node import initial_of
+from tests.sim.bootstrap_nodes import node_id, view
 
 
 @pytest.mark.parametrize(
@@ -31,13 +31,13 @@ def test_voters_are_on_machines_and_in_racks_of_their_own() -> None:
     """Of seven nodes in three racks each rack has a voter before any has two."""
     racks = ["a", "a", "a", "b", "b", "c", "c"]
     members = [
-        attrs.evolve(view(n), facts=NodeFacts(rack=rack, machine="m"))
+        attrs.evolve(view(n), metadata=NodeMetadata(rack=rack, machine="m"))
         for n, rack in enumerate(racks, 1)
     ]
     chosen = choose_voters(members[0], members)
     assert set(chosen[:3]) == {node_id(1), node_id(4), node_id(6)}
     one_rack = [
-        attrs.evolve(view(n), facts=NodeFacts(machine=machine))
+        attrs.evolve(view(n), metadata=NodeMetadata(machine=machine))
         for n, machine in enumerate(["x", "x", "y", "z"], 1)
     ]
     assert set(choose_voters(one_rack[0], one_rack)) == {node_id(1), node_id(3), node_id(4)}
@@ -46,10 +46,10 @@ def test_voters_are_on_machines_and_in_racks_of_their_own() -> None:
 def test_a_genesis_shows_claims_as_they_are() -> None:
     """Empty claims are left out, and count as shown when they are still empty."""
     claim = Claim(node_id(2), SlotSet.span(0, 9), 4)
-    genesis = genesis_of(1, 2, 3, claims=[claim, Claim(node_id(3), SlotSet())])
-    assert genesis.claims == (claim,)
-    assert is_claim_shown(genesis, claim)
-    assert not is_claim_shown(genesis, replace(claim, config_epoch=5))
-    assert is_claim_shown(genesis, Claim(node_id(3), SlotSet()))
-    assert not is_claim_shown(genesis, Claim(node_id(3), SlotSet(), 1))
-    assert not is_claim_shown(genesis, Claim(node_id(2), SlotSet()))
+    initial = initial_of(1, 2, 3, claims=[claim, Claim(node_id(3), SlotSet())])
+    assert initial.claims == (claim,)
+    assert is_claim_shown(initial, claim)
+    assert not is_claim_shown(initial, replace(claim, config_epoch=5))
+    assert is_claim_shown(initial, Claim(node_id(3), SlotSet()))
+    assert not is_claim_shown(initial, Claim(node_id(3), SlotSet(), 1))
+    assert not is_claim_shown(initial, Claim(node_id(2), SlotSet()))

@@ -4,9 +4,9 @@ import attrs
 
 from cluster.bootstrap.contacts import Contacts
 from cluster.identity import ClusterId, Endpoint
-from cluster.membership.facts import Role
 from cluster.membership.messages import MemberStatus
-from tests.sim.birth_nodes import endpoint, node_id, view
+from cluster.membership.node_metadata import Role
+from tests.sim.bootstrap_nodes import endpoint, node_id, view
 
 
 def test_suspicions_do_not_disturb_the_quiet() -> None:

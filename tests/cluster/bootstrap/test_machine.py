@@ -14,19 +14,19 @@ from cluster.bootstrap.events import (
     MembersChanged,
     Notice,
 )
-from cluster.bootstrap.machine import DATA_STAYS_OUT, Birth
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.machine import DATA_STAYS_OUT, Bootstrap
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.bootstrap.state import Stage
 from cluster.errors import OptionError
 from cluster.identity import ClusterId
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.metadata.values import Claim
 from cluster.slots import SlotSet
-from cluster.transport.messages import ClaimsReply, GenesisCall, GenesisDropped, GenesisOffer
-from tests.cluster.bootstrap.lone_node import LoneNode, genesis_of
-from tests.sim.birth_nodes import node_id, view
+from cluster.transport.messages import BootstrapAbort, BootstrapPrepare, ClaimsReply, ClaimsRequest
+from tests.cluster.bootstrap.lone_node import LoneNode, initial_of
+from tests.sim.bootstrap_nodes import node_id, view
 
-GENESIS = genesis_of(1, 2, 3)
+INITIAL = initial_of(1, 2, 3)
 OTHER = ClusterId("f0000000-0000-4000-8000-000000000000")
 MEMBERS = {node_id(1), node_id(2), node_id(3)}
 
@@ -34,7 +34,7 @@ MEMBERS = {node_id(1), node_id(2), node_id(3)}
 def test_options_are_checked() -> None:
     """A profile that does not fit is refused at the start."""
     with pytest.raises(OptionError, match="quiet_s"):
-        LoneNode(options=attrs.evolve(BirthOptions(), quiet_s=-1.0))
+        LoneNode(options=attrs.evolve(BootstrapOptions(), quiet_s=-1.0))
 
 
 def test_a_map_adopts_an_unformed_node() -> None:
@@ -70,7 +70,7 @@ def test_a_map_does_not_take_keys_that_it_knows_nothing_of() -> None:
 def test_nobody_is_in_two_clusters() -> None:
     """Who is formed follows no other map, and neither does who holds a genesis."""
     formed = LoneNode(2)
-    formed.tell(ClusterFormed(OTHER, MEMBERS), ClusterFormed(GENESIS.identifier, MEMBERS))
+    formed.tell(ClusterFormed(OTHER, MEMBERS), ClusterFormed(INITIAL.identifier, MEMBERS))
     assert formed.core.cluster == OTHER
     holder = LoneNode(1, has_data=True)
     holder.tell(ClusterFormed(OTHER, MEMBERS))
@@ -80,11 +80,11 @@ def test_nobody_is_in_two_clusters() -> None:
 def test_a_voter_that_learns_by_map_starts_its_group() -> None:
     """It accepted, the news that the genesis holds never came, and the map names it."""
     node = LoneNode(2, others=[1, 3])
-    node.hear(1, GenesisOffer(GENESIS, []))
+    node.hear(1, BootstrapPrepare(INITIAL, []))
     node.said()
-    node.tell(ClusterFormed(GENESIS.identifier, MEMBERS))
+    node.tell(ClusterFormed(INITIAL.identifier, MEMBERS))
     said = node.said()
-    assert said.index(Hold(GENESIS)) < said.index(Adopt(GENESIS.identifier))
+    assert said.index(Hold(INITIAL)) < said.index(Adopt(INITIAL.identifier))
 
 
 def test_calls_are_answered_with_what_is_so() -> None:
@@ -92,31 +92,31 @@ def test_calls_are_answered_with_what_is_so() -> None:
     node = LoneNode(2, others=[1])
     node.tell(ClaimSlots(1, SlotSet.span(3, 5)))
     node.said()
-    node.hear(1, GenesisCall(8))
+    node.hear(1, ClaimsRequest(8))
     assert node.sent() == [
         (1, ClaimsReply(8, Claim(node_id(2), SlotSet.span(3, 5)), False, False))
     ]
     node.tell(ClusterFormed(OTHER, MEMBERS), DataChanged(has_data=True))
     node.said()
-    node.hear(1, GenesisCall(9))
+    node.hear(1, ClaimsRequest(9))
     assert node.sent() == [(1, ClaimsReply(9, Claim(node_id(2), SlotSet()), True, True))]
 
 
 def test_a_compacted_journal_leads_to_the_same_state() -> None:
     """At every stage, with what was dropped."""
     node = LoneNode(2, others=[1, 3])
-    other = genesis_of(1, 2, 3, seed=2)
-    node.hear(1, GenesisOffer(other, []))
-    node.hear(1, GenesisDropped(other.identifier))
-    node.hear(1, GenesisOffer(GENESIS, []))
+    other = initial_of(1, 2, 3, seed=2)
+    node.hear(1, BootstrapPrepare(other, []))
+    node.hear(1, BootstrapAbort(other.identifier))
+    node.hear(1, BootstrapPrepare(INITIAL, []))
     again = LoneNode(2, journal=node.core.compacted())
-    assert (again.stage(), again.core.undecided) == (Stage.ACCEPTED, GENESIS.identifier)
+    assert (again.stage(), again.core.undecided) == (Stage.ACCEPTED, INITIAL.identifier)
     assert again.core.compacted() == node.core.compacted()
 
 
 def test_a_core_has_the_four_calls_of_a_machine() -> None:
     """An early `on_deadline` does nothing."""
-    core: Birth = LoneNode(1, others=[2]).core
+    core: Bootstrap = LoneNode(1, others=[2]).core
     assert core.deadline() == 1.0
     core.on_deadline(0.5)
     assert list(core.take()) == []

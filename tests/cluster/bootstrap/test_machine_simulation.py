@@ -3,14 +3,14 @@ from __future__ import annotations
 import pytest
 
 from cluster.bootstrap.outbox import Outbox
-from tests.sim.birth_faults import crash_points, run_crash, run_seed
-from tests.sim.birth_world import BirthWorld
+from tests.sim.bootstrap_faults import crash_points, run_crash, run_seed
+from tests.sim.bootstrap_world import BootstrapWorld
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 7])
 def test_fresh_nodes_become_one_cluster(count: int) -> None:
     """In less than three seconds when nothing is in the way."""
-    world = BirthWorld(count)
+    world = BootstrapWorld(count)
     world.run(3.0, until=lambda: world.is_settled(set(world.processes)))
     assert world.is_settled(set(world.processes)), world.story()
     assert len(world.clusters) == 1

@@ -5,13 +5,13 @@ from typing import Any
 import attrs
 import pytest
 
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.errors import OptionError
 
 
 def test_the_defaults_fit_together() -> None:
     """Nobody has to set anything."""
-    BirthOptions().validate()
+    BootstrapOptions().validate()
 
 
 @pytest.mark.parametrize(
@@ -27,6 +27,6 @@ def test_the_defaults_fit_together() -> None:
 def test_what_does_not_fit_is_refused_by_name(name: str, value: float) -> None:
     """A second proposer before the first one's round is over, for instance, is no patience."""
     changes: dict[str, Any] = {name: value}
-    options = attrs.evolve(BirthOptions(), **changes)
+    options = attrs.evolve(BootstrapOptions(), **changes)
     with pytest.raises(OptionError, match=name):
         options.validate()

@@ -7,22 +7,22 @@ from cluster.identity import ClusterId
 from cluster.metadata.values import Claim
 from cluster.slots import SlotSet
 from cluster.transport.messages import (
+    BootstrapAbort,
+    BootstrapPrepare,
+    BootstrapPrepared,
+    BootstrapRefused,
     ClaimsReply,
-    GenesisAccepted,
-    GenesisCall,
-    GenesisDropped,
-    GenesisOffer,
-    GenesisRefused,
+    ClaimsRequest,
 )
 from tests.cluster.bootstrap.lone_node import LoneNode
-from tests.sim.birth_nodes import node_id, view
+from tests.sim.bootstrap_nodes import node_id, view
 
 
 def _calling(*others: int) -> tuple[LoneNode, int]:
     node = LoneNode(1, others=others)
     node.wait(1.0)
-    ((_, call), *_) = node.sent(GenesisCall)
-    assert isinstance(call, GenesisCall)
+    ((_, call), *_) = node.sent(ClaimsRequest)
+    assert isinstance(call, ClaimsRequest)
     return node, call.call
 
 
@@ -33,9 +33,9 @@ def _reply(call: int, number: int, *, has_data: bool = False) -> ClaimsReply:
 
 def _offered(node: LoneNode) -> dict[int, ClusterId]:
     return {
-        target: message.genesis.identifier
+        target: message.initial.identifier
         for target, message in node.sent()
-        if isinstance(message, GenesisOffer)
+        if isinstance(message, BootstrapPrepare)
     }
 
 
@@ -43,9 +43,9 @@ def test_the_second_candidate_is_patient() -> None:
     """Node 2 waits ten seconds longer than node 1 would, and node 3 twenty."""
     node = LoneNode(3, others=[1, 2])
     node.wait(20.9)
-    assert node.sent(GenesisCall) == []
+    assert node.sent(ClaimsRequest) == []
     node.wait(0.2)
-    assert {target for target, _ in node.sent(GenesisCall)} == {1, 2}
+    assert {target for target, _ in node.sent(ClaimsRequest)} == {1, 2}
 
 
 def test_a_formed_cluster_in_contact_is_waited_for() -> None:
@@ -85,11 +85,11 @@ def test_only_the_last_acceptance_decides() -> None:
     for number in (2, 3):
         node.hear(number, _reply(call, number))
     cluster = _offered(node)[2]
-    node.hear(2, GenesisAccepted(cluster))
-    node.hear(2, GenesisAccepted(cluster))
-    node.hear(3, GenesisAccepted(b"x" * 16))
+    node.hear(2, BootstrapPrepared(cluster))
+    node.hear(2, BootstrapPrepared(cluster))
+    node.hear(3, BootstrapPrepared(b"x" * 16))
     assert node.stage() is Stage.PROPOSING
-    node.hear(3, GenesisAccepted(cluster))
+    node.hear(3, BootstrapPrepared(cluster))
     assert [output for output in node.said() if isinstance(output, Hold)]
     assert node.stage() is Stage.HELD
 
@@ -101,15 +101,15 @@ def test_a_refusal_withdraws_the_offer() -> None:
     for number in (2, 3):
         node.hear(number, _reply(call, number))
     cluster = _offered(node)[2]
-    node.hear(3, GenesisRefused(cluster, "so it is", is_incomplete=False))
+    node.hear(3, BootstrapRefused(cluster, "so it is", is_incomplete=False))
     said = node.said()
     assert [o.answer for o in said if isinstance(o, Answer)] == [
         RequestRefused(f"ERR no cluster is formed: node {node_id(3)} refuses: so it is")
     ]
     node.outputs = list(said)
-    assert node.sent(GenesisDropped) == [(n, GenesisDropped(cluster)) for n in (2, 3)]
+    assert node.sent(BootstrapAbort) == [(n, BootstrapAbort(cluster)) for n in (2, 3)]
     assert node.stage() is Stage.UNFORMED
-    node.hear(2, GenesisAccepted(cluster))
+    node.hear(2, BootstrapPrepared(cluster))
     assert node.stage() is Stage.UNFORMED
     node.wait(2.0)
     assert node.stage() is Stage.PROPOSING
@@ -121,11 +121,11 @@ def test_who_is_silent_after_the_call_is_not_asked_for_a_while() -> None:
     for number in (2, 3):
         node.hear(number, _reply(call, number))
     cluster = _offered(node)[2]
-    node.hear(2, GenesisAccepted(cluster))
+    node.hear(2, BootstrapPrepared(cluster))
     node.wait(5.0)
     node.said()
     node.wait(2.0)
-    assert {target for target, _ in node.sent(GenesisCall)} == {2}
+    assert {target for target, _ in node.sent(ClaimsRequest)} == {2}
 
 
 def test_first_data_withdraws_an_offer_and_forms_alone() -> None:
@@ -133,8 +133,8 @@ def test_first_data_withdraws_an_offer_and_forms_alone() -> None:
     node, call = _calling(2)
     node.hear(2, _reply(call, 2))
     node.tell(DataChanged(has_data=True))
-    held = [output.genesis for output in node.said() if isinstance(output, Hold)]
-    assert [[member.node for member in genesis.members] for genesis in held] == [[node_id(1)]]
+    held = [output.initial for output in node.said() if isinstance(output, Hold)]
+    assert [[member.node for member in initial.members] for initial in held] == [[node_id(1)]]
 
 
 def test_a_request_is_answered_in_the_end() -> None:
@@ -155,14 +155,14 @@ def test_a_proposer_that_hears_of_more_nodes_was_taken_for_one_that_failed() -> 
         for number in (2, 3):
             node.hear(number, _reply(call, number))
         cluster = _offered(node)[2]
-        node.hear(3, GenesisRefused(cluster, "so it is", is_incomplete=True))
+        node.hear(3, BootstrapRefused(cluster, "so it is", is_incomplete=True))
         said = node.said()
         assert not [output for output in said if isinstance(output, Answer)]
         node.outputs = said
-        assert node.sent(GenesisDropped) == [(n, GenesisDropped(cluster)) for n in (2, 3)]
+        assert node.sent(BootstrapAbort) == [(n, BootstrapAbort(cluster)) for n in (2, 3)]
         node.wait(0.5)
-        ((_, again), *_) = node.sent(GenesisCall)
-        assert isinstance(again, GenesisCall)
+        ((_, again), *_) = node.sent(ClaimsRequest)
+        assert isinstance(again, ClaimsRequest)
         call = again.call
 
 
@@ -172,5 +172,5 @@ def test_an_offer_says_whom_it_leaves_out() -> None:
     node.hear(2, _reply(call, 2))
     node.hear(3, _reply(call, 3, has_data=True))
     node.wait(2.0)
-    offers = [m for _, m in node.sent() if isinstance(m, GenesisOffer)]
+    offers = [m for _, m in node.sent() if isinstance(m, BootstrapPrepare)]
     assert offers and all(set(offer.left_out) == {node_id(3), node_id(4)} for offer in offers)

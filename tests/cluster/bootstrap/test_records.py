@@ -14,11 +14,11 @@ from cluster.identity import ClusterId
 from cluster.journal.records import Record, RecordKind
 from cluster.metadata.values import Claim
 from cluster.slots import SlotSet
-from tests.cluster.bootstrap.lone_node import genesis_of
-from tests.sim.birth_nodes import node_id
+from tests.cluster.bootstrap.lone_node import initial_of
+from tests.sim.bootstrap_nodes import node_id
 
 OWN = node_id(2)
-GENESES = [genesis_of(1, 2, 3, seed=seed) for seed in range(3)]
+INITIAL_CLUSTERS = [initial_of(1, 2, 3, seed=seed) for seed in range(3)]
 
 
 def _state(durable: Durable) -> tuple[object, ...]:
@@ -33,19 +33,19 @@ def _state(durable: Durable) -> tuple[object, ...]:
 
 def _step(durable: Durable, choice: int) -> list[Record]:
     """One of the changes that the core makes, where it makes sense."""
-    genesis = GENESES[choice % 3]
-    identifier = genesis.identifier
+    initial = INITIAL_CLUSTERS[choice % 3]
+    identifier = initial.identifier
     is_free = not any((durable.accepted, durable.held, durable.cluster))
     match choice // 3:
         case 0 if durable.cluster is None:
             slots = SlotSet.of(range(choice, 100 + choice))
             return [claims_record(Claim(OWN, slots, choice))]
         case 1 if is_free and identifier not in durable.dropped:
-            return [genesis_record(RecordKind.GENESIS_ACCEPTED, genesis)]
+            return [genesis_record(RecordKind.BOOTSTRAP_PREPARED, initial)]
         case 2 if durable.accepted is not None:
-            return [genesis_record(RecordKind.GENESIS_HELD, durable.accepted)]
+            return [genesis_record(RecordKind.BOOTSTRAP_COMMITTED, durable.accepted)]
         case 3 if durable.accepted is not None:
-            return [cluster_record(RecordKind.GENESIS_DROPPED, durable.accepted.identifier)]
+            return [cluster_record(RecordKind.BOOTSTRAP_ABORTED, durable.accepted.identifier)]
         case 4 if durable.cluster is None and durable.held is not None:
             return [cluster_record(RecordKind.CLUSTER_ADOPTED, durable.held.identifier)]
     return []
@@ -75,17 +75,17 @@ def test_records_of_others_are_skipped() -> None:
 def test_what_is_remembered_of_the_dropped_is_bounded() -> None:
     """The oldest is forgotten; dropping again makes one the newest."""
     durable = Durable(OWN, 2)
-    ids = [genesis.identifier for genesis in GENESES]
+    ids = [initial.identifier for initial in INITIAL_CLUSTERS]
     for identifier in (ids[0], ids[1], ids[0], ids[2]):
-        durable.apply([cluster_record(RecordKind.GENESIS_DROPPED, identifier)])
+        durable.apply([cluster_record(RecordKind.BOOTSTRAP_ABORTED, identifier)])
     assert list(durable.dropped) == [ids[0], ids[2]]
 
 
 def test_a_genesis_is_never_taken_up_again() -> None:
     """Accepting what was dropped is a mistake of ours, and caught."""
     durable = Durable(OWN, 8)
-    dropped = cluster_record(RecordKind.GENESIS_DROPPED, GENESES[0].identifier)
+    dropped = cluster_record(RecordKind.BOOTSTRAP_ABORTED, INITIAL_CLUSTERS[0].identifier)
     durable.apply([dropped])
     with pytest.raises(AssertionError):
-        durable.apply([genesis_record(RecordKind.GENESIS_ACCEPTED, GENESES[0])])
-    assert ClusterId(GENESES[0].identifier) in durable.dropped
+        durable.apply([genesis_record(RecordKind.BOOTSTRAP_PREPARED, INITIAL_CLUSTERS[0])])
+    assert ClusterId(INITIAL_CLUSTERS[0].identifier) in durable.dropped

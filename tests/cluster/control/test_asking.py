@@ -11,8 +11,8 @@ from cluster.control import requests as r
 from cluster.control.asking import Counted, Inquiries, Inquiry, Wanted, leaders_of, wanted_by
 from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.metadata import commands as c
-from cluster.metadata.genesis import genesis_map
-from cluster.metadata.values import Claim, ClusterMap, Genesis, MapMember, MemberState
+from cluster.metadata.initial_map import initial_map
+from cluster.metadata.values import Claim, ClusterMap, InitialCluster, MapMember, MemberState
 from cluster.metadata.views import SlotView
 from cluster.slots import SlotSet
 
@@ -25,7 +25,9 @@ def cluster_map() -> ClusterMap:
     """Three members, of which two claimed a hundred slots each."""
     members = tuple(MapMember(node, Endpoint("h", 7400)) for node in (OWN, OTHER, THIRD))
     claims = (Claim(OWN, LOW, 1), Claim(OTHER, HIGH, 2))
-    return genesis_map(Genesis(ClusterId(new_id(Random(9))), OWN, (OWN,), members, claims=claims))
+    return initial_map(
+        InitialCluster(ClusterId(new_id(Random(9))), OWN, (OWN,), members, claims=claims)
+    )
 
 
 def asked(request: r.Request, cluster_map: ClusterMap) -> Wanted | r.Answer:

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 from cluster.control import outputs
 from cluster.control.duplicates import Duplicates
 from cluster.control.parts import Parts
-from cluster.identity import Boot, Endpoint, NodeId
+from cluster.identity import Endpoint, Generation, NodeId
 from cluster.membership.events import IdentityConflict
 from cluster.metadata.values import ClusterMap
 from tests.cluster.control.calm_world import CalmWorld
 from tests.cluster.control.test_parts import parts_of
 
 HERE, THERE = Endpoint("10.9.9.1", 7400), Endpoint("10.9.9.2", 7400)
-EARLIER, LATER = Boot(1, 5), Boot(2, 6)
+EARLIER, LATER = Generation(1, 5), Generation(2, 6)
 
 
 class Bench:
@@ -40,7 +40,7 @@ class Bench:
         said, self.parts.outputs = self.parts.outputs, []
         return said
 
-    def conflict(self, claimed: Boot = EARLIER, *, node: NodeId | None = None) -> None:
+    def conflict(self, claimed: Generation = EARLIER, *, node: NodeId | None = None) -> None:
         """Others hold the id at the other address."""
         own = self.parts.own_id
         self.duplicates.conflict(IdentityConflict(node or own, HERE, LATER, THERE, claimed))
@@ -125,12 +125,12 @@ def test_a_newer_map_is_not_served_either_meanwhile() -> None:
 def test_a_process_that_the_map_does_not_know_changes_nothing() -> None:
     """It is the copy, or it does not exist; a later generation proves nothing."""
     bench = Bench()
-    bench.conflict(Boot(9, 9))
+    bench.conflict(Generation(9, 9))
     assert bench.said() == []
 
 
 @pytest.mark.parametrize("claimed", [EARLIER, LATER])
-def test_another_node_s_id_is_only_told(claimed: Boot) -> None:
+def test_another_node_s_id_is_only_told(claimed: Generation) -> None:
     """An operator should know."""
     bench = Bench()
     bench.conflict(claimed, node=NodeId("00000000-0000-4000-8000-000000000009"))

@@ -7,10 +7,10 @@ from random import Random
 from attrs import evolve
 
 from cluster.control.heartbeats import Heartbeats
-from cluster.identity import Boot, Endpoint, NodeId, new_id
+from cluster.identity import Endpoint, Generation, NodeId, new_id
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.phi import Level, PhiOptions
 
 NODES = sorted(NodeId(new_id(Random(seed))) for seed in range(4))
@@ -20,7 +20,7 @@ OWN = NODES[0]
 def view(node: NodeId, status: MemberStatus = MemberStatus.ALIVE) -> MemberView:
     """A member as membership shows it."""
     endpoint = Endpoint(f"10.0.0.{NODES.index(node) + 1}", 7400)
-    return MemberView(node, endpoint, Boot(1, 7), 0, None, NodeFacts(), status, 0.0)
+    return MemberView(node, endpoint, Generation(1, 7), 0, None, NodeMetadata(), status, 0.0)
 
 
 def started(*statuses: MemberStatus) -> Heartbeats:
@@ -76,6 +76,6 @@ def test_who_is_forgotten_is_not_watched_and_begins_anew_when_back() -> None:
     heartbeats.set_members([view(OWN)], (), 50.0)
     assert heartbeats.readings(50.0) == {}
     heartbeats.heard(NODES[1], 51.0)
-    back = evolve(view(NODES[1]), boot=Boot(2, 9))
+    back = evolve(view(NODES[1]), generation=Generation(2, 9))
     heartbeats.set_members([view(OWN), back], (), 100.0)
     assert heartbeats.readings(100.0)[NODES[1]].level is Level.ALIVE

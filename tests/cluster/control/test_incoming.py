@@ -8,9 +8,9 @@ from cluster.control import inputs
 from cluster.control.outputs import Retire
 from cluster.control.parts import SENT_AWAY
 from cluster.encoding import encode
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId, new_id
-from cluster.membership.facts import NodeFacts
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId, new_id
 from cluster.membership.messages import Alive, Heartbeat, Message, Packet, SyncDigest
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.transport.messages import GossipStream, KeyVersionsRequest
 from tests.cluster.control.calm_world import CalmWorld
 
@@ -26,7 +26,7 @@ def packet(*messages: Message, cluster: ClusterId | None = None) -> Packet:
 
 def word() -> Alive:
     """A stranger's word about itself."""
-    return Alive(STRANGER, HOME, Boot(1, START), 0, None, NodeFacts())
+    return Alive(STRANGER, HOME, Generation(1, START), 0, None, NodeMetadata())
 
 
 def test_a_message_that_nobody_expects_here_is_counted() -> None:

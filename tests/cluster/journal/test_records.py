@@ -10,9 +10,9 @@ def test_the_numbers_on_disk() -> None:
     """A number never changes its meaning: it is on the disks of nodes that exist."""
     expected = {
         "CLAIMS": 1,
-        "GENESIS_ACCEPTED": 2,
-        "GENESIS_HELD": 3,
-        "GENESIS_DROPPED": 4,
+        "BOOTSTRAP_PREPARED": 2,
+        "BOOTSTRAP_COMMITTED": 3,
+        "BOOTSTRAP_ABORTED": 4,
         "CLUSTER_ADOPTED": 5,
         "MAP": 6,
         "RAFT_HARD_STATE": 7,

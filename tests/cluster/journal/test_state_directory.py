@@ -49,17 +49,17 @@ def test_a_restart_finds_id_and_records() -> None:
     second = open_state(files, Random(2))
     assert told(first) == () and told(second) == (VOTE,)
     assert second.identity.node == first.identity.node
-    assert second.identity.boot.generation == 2
+    assert second.identity.generation.number == 2
 
 
 def test_each_start_is_remembered_by_the_next_ones() -> None:
     """In order, also by the next life of a node whose cluster was recovered."""
     files = CrashableFileSystem()
-    nonces = [open_state(files, Random(seed)).identity.boot.nonce for seed in range(3)]
+    nonces = [open_state(files, Random(seed)).identity.generation.nonce for seed in range(3)]
     state = open_state(files, Random(3))
     assert starts(state) == nonces
     renewed = renew_state(files, state.records, Random(4), is_same_node=True)
-    assert starts(renewed) == [*nonces, state.identity.boot.nonce]
+    assert starts(renewed) == [*nonces, state.identity.generation.nonce]
     assert starts(renew_state(files, [], Random(5))) == []
 
 
@@ -87,7 +87,7 @@ def test_a_renewed_node_is_another_one() -> None:
     former = start_and_vote(files, 1)
     fresh = renew_state(files, [AWAY], Random(2))
     assert fresh.identity.node != former.identity.node
-    assert fresh.identity.boot.generation == 1
+    assert fresh.identity.generation.number == 1
     assert files.names() == [fresh.journal.name, "node"]
     fresh.journal.append([VOTE])
     fresh.journal.sync()

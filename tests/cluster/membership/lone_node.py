@@ -8,10 +8,10 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId, Precedence, new_id
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId, Precedence, new_id
 from cluster.membership.events import MemberChanged, Output, PacketReceived, SendPacket, SendStream
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import Alive, MemberStatus, Message, Packet
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.swim import Swim
 
@@ -29,8 +29,8 @@ def endpoint_of(peer: NodeId) -> Endpoint:
 
 def alive(peer: NodeId, incarnation: int = 0, generation: int = 1, nonce: int = 7) -> Alive:
     """A peer's word about itself."""
-    boot = Boot(generation, nonce)
-    return Alive(peer, endpoint_of(peer), boot, incarnation, None, NodeFacts())
+    start = Generation(generation, nonce)
+    return Alive(peer, endpoint_of(peer), start, incarnation, None, NodeMetadata())
 
 
 def at(generation: int, incarnation: int) -> Precedence:
@@ -52,8 +52,8 @@ class LoneNode:
         self.core = Swim(
             OWN,
             HOME,
-            boot=Boot(2, 42),
-            facts=NodeFacts(),
+            generation=Generation(2, 42),
+            metadata=NodeMetadata(),
             cluster=cluster,
             options=options or SwimOptions(),
             rng=Random(5),

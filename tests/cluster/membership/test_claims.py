@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cluster.identity import COUNTER_MAX, Boot, Endpoint
+from cluster.identity import COUNTER_MAX, Endpoint, Generation
 from cluster.membership.claims import NOBODY_WAITS
 from cluster.membership.events import (
     IdentityConflict,
@@ -175,10 +175,10 @@ def test_two_processes_with_one_id_are_noticed() -> None:
         node = LoneNode(2)
         node.hear(B, claim)
         (conflict,) = node.told(IdentityConflict)
-        assert (conflict.node, conflict.claimed_boot) == (A, claim.boot)
+        assert (conflict.node, conflict.claimed_generation) == (A, claim.generation)
         member = node.core.member(A)
         assert member is not None
-        assert member.boot == alive(A).boot
+        assert member.generation == alive(A).generation
         node.hear(B, claim)
         assert len(node.told(IdentityConflict)) == 1  # once a minute
 
@@ -216,7 +216,7 @@ def test_the_burial_of_an_earlier_life_makes_a_node_speak_up() -> None:
     node.forget()
     node.hear(B, Dead(OWN, at(1, 0), B))
     node.pass_time(0.3)
-    assert {m.boot.generation for _, m, _ in node.sent(Alive)} == {2}
+    assert {m.generation.number for _, m, _ in node.sent(Alive)} == {2}
     assert "refutations" not in node.core.statistics().counts
 
 
@@ -225,7 +225,7 @@ def test_a_clone_of_oneself_is_noticed() -> None:
     node = LoneNode(1)
     own = node.core.member(OWN)
     assert own is not None
-    clone = replace(alive(A), node=OWN, boot=replace(own.boot, nonce=1))
+    clone = replace(alive(A), node=OWN, generation=replace(own.generation, nonce=1))
     node.hear(A, clone)
     assert [c.node for c in node.told(IdentityConflict)] == [OWN]
 
@@ -318,9 +318,11 @@ def test_a_member_is_replaced_only_by_a_start_that_follows_the_one_in_the_map() 
     node.core.handle(KnownStarts({A: KNOWN, B: 0}), node.now)
     for follows, nonce, is_taken in ((0, 5, False), (KNOWN, 6, True), (3, KNOWN, True)):
         word = alive(A, 0, generation=9)
-        claim = replace(word, boot=Boot(9, nonce), facts=replace(word.facts, follows=follows))
+        claim = replace(
+            word, generation=Generation(9, nonce), metadata=replace(word.metadata, follows=follows)
+        )
         node.hear(A, claim)
-        held = {member.node: member.boot.nonce for member in node.core.members()}[A]
+        held = {member.node: member.generation.nonce for member in node.core.members()}[A]
         assert (held == nonce) == is_taken, (follows, nonce)
 
 

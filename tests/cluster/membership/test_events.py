@@ -1,9 +1,9 @@
 from __future__ import annotations
 
-from cluster.identity import Boot, Endpoint, NodeId, Precedence
+from cluster.identity import Endpoint, Generation, NodeId, Precedence
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
 
 
 def test_a_view_tells_the_age_of_what_is_held() -> None:
@@ -11,10 +11,10 @@ def test_a_view_tells_the_age_of_what_is_held() -> None:
     view = MemberView(
         NodeId("n"),
         Endpoint("h", 1),
-        Boot(2, 5),
+        Generation(2, 5),
         4,
         None,
-        NodeFacts(),
+        NodeMetadata(),
         MemberStatus.ALIVE,
         changed_at=0.0,
     )

@@ -13,9 +13,8 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts, Role
 from cluster.membership.membership_table import (
     MemberRow,
     MembershipTable,
@@ -24,6 +23,7 @@ from cluster.membership.membership_table import (
     timestamp_text,
 )
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata, Role
 
 A = NodeId("aaaaaaaa-0000-4000-8000-000000000001")
 B = NodeId("bbbbbbbb-0000-4000-8000-000000000002")
@@ -31,10 +31,10 @@ CLUSTER = ClusterId("cccccccc-0000-4000-8000-000000000003")
 VIEW = MemberView(
     A,
     Endpoint("10.0.0.1", 7400),
-    Boot(3, 0x1122334455667788),
+    Generation(3, 0x1122334455667788),
     5,
     CLUSTER,
-    NodeFacts("east", "rack7", "m1", 2.5, Role.STORAGE | Role.REBALANCER, 7401, "0.1.0", 1, 2),
+    NodeMetadata("east", "rack7", "m1", 2.5, Role.STORAGE | Role.REBALANCER, 7401, "0.1.0", 1, 2),
     MemberStatus.ALIVE,
     changed_at=100.0,
 )

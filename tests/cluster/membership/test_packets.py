@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 from cluster.encoding import decode, encode
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId, Precedence
-from cluster.membership.facts import NodeFacts
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId, Precedence
 from cluster.membership.messages import Alive, Packet, Ping, Suspect
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.options import SwimOptions
 from tests.tidy.sources import ROOT
 
@@ -28,6 +28,8 @@ def test_the_example_of_the_document() -> None:
 
 def test_a_datagram_has_room_for_many_new_members() -> None:
     """A rumour with all metadata takes about a hundred bytes."""
-    facts = NodeFacts(rack="rack-1", machine="host-17", software_version="0.1.0")
-    alive = Alive(SENDER, Endpoint("10.20.30.40", 7400), Boot(9, 1 << 63), 3, CLUSTER, facts)
+    metadata = NodeMetadata(rack="rack-1", machine="host-17", software_version="0.1.0")
+    alive = Alive(
+        SENDER, Endpoint("10.20.30.40", 7400), Generation(9, 1 << 63), 3, CLUSTER, metadata
+    )
     assert 10 * len(encode(alive)) < SwimOptions().packet_bytes_max - len(encode(SENDER)) * 3

@@ -77,9 +77,9 @@ def test_the_answer_corrects_what_is_known_better() -> None:
 def test_answers_with_corrections_fit_into_a_datagram() -> None:
     """Whatever the accused have to say about themselves."""
     node = LoneNode(6)
-    long = replace(alive(B).facts, datacenter="d" * 64, rack="r" * 64, machine="m" * 64)
+    long = replace(alive(B).metadata, datacenter="d" * 64, rack="r" * 64, machine="m" * 64)
     for peer in PEERS[1:]:
-        node.hear(peer, replace(alive(peer, 4), facts=long))
+        node.hear(peer, replace(alive(peer, 4), metadata=long))
     stale = [Suspect(peer, at(1, 0), A) for peer in PEERS[1:]]
     node.forget()
     node.hear(A, Ping(9, OWN), *stale)

@@ -8,7 +8,7 @@ from cluster.membership.events import (
     AdoptCluster,
     AdvertiseEpoch,
     ChangeEndpoint,
-    ChangeFacts,
+    ChangeMetadata,
     EpochSeen,
     ForeignCluster,
     Leave,
@@ -19,7 +19,6 @@ from cluster.membership.events import (
     ScaleSuspicions,
     SendPacket,
 )
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import (
     Ack,
     Alive,
@@ -32,6 +31,7 @@ from cluster.membership.messages import (
     SyncDigest,
     SyncStates,
 )
+from cluster.membership.node_metadata import NodeMetadata
 from tests.cluster.membership.lone_node import (
     MINE,
     OWN,
@@ -106,11 +106,11 @@ def test_epochs_travel_with_every_packet() -> None:
 def test_changed_facts_are_told() -> None:
     """By a new incarnation, so that they hold over the old ones."""
     node = LoneNode(2)
-    node.core.handle(ChangeFacts(NodeFacts(capacity_weight=2.5)), node.now)
+    node.core.handle(ChangeMetadata(NodeMetadata(capacity_weight=2.5)), node.now)
     node.note()
     node.pass_time(0.3)
     told = [m for _, m, _ in node.sent(Alive) if m.node == OWN and m.incarnation == 1]
-    assert {claim.facts.capacity_weight for claim in told} == {2.5}
+    assert {claim.metadata.capacity_weight for claim in told} == {2.5}
 
 
 @pytest.mark.parametrize("scale", [0.5, 1.0, 5.0])

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from cluster.identity import ClusterId, new_id
 from cluster.membership.events import (
     AdoptCluster,
-    ChangeFacts,
+    ChangeMetadata,
     Join,
     Leave,
     PacketReceived,
@@ -58,7 +58,7 @@ def test_a_refutation_that_missed_a_node_reaches_it_before_the_verdict(seed: int
     assert held is not None
     stale = Suspect(suspect.node, held.precedence, world.nodes[1].node)
     world.network.divide([[deaf.machine], [n.machine for n in world.nodes if n is not deaf]])
-    world.put(suspect, ChangeFacts(replace(held.facts, software_version="0.2.0")))
+    world.put(suspect, ChangeMetadata(replace(held.metadata, software_version="0.2.0")))
     world.run(3.0)
     world.network.heal()
     packet = Packet(None, world.nodes[1].node, 0, (stale,))
@@ -104,7 +104,7 @@ def test_a_restarted_node_is_itself_again() -> None:
     assert world.run(10.0, world.is_agreed)
     view = world.nodes[0].core.member(again.node)
     assert view is not None
-    assert view.boot.generation == 2
+    assert view.generation.number == 2
 
 
 def test_a_node_that_leaves_is_left_and_not_dead() -> None:

@@ -5,9 +5,9 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.identity import Boot, Endpoint, NodeId, new_id
-from cluster.membership.facts import NodeFacts
+from cluster.identity import Endpoint, Generation, NodeId, new_id
 from cluster.membership.messages import MemberStatus, Removed
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.suspicion import Suspicion
 from cluster.membership.table import BUCKETS, Member, MemberTable, bucket_of
 
@@ -17,7 +17,9 @@ IDS = [NodeId(new_id(Random(i))) for i in range(40)]
 def member(number: int, status: MemberStatus = MemberStatus.ALIVE) -> Member:
     """A member of the first life."""
     endpoint = Endpoint("10.0.0.1", 1 + number)
-    return Member(IDS[number], endpoint, Boot(1, 0), 0, None, NodeFacts(), status, changed_at=0.0)
+    return Member(
+        IDS[number], endpoint, Generation(1, 0), 0, None, NodeMetadata(), status, changed_at=0.0
+    )
 
 
 def table(count: int, seed: int = 1) -> MemberTable:
@@ -137,5 +139,7 @@ def test_equal_changes_of_two_members_do_not_cancel() -> None:
         for node in twins:
             status = MemberStatus.DEAD if node == dead else MemberStatus.ALIVE
             place = Endpoint("10.0.0.1", 1)
-            made.insert(Member(node, place, Boot(1, 0), 0, None, NodeFacts(), status, 0.0))
+            made.insert(
+                Member(node, place, Generation(1, 0), 0, None, NodeMetadata(), status, 0.0)
+            )
     assert one.digests(0.0) != other.digests(0.0)

@@ -6,7 +6,7 @@ from cluster.metadata.commands import MapCommand, SetSetting
 from cluster.metadata.events import Propose, Result
 from cluster.metadata.metadata_log import MetadataLog
 from cluster.metadata.options import MetadataOptions
-from tests.sim.metadata_world import MetadataWorld, NetworkOptions, SimulatedNode, genesis_of
+from tests.sim.metadata_world import MetadataWorld, NetworkOptions, SimulatedNode, initial_of
 
 QUIET = NetworkOptions(loss=0.0, delay_max_s=0.002, straggler=0.0, disk_delay_max_s=0.002)
 
@@ -22,7 +22,7 @@ def quiet_world(
     world = MetadataWorld(1, options or MetadataOptions(voter_dead_s=5.0), QUIET)
     for number in range(1, nodes + 1):
         world.add(number)
-    world.hold(genesis_of(voters, members or nodes))
+    world.hold(initial_of(voters, members or nodes))
     world.gossip()
     return world
 

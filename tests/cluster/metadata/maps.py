@@ -10,16 +10,16 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from cluster.identity import ClusterId, Endpoint, NodeId, id_from_bytes
-from cluster.membership.facts import ALL_ROLES, Role
+from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata import commands
 from cluster.metadata.commands import MapCommand, PlannedChange, SplitPair, VoterReport
-from cluster.metadata.genesis import genesis_map
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import (
     Claim,
     ClusterMap,
     CommandResult,
-    Genesis,
+    InitialCluster,
     MapMember,
     MemberState,
     Placements,
@@ -57,15 +57,15 @@ def member(
     )
 
 
-def genesis_of(members: Sequence[MapMember], *claims: Claim) -> Genesis:
+def initial_of(members: Sequence[MapMember], *claims: Claim) -> InitialCluster:
     """A genesis of these members, the first three of them voters."""
     nodes = tuple(m.node for m in members)
-    return Genesis(CLUSTER, nodes[0], nodes[:3], tuple(members), claims)
+    return InitialCluster(CLUSTER, nodes[0], nodes[:3], tuple(members), claims)
 
 
 def first_map(count: int, *claims: Claim) -> ClusterMap:
     """The first map of `count` members of one datacenter."""
-    return genesis_map(genesis_of([member(i) for i in range(count)], *claims))
+    return initial_map(initial_of([member(i) for i in range(count)], *claims))
 
 
 def run(current: ClusterMap, *given: MapCommand) -> ClusterMap:
@@ -108,7 +108,7 @@ def some_map(rng: Random) -> ClusterMap:
         for m in members
         if rng.random() < 0.5
     ]
-    return genesis_map(genesis_of(members, *(claims if rng.random() < 0.5 else ())))
+    return initial_map(initial_of(members, *(claims if rng.random() < 0.5 else ())))
 
 
 def some_slots(rng: Random, length_max: int = 40) -> SlotSet:

@@ -5,20 +5,20 @@ from __future__ import annotations
 import attrs
 from msgspec.structs import replace
 
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.membership.events import MemberView
 from cluster.membership.messages import MemberStatus
 from cluster.metadata.commands import AddMember, UpdateMember
 from cluster.metadata.duties import Duties, DutiesFound, member_of
-from cluster.metadata.genesis import genesis_map
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.values import ClusterMap
 from cluster.raft import ChangeMembership, Configuration, RaftStatus
 from cluster.raft import Role as RaftRole
-from tests.sim.metadata_world import CLUSTER, endpoint_of, facts_of, genesis_of, node_id
+from tests.sim.metadata_world import CLUSTER, endpoint_of, initial_of, metadata_of, node_id
 
 N1, N2, N3, N4 = (node_id(number) for number in range(1, 5))
-MAP = genesis_map(genesis_of(3, 3))
+MAP = initial_map(initial_of(3, 3))
 NOW = 1000.0
 OPTIONS = MetadataOptions()
 
@@ -31,9 +31,9 @@ def view(
     age_s: float = 60.0,
 ) -> MemberView:
     """A member as membership shows it."""
-    boot = Boot(1, 1)
+    generation = Generation(1, 1)
     return MemberView(
-        node, endpoint_of(node), boot, 0, cluster, facts_of(node), status, NOW - age_s
+        node, endpoint_of(node), generation, 0, cluster, metadata_of(node), status, NOW - age_s
     )
 
 
@@ -90,8 +90,8 @@ def test_who_is_not_admitted() -> None:
 
 def test_facts_and_endpoint_follow_the_node() -> None:
     """The map says where it is now, and what it says of its weight."""
-    facts = replace(facts_of(N2), rack="r9", capacity_weight=2.0)
-    moved = attrs.evolve(view(N2), facts=facts, endpoint=Endpoint("10.9.9.9", 7402))
+    metadata = replace(metadata_of(N2), rack="r9", capacity_weight=2.0)
+    moved = attrs.evolve(view(N2), metadata=metadata, endpoint=Endpoint("10.9.9.9", 7402))
     (command,) = look(view(N1), moved, view(N3)).commands
     assert isinstance(command, UpdateMember)
     assert (command.member.rack, command.member.endpoint.host) == ("r9", "10.9.9.9")
@@ -112,7 +112,7 @@ def test_commands_of_one_look_are_bounded() -> None:
 
 def test_a_voter_dead_for_long_is_replaced() -> None:
     """For as long as the option says, and not before."""
-    held = genesis_map(genesis_of(3, 4))
+    held = initial_map(initial_of(3, 4))
     dead = view(N2, status=MemberStatus.DEAD, age_s=OPTIONS.voter_dead_s - 1)
     assert look(view(N1), dead, view(N3), view(N4), held=held).voter_step is None
     dead = view(N2, status=MemberStatus.DEAD, age_s=OPTIONS.voter_dead_s)
@@ -122,7 +122,7 @@ def test_a_voter_dead_for_long_is_replaced() -> None:
 
 def test_a_voter_never_heard_of_counts_from_the_first_look() -> None:
     """A new leader's membership may not know a node that is long dead."""
-    held = genesis_map(genesis_of(3, 4))
+    held = initial_map(initial_of(3, 4))
     duties = Duties(N1, OPTIONS)
     others = (view(N1), view(N3), view(N4))
     assert look(*others, held=held, duties=duties).voter_step is None
@@ -133,7 +133,7 @@ def test_a_voter_never_heard_of_counts_from_the_first_look() -> None:
 
 def test_a_member_that_has_not_adopted_the_cluster_is_no_candidate() -> None:
     """It would drop the messages of the log."""
-    held = genesis_map(genesis_of(3, 4))
+    held = initial_map(initial_of(3, 4))
     dead = view(N2, status=MemberStatus.DEAD, age_s=OPTIONS.voter_dead_s)
     found = look(view(N1), dead, view(N3), view(N4, cluster=None), held=held)
     assert found == DutiesFound((), None)

@@ -12,17 +12,17 @@ from cluster.membership.events import EpochSeen
 from cluster.metadata.deltas import Delta
 from cluster.metadata.events import Save
 from cluster.metadata.follower import MapFollower
-from cluster.metadata.genesis import genesis_map
 from cluster.metadata.held_map import HeldMap
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.saving import SaveQueue
 from cluster.metadata.values import ClusterMap
 from cluster.transport.messages import MapReply, MapRequest
 from tests.cluster.metadata.test_held_map import changes_of
-from tests.sim.metadata_world import CLUSTER, endpoint_of, genesis_of, node_id
+from tests.sim.metadata_world import CLUSTER, endpoint_of, initial_of, node_id
 
 N1, N2, N3 = (node_id(number) for number in range(1, 4))
-FIRST = genesis_map(genesis_of(1, 3))
+FIRST = initial_map(initial_of(1, 3))
 OPTIONS = MetadataOptions()
 
 

@@ -18,10 +18,10 @@ from cluster.metadata.commands import (
     VoterReport,
 )
 from cluster.metadata.deltas import Delta, DeltaLog
-from cluster.metadata.genesis import genesis_map
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.state_machine import apply_command
 from cluster.slots import SlotSet
-from tests.cluster.metadata.maps import genesis_of, member, node_id
+from tests.cluster.metadata.maps import initial_of, member, node_id
 from tests.tidy.sources import ROOT
 
 DOCUMENT = ROOT / "docs" / "formats" / "cluster-map.md"
@@ -34,7 +34,7 @@ CLASSES = (
     values.Predecessor,
     values.RememberedResult,
     values.CommandResult,
-    values.Genesis,
+    values.InitialCluster,
     values.Claim,
     Proposal,
     Delta,
@@ -46,14 +46,14 @@ CLASSES = (
 
 def examples() -> dict[str, Value]:
     """One node that claims slot 5, a command, the map after it, and the delta to that."""
-    genesis = genesis_of([member(1)], values.Claim(node_id(1), SlotSet.of([5]), 1))
-    first, log = genesis_map(genesis), DeltaLog()
+    initial = initial_of([member(1)], values.Claim(node_id(1), SlotSet.of([5]), 1))
+    first, log = initial_map(initial), DeltaLog()
     proposal = Proposal(7, SetSetting("a", "b"))
     after, _ = apply_command(first, proposal.identifier, proposal.command)
     log.note(first, after, proposal)
     delta = log.delta_since(1, after)
     assert delta is not None
-    return {"genesis": genesis, "proposal": proposal, "map": after, "delta": delta}
+    return {"genesis": initial, "proposal": proposal, "map": after, "delta": delta}
 
 
 @pytest.mark.parametrize("name", ["genesis", "proposal", "map", "delta"])

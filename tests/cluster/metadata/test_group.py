@@ -11,9 +11,8 @@ from cluster.identity import NodeId
 from cluster.journal.records import RecordKind
 from cluster.metadata.commands import Proposal, SetSetting
 from cluster.metadata.events import Save
-from cluster.metadata.genesis import genesis_map
 from cluster.metadata.group import (
-    GENESIS_INDEX,
+    INITIAL_INDEX,
     CommandApplied,
     MapAdvanced,
     MetadataGroup,
@@ -21,6 +20,7 @@ from cluster.metadata.group import (
     ProposalRefused,
     first_durable,
 )
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.records import DurableGroup
 from cluster.metadata.saving import SaveQueue
@@ -35,7 +35,7 @@ from cluster.raft.messages import (
     VoteRequest,
 )
 from cluster.transport.messages import RaftMessage
-from tests.sim.metadata_world import CLUSTER, genesis_of, node_id
+from tests.sim.metadata_world import CLUSTER, initial_of, node_id
 
 N1, N2, N3 = (node_id(number) for number in range(1, 4))
 OPTIONS = MetadataOptions(snapshot_entries=5, kept_entries=2)
@@ -46,15 +46,15 @@ class LoneGroup:
     """Node 1; a test plays the others and the disk."""
 
     def __init__(self, durable: DurableGroup | None = None, *, voters: int = 1) -> None:
-        self.genesis = genesis_of(voters, 3)
-        self.first = genesis_map(self.genesis)
+        self.initial = initial_of(voters, 3)
+        self.first = initial_map(self.initial)
         self.sent: list[tuple[NodeId, RaftMessage]] = []
         self.saves = SaveQueue()
         self.now = 1.0
         self.group = MetadataGroup(
             N1,
             OPTIONS,
-            durable or first_durable(CLUSTER, self.genesis.voters, self.first),
+            durable or first_durable(CLUSTER, self.initial.voters, self.first),
             saves=self.saves,
             send=lambda node, message: self.sent.append((node, message)),
             rng=Random(1),
@@ -102,7 +102,7 @@ def test_the_genesis_stands_for_entry_1() -> None:
     """So nobody is ever sent entries that follow a map it lacks."""
     lone = LoneGroup()
     durable = lone.group.durable()
-    assert durable.snapshot == Snapshot(GENESIS_INDEX, 1, Configuration.of(N1))
+    assert durable.snapshot == Snapshot(INITIAL_INDEX, 1, Configuration.of(N1))
     assert lone.group.map == lone.first
     assert not lone.group.is_formed
 

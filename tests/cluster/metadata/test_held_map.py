@@ -9,15 +9,15 @@ from msgspec.structs import replace
 from cluster.identity import ClusterId
 from cluster.metadata.commands import Proposal, SetSetting
 from cluster.metadata.deltas import follow
-from cluster.metadata.genesis import genesis_map
 from cluster.metadata.group import Change
 from cluster.metadata.held_map import HeldMap
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import ClusterMap
 from cluster.transport.messages import MapRequest
-from tests.sim.metadata_world import CLUSTER, genesis_of, node_id
+from tests.sim.metadata_world import CLUSTER, initial_of, node_id
 
-FIRST = genesis_map(genesis_of(1, 1))
+FIRST = initial_map(initial_of(1, 1))
 N1 = node_id(1)
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from cluster.metadata.genesis import genesis_map
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.known_voters import VOTERS_MAX, KnownVoters
 from cluster.raft import Configuration
-from tests.sim.metadata_world import genesis_of, node_id
+from tests.sim.metadata_world import initial_of, node_id
 
-MAP = genesis_map(genesis_of(3, 5))
+MAP = initial_map(initial_of(3, 5))
 N1, N2, N3, N4, N5 = (node_id(number) for number in range(1, 6))
 
 

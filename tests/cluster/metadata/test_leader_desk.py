@@ -6,14 +6,14 @@ from random import Random
 
 from cluster.identity import NodeId
 from cluster.metadata.commands import Proposal, SetSetting
-from cluster.metadata.genesis import genesis_map
 from cluster.metadata.group import CommandApplied, MetadataGroup, first_durable
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.leader_desk import NOT_LEADER, LeaderDesk, result_reply
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.saving import SaveQueue
 from cluster.metadata.values import CommandResult
 from cluster.transport.messages import ProposalReply
-from tests.sim.metadata_world import CLUSTER, genesis_of, node_id
+from tests.sim.metadata_world import CLUSTER, initial_of, node_id
 
 N1, N2, N3 = (node_id(number) for number in range(1, 4))
 COMMAND = SetSetting("name", "value")
@@ -26,11 +26,11 @@ class LoneDesk:
         self.answers: list[tuple[NodeId, ProposalReply]] = []
         self.refused: list[int] = []
         self.saves = SaveQueue()
-        genesis = genesis_of(voters, 3)
+        initial = initial_of(voters, 3)
         self.group = MetadataGroup(
             N1,
             MetadataOptions(),
-            first_durable(CLUSTER, genesis.voters, genesis_map(genesis)),
+            first_durable(CLUSTER, initial.voters, initial_map(initial)),
             saves=self.saves,
             send=lambda node, message: None,
             rng=Random(1),

@@ -3,7 +3,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.metadata.commands import (
     AbortTransition,
     AddMember,
@@ -21,7 +21,7 @@ from cluster.metadata.commands import (
     UnassignSlots,
     UpdateMember,
 )
-from cluster.metadata.genesis import genesis_map
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.member_changes import MEMBERS_MAX
 from cluster.metadata.values import (
     Claim,
@@ -31,7 +31,7 @@ from cluster.metadata.values import (
     nodes_in,
 )
 from cluster.slots import SLOT_COUNT, SlotSet
-from tests.cluster.metadata.maps import first_map, genesis_of, member, node_id, refusal, run
+from tests.cluster.metadata.maps import first_map, initial_of, member, node_id, refusal, run
 
 A, B, C, D, E = (node_id(i) for i in range(5))
 ALL_SLOTS = SlotSet.span(0, SLOT_COUNT - 1)
@@ -227,7 +227,7 @@ def test_following_never_makes_a_leader() -> None:
     """A follower at home of a partition led elsewhere would be the first at home."""
     claim = Claim(node_id(9), SlotSet.span(0, 99))
     members = [member(0, "dc1"), member(1, "dc1"), member(9, "dc2")]
-    current = genesis_map(genesis_of(members, claim))
+    current = initial_map(initial_of(members, claim))
     assert "would lead" in refusal(current, SetReplicates(A, node_id(9)))
 
 

@@ -29,7 +29,7 @@ from cluster.metadata.records import RecoveredMetadata, compacted, recover
 from cluster.raft.messages import Heartbeat
 from cluster.transport.messages import MapRequest, RaftMessage
 from tests.cluster.metadata.lone_log import log_of, propose, quiet_world, set_value
-from tests.sim.metadata_world import CLUSTER, endpoint_of, genesis_of, node_id
+from tests.sim.metadata_world import CLUSTER, endpoint_of, initial_of, node_id
 
 N1, N2, N3, N4 = (node_id(number) for number in range(1, 5))
 
@@ -54,7 +54,7 @@ def drive(log: MetadataLog) -> list[Output]:
 def test_one_node_forms_at_once() -> None:
     """It needs nobody and no timer: three saves, and there is a map."""
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     said = drive(log)
     assert [type(output) for output in said if not isinstance(output, Save)] == [
         Formed,
@@ -67,7 +67,7 @@ def test_one_node_forms_at_once() -> None:
 def test_nothing_is_shown_before_it_is_durable() -> None:
     """Each save is waited for; the first map comes after the last of them."""
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     saves = 0
     while log.map is None:
         pending = [output for output in log.take() if isinstance(output, Save)]
@@ -112,7 +112,7 @@ def test_a_rejection_says_why() -> None:
 def test_a_command_that_no_node_could_read_is_refused() -> None:
     """In the log it would stop every member."""
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     drive(log)
     log.handle(Propose(7, SetWeight(N1, -1.0)), 100.0)
     (result,) = [output for output in drive(log) if isinstance(output, Result)]
@@ -224,7 +224,7 @@ def saved_prefixes() -> list[tuple[list[Record], int]]:
     log = fresh_log()
     journal: list[Record] = []
     prefixes: list[tuple[list[Record], int]] = [([], 0)]
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     for number in range(8):
         while outputs := log.take():
             for save in [output for output in outputs if isinstance(output, Save)]:
@@ -266,9 +266,9 @@ def test_a_removed_leader_hands_over_to_those_who_do_not_know_it_any_more() -> N
 def test_a_genesis_that_is_told_again_changes_nothing() -> None:
     """Its birth tells it after every restart."""
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     drive(log)
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     assert log.take() == []
     assert fresh_log(N4).map is None
 
@@ -285,7 +285,7 @@ def test_a_proposal_without_a_cluster_is_refused() -> None:
 def test_leaving_a_cluster_forgets_all_but_the_vote() -> None:
     """The map goes, proposals end unknown, and nothing of the group is said any more."""
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     drive(log)
     log.handle(Release(), 100.0)
     outputs = log.take()
@@ -294,16 +294,16 @@ def test_leaving_a_cluster_forgets_all_but_the_vote() -> None:
     recovered = recover(log.records())
     assert (recovered.map, recovered.group) == (None, None)
     assert recovered.past_vote(CLUSTER).vote == N1
-    log.handle(Hold(genesis_of(1, 1)), 101.0)
+    log.handle(Hold(initial_of(1, 1)), 101.0)
     assert log.cluster is None, "a cluster that was left is not joined by its old genesis"
 
 
 def test_another_genesis_ends_the_first_cluster() -> None:
     """A node belongs to one cluster; the last decision of its birth counts."""
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     drive(log)
-    other = replace(genesis_of(1, 1), identifier=ClusterId("d" * 8 + CLUSTER[8:]))
+    other = replace(initial_of(1, 1), identifier=ClusterId("d" * 8 + CLUSTER[8:]))
     log.handle(Hold(other), 100.0)
     drive(log)
     assert log.cluster == other.identifier
@@ -313,7 +313,7 @@ def test_another_genesis_ends_the_first_cluster() -> None:
 def test_messages_of_another_cluster_s_group_are_dropped() -> None:
     """A term must not leak from one to the other."""
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 1)), 100.0)
+    log.handle(Hold(initial_of(1, 1)), 100.0)
     drive(log)
     term = log.status.term
     beat = Heartbeat(source=N2, target=N1, term=99, commit=0, round=1)
@@ -346,7 +346,7 @@ def requests_of_maps(log: MetadataLog) -> list[NodeId]:
 def test_a_learner_that_was_removed_got_each_new_map_two_seconds_late() -> None:
     """Nobody tells it that it was removed; it waits for the log only while the log speaks."""
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 2)), 100.0)
+    log.handle(Hold(initial_of(1, 2)), 100.0)
     drive(log)
     beat = Heartbeat(source=N2, target=N1, term=99, commit=0, round=1)
     message = RaftMessage(CLUSTER, beat)
@@ -358,7 +358,7 @@ def test_a_learner_that_was_removed_got_each_new_map_two_seconds_late() -> None:
     drive(log)
 
     log = fresh_log()
-    log.handle(Hold(genesis_of(1, 2)), 100.0)
+    log.handle(Hold(initial_of(1, 2)), 100.0)
     log.handle(MessageReceived(N2, endpoint_of(N2), message), 100.0)
     drive(log)
     log.handle(EpochSeen(N3, endpoint_of(N3), 7, CLUSTER), 100.0 + 3.0)

@@ -9,7 +9,7 @@ from cluster.encoding import encode
 from cluster.identity import ClusterId, NodeId, id_from_bytes
 from cluster.journal.records import Record, RecordKind
 from cluster.metadata.commands import AbortTransition, Proposal
-from cluster.metadata.genesis import genesis_map
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.records import (
     PAST_VOTES_MAX,
     DurableGroup,
@@ -24,13 +24,13 @@ from cluster.metadata.records import (
     snapshot_record,
 )
 from cluster.raft import Configuration, Entry, EntryKind, HardState, Snapshot
-from tests.sim.metadata_world import genesis_of
+from tests.sim.metadata_world import initial_of
 
 A, B = (NodeId(id_from_bytes(bytes([number]) * 16)) for number in (1, 2))
 HERE = ClusterId(id_from_bytes(b"\xcc" * 16))
 THERE = ClusterId(id_from_bytes(b"\xdd" * 16))
 MEMBERS = Configuration.of(A, B)
-MAP = genesis_map(genesis_of(1, 2))
+MAP = initial_map(initial_of(1, 2))
 LATER = replace(MAP, epoch=9)
 SIX = encode(Proposal(6, AbortTransition(1)))
 ENTRIES = (

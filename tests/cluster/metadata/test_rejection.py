@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.metadata.commands import BeginTransitions, PlannedChange
 from cluster.metadata.rejection import (
     CommandRejected,

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.metadata.commands import (
     AddMember,
     AssignSlots,
@@ -17,12 +17,12 @@ from cluster.metadata.commands import (
     UnassignSlots,
     Unpin,
 )
-from cluster.metadata.genesis import genesis_map
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.slot_changes import touched
 from cluster.metadata.values import Claim, ClusterMap, MemberState
 from cluster.metadata.views import SlotView
 from cluster.slots import SLOT_COUNT, SlotSet
-from tests.cluster.metadata.maps import first_map, genesis_of, member, node_id, refusal, run
+from tests.cluster.metadata.maps import first_map, initial_of, member, node_id, refusal, run
 
 A, B, C, D = (node_id(i) for i in range(4))
 ALL_SLOTS = SlotSet.span(0, SLOT_COUNT - 1)
@@ -145,7 +145,7 @@ def test_members_that_are_to_be_emptied_are_given_nothing() -> None:
 def test_a_leader_far_from_home_leads() -> None:
     """Replicas at home would lead before it, so a partition moved away has none there."""
     members = [member(0, "dc1"), member(1, "dc1"), member(2, "dc2"), member(3, "dc3")]
-    current = run(genesis_map(genesis_of(members)), MoveSlots(FEW, C))
+    current = run(initial_map(initial_of(members)), MoveSlots(FEW, C))
     (partition,) = current.partitions_led_by(C)
     assert partition.placements == (("dc2", (C,)), ("dc3", (D,)))
     further = run(current, MoveSlots(FEW, D))

@@ -78,7 +78,7 @@ def test_facts_are_taken_over_and_the_rest_stays() -> None:
     """What the map decides about a member is not overwritten by what the member says."""
     known = replace(member(0), config_epoch=4, chosen_weight=2.0)
     told = replace(member(0), rack="r9", client_port=9999, config_epoch=1)
-    merged = known.with_facts_of(told)
+    merged = known.with_metadata_of(told)
     assert (
         merged.rack,
         merged.client_port,

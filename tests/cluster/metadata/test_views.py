@@ -6,14 +6,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.metadata.commands import MoveSlots, UnassignSlots
-from cluster.metadata.genesis import genesis_map
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import Claim
 from cluster.metadata.views import RangeEntry, SlotView, replicas_behind
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.metadata.maps import (
     apply,
     first_map,
-    genesis_of,
+    initial_of,
     member,
     node_id,
     run,
@@ -70,7 +70,7 @@ def test_a_gap_is_nobodys() -> None:
 def test_replicas_of_all_datacenters_are_told() -> None:
     """The leader's own datacenter first, then the others."""
     members = [member(0, "dc2"), member(1, "dc2"), member(2, "dc1")]
-    current = genesis_map(genesis_of(members))
+    current = initial_map(initial_of(members))
     assert current.home_datacenter == "dc2"
     leader = current.leader_of(0)
     (other,) = {A, B} - {leader}

@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
-from cluster.membership.facts import Role
-from cluster.metadata.genesis import genesis_map
+from cluster.membership.node_metadata import Role
+from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import ClusterMap, MemberState
 from cluster.metadata.voters import (
     Condition,
@@ -19,7 +19,7 @@ from cluster.raft import ChangeMembership, Configuration, RaftStatus, TransferLe
 from cluster.raft import Role as RaftRole
 from cluster.raft.core import ProgressStatus
 from cluster.raft.progress import ProgressState
-from tests.sim.metadata_world import genesis_of, node_id
+from tests.sim.metadata_world import initial_of, node_id
 
 N1, N2, N3, N4, N5, N6, N7 = (node_id(number) for number in range(1, 8))
 LAST = 100
@@ -27,7 +27,7 @@ LAST = 100
 
 def map_of(count: int) -> ClusterMap:
     """A map of so many members."""
-    return genesis_map(genesis_of(1, count))
+    return initial_map(initial_of(1, count))
 
 
 def with_state(held: ClusterMap, node: NodeId, state: MemberState) -> ClusterMap:

@@ -7,10 +7,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cluster.identity import Boot, ClusterId, NodeId
+from cluster.identity import ClusterId, Generation, NodeId
 from cluster.membership.events import MemberView
-from cluster.membership.facts import NodeFacts
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import (
     AddMember,
     AdvanceTransition,
@@ -258,7 +258,7 @@ def test_who_has_not_become_part_of_the_cluster_is_given_nothing() -> None:
     def view(number: int, cluster: ClusterId | None, status: MemberStatus) -> MemberView:
         member = current.members[node_id(number)]
         return MemberView(
-            member.node, member.endpoint, Boot(1, 1), 0, cluster, NodeFacts(), status, 0.0
+            member.node, member.endpoint, Generation(1, 1), 0, cluster, NodeMetadata(), status, 0.0
         )
 
     views = [

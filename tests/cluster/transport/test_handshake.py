@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.identity import Boot
+from cluster.identity import Generation
 from cluster.transport.frames import HEADER, encode_frame
 from cluster.transport.handshake import MAGIC, PROOF, REFUSAL, Handshake, Refusal, common_version
 from cluster.transport.hello import Hello, PeerIdentity, encode_hello
@@ -83,8 +83,8 @@ def test_an_empty_secret_is_computed_with_too() -> None:
         (identity_of(2, cluster_name="other"), Refusal.CLUSTER_NAME),
         (identity_of(2, protocol_min=2, protocol_max=9), Refusal.VERSION),
         (OURS, Refusal.OWN_ID),
-        (identity_of(1, boot=Boot(1, 5)), Refusal.DUPLICATE_ID),
-        (identity_of(1, boot=Boot(2, 1001)), Refusal.DUPLICATE_ID),
+        (identity_of(1, generation=Generation(1, 5)), Refusal.DUPLICATE_ID),
+        (identity_of(1, generation=Generation(2, 1001)), Refusal.DUPLICATE_ID),
     ],
 )
 @pytest.mark.parametrize("is_outgoing", [True, False])

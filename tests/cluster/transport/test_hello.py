@@ -8,19 +8,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.errors import OptionError
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId, new_id
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId, new_id
 from cluster.transport.hello import Hello, HelloError, PeerIdentity, decode_hello, encode_hello
 from tests.harness.memory_peers import identity_of
 
 ids = st.integers(0, 2**64).map(lambda seed: NodeId(new_id(Random(seed))))
 versions = st.integers(1, 255)
 identities = st.builds(
-    lambda name, node, boot, endpoint, versions, cluster: PeerIdentity(
-        name, node, boot, endpoint, min(versions), max(versions), cluster
+    lambda name, node, generation, endpoint, versions, cluster: PeerIdentity(
+        name, node, generation, endpoint, min(versions), max(versions), cluster
     ),
     st.text(max_size=60),
     ids,
-    st.builds(Boot, st.integers(1, 2**48 - 1), st.integers(0, 2**64 - 1)),
+    st.builds(Generation, st.integers(1, 2**48 - 1), st.integers(0, 2**64 - 1)),
     st.builds(Endpoint, st.text(min_size=1, max_size=60), st.integers(1, 65535)),
     st.tuples(versions, versions),
     st.none() | ids.map(ClusterId),

@@ -9,7 +9,7 @@ from cluster.transport.dialling import Dial
 from cluster.transport.handshake import Handshake
 from cluster.transport.link import Link, LinkState
 from cluster.transport.link_core import LinkCore
-from cluster.transport.messages import GenesisCall, PeerMessage
+from cluster.transport.messages import ClaimsRequest, PeerMessage
 from cluster.transport.options import TransportOptions
 from cluster.transport.poller import READABLE, WRITABLE
 from tests.harness.memory_io import MemoryConnection, MemoryIo
@@ -46,8 +46,8 @@ def test_nothing_is_sent_before_there_is_a_connection() -> None:
     """Messages are queued meanwhile."""
     desk = Desk()
     assert desk.link.endpoint == ENDPOINT and not desk.link.is_up
-    assert desk.link.send(GenesisCall(1)) and desk.link.transmit(desk.io, 1000) == 0
-    assert desk.touched == [GenesisCall(1)] and desk.link.queued_bytes > 0
+    assert desk.link.send(ClaimsRequest(1)) and desk.link.transmit(desk.io, 1000) == 0
+    assert desk.touched == [ClaimsRequest(1)] and desk.link.queued_bytes > 0
 
 
 def test_what_the_kernel_does_not_take_waits_for_it() -> None:
@@ -72,7 +72,7 @@ def test_a_closing_link_takes_nothing() -> None:
     """The message is dropped, and its owner is told so at once."""
     desk = Desk()
     desk.link.state = LinkState.CLOSING
-    assert not desk.link.send(GenesisCall(1)) and desk.touched == [None]
+    assert not desk.link.send(ClaimsRequest(1)) and desk.touched == [None]
 
 
 def test_a_broken_connection_is_told_to_the_caller() -> None:
@@ -89,6 +89,6 @@ def test_a_view_shows_what_waits() -> None:
     desk = Desk(buffer_bytes=50)
     desk.connect()
     desk.link.transmit(desk.io, 1000)
-    desk.link.send(GenesisCall(1))
+    desk.link.send(ClaimsRequest(1))
     view = desk.link.view()
     assert view.events == "rw" and view.send_buffer_used == desk.link.queued_bytes > 50

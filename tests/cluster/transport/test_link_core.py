@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from cluster.transport.frames import HEADER, KEEPALIVE, encode_frame
 from cluster.transport.handshake import Handshake, Refusal
 from cluster.transport.link_core import LinkCore
-from cluster.transport.messages import ForwardReply, GenesisCall, PeerMessage, encode_message
+from cluster.transport.messages import ClaimsRequest, ForwardReply, PeerMessage, encode_message
 from tests.harness.memory_peers import identity_of
 
 SEND_BYTES = 1 << 18
@@ -43,10 +43,10 @@ def test_messages_wait_for_the_handshake_and_keep_their_order() -> None:
     near, far = core(1, is_outgoing=True), core(2, is_outgoing=False)
     hello = near.take(SEND_BYTES)
     for number in range(3):
-        assert near.queue(GenesisCall(number))
+        assert near.queue(ClaimsRequest(number))
     assert not near.has_output and near.queued == 3
     assert far.receive(hello) == []
-    assert carry(near, far) == [GenesisCall(number) for number in range(3)]
+    assert carry(near, far) == [ClaimsRequest(number) for number in range(3)]
     assert (near.peer, far.peer) == (identity_of(2), identity_of(1))
     assert near.protocol == far.protocol == 1
 
@@ -54,9 +54,9 @@ def test_messages_wait_for_the_handshake_and_keep_their_order() -> None:
 def test_the_queue_is_bounded_by_bytes() -> None:
     """A message that does not fit is refused whole; room comes back when frames are taken."""
     near = core(1, is_outgoing=True, queue_bytes_max=100)
-    frame_bytes = len(encode_frame(encode_message(GenesisCall(1))))
+    frame_bytes = len(encode_frame(encode_message(ClaimsRequest(1))))
     fitting = 100 // frame_bytes
-    assert [near.queue(GenesisCall(1)) for _ in range(fitting + 1)] == [True] * fitting + [False]
+    assert [near.queue(ClaimsRequest(1)) for _ in range(fitting + 1)] == [True] * fitting + [False]
     assert (near.queued, near.queued_bytes) == (fitting, fitting * frame_bytes)
 
 
@@ -95,17 +95,17 @@ def test_keepalives_are_not_messages() -> None:
 def test_messages_before_a_wrong_frame_count(data: bytes, reason: str) -> None:
     """After it nothing is read or queued any more."""
     near, far = linked()
-    near.queue(GenesisCall(1))
-    assert far.receive(near.take(SEND_BYTES) + data) == [GenesisCall(1)]
+    near.queue(ClaimsRequest(1))
+    assert far.receive(near.take(SEND_BYTES) + data) == [ClaimsRequest(1)]
     assert far.failure == reason
-    assert far.receive(encode_frame(encode_message(GenesisCall(2)))) == []
-    assert not far.queue(GenesisCall(3))
+    assert far.receive(encode_frame(encode_message(ClaimsRequest(2)))) == []
+    assert not far.queue(ClaimsRequest(3))
 
 
 def test_a_refusal_is_still_told() -> None:
     """The queue is not."""
     near, far = core(1, is_outgoing=True), core(2, is_outgoing=False)
-    far.queue(GenesisCall(1))
+    far.queue(ClaimsRequest(1))
     far.refuse(Refusal.TIMEOUT)
     assert far.failure == "timeout"
     near.take(SEND_BYTES)

@@ -11,7 +11,7 @@ import pytest
 from attrs import evolve
 
 from cluster.identity import Endpoint
-from cluster.transport.messages import ForwardReply, GenesisCall, PeerMessage
+from cluster.transport.messages import ClaimsRequest, ForwardReply, PeerMessage
 from cluster.transport.network import NumericNames, SocketNetwork, is_numeric, listen
 from cluster.transport.options import TransportOptions
 from cluster.transport.peer_sockets import PeerSockets
@@ -97,12 +97,16 @@ def test_links_on_real_sockets(address: str) -> None:
     with nodes(RealNode(1, address), RealNode(2, address)) as both:
         first, second = both
         packet = bytes(range(256)) * 20_000
-        sent: list[PeerMessage] = [GenesisCall(1), ForwardReply(1, 0, packet, 1), GenesisCall(2)]
+        sent: list[PeerMessage] = [
+            ClaimsRequest(1),
+            ForwardReply(1, 0, packet, 1),
+            ClaimsRequest(2),
+        ]
         for message in sent:
             assert first.peers.send(second.endpoint, message)
         run_until(both, 3, second)
         assert second.received == sent
-        assert second.peers.send(first.endpoint, GenesisCall(3))
+        assert second.peers.send(first.endpoint, ClaimsRequest(3))
         run_until(both, 1, first)
         statistics = first.peers.statistics()
         assert (statistics.links_to, statistics.links_from) == (1, 1)
@@ -120,7 +124,7 @@ def test_a_port_where_nobody_listens_fails_by_name() -> None:
     nowhere = Endpoint("127.0.0.1", closed.port)
     closed.close()
     with nodes(RealNode(1)) as (node,):
-        node.peers.send(nowhere, GenesisCall(1))
+        node.peers.send(nowhere, ClaimsRequest(1))
         end = time.monotonic() + _PATIENCE_S
         while not node.failed:
             assert time.monotonic() < end
@@ -145,7 +149,7 @@ def test_the_reactors_poller_and_listener_serve_links() -> None:
     received: list[PeerMessage] = []
     peers.on_message = lambda link, message: received.append(message)
     with nodes(RealNode(1)) as (node,):
-        node.peers.send(peers.identity.endpoint, GenesisCall(1))
+        node.peers.send(peers.identity.endpoint, ClaimsRequest(1))
         end = time.monotonic() + _PATIENCE_S
         while not received:
             assert time.monotonic() < end

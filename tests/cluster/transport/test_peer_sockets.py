@@ -8,8 +8,8 @@ from attrs import evolve
 from cluster.identity import Endpoint
 from cluster.transport.link import Link
 from cluster.transport.messages import (
+    ClaimsRequest,
     ForwardReply,
-    GenesisCall,
     KeyVersionsReply,
     KeyVersionsRequest,
     NodeStateRequest,
@@ -35,7 +35,7 @@ def test_the_first_message_opens_the_link() -> None:
     assert first.up == [second.identity.node] and second.up == [first.identity.node]
     assert first.links[0].is_outgoing and not second.links[0].is_outgoing
     assert second.links[0].endpoint == first.endpoint
-    assert second.received == [(first.identity.node, GenesisCall(1))]
+    assert second.received == [(first.identity.node, ClaimsRequest(1))]
 
 
 def test_answers_go_back_over_the_same_link() -> None:
@@ -59,7 +59,7 @@ def test_messages_of_a_tick_leave_in_one_send_and_keep_their_order() -> None:
     (near,), (far,) = (ends_of(group, node.endpoint.host) for node in (first, second))
     sends, reads = near.sends, len(far.reads)
     for number in range(100):
-        first.peers.send(second.endpoint, GenesisCall(number))
+        first.peers.send(second.endpoint, ClaimsRequest(number))
     group.run()
     assert (near.sends - sends, len(far.reads) - reads) == (1, 1)
     assert numbers(second) == [1, *range(100)]
@@ -70,7 +70,7 @@ def test_large_messages_cross_in_pieces_and_do_not_hold_up_the_reader() -> None:
     group, first, second = joined()
     packet = bytes(range(256)) * 4096 * 3
     first.peers.send(second.endpoint, ForwardReply(1, 0, packet, 1))
-    first.peers.send(second.endpoint, GenesisCall(2))
+    first.peers.send(second.endpoint, ClaimsRequest(2))
     group.run()
     assert [m.reply for _, m in second.received if isinstance(m, ForwardReply)] == [packet]
     assert numbers(second) == [1, 2]
@@ -84,7 +84,7 @@ def test_reads_grow_with_what_comes_up_to_their_bound() -> None:
     group = PeerGroup(2)
     group.network.buffer_bytes = 4 << 20
     first, second = group.nodes
-    first.peers.send(second.endpoint, GenesisCall(1))
+    first.peers.send(second.endpoint, ClaimsRequest(1))
     group.run()
     (far,) = ends_of(group, second.endpoint.host)
     far.reads.clear()
@@ -105,7 +105,7 @@ def test_a_peer_that_does_not_read_costs_no_system_calls() -> None:
     first.peers.flush()
     sends = near.sends
     for number in range(10):
-        first.peers.send(second.endpoint, GenesisCall(number))
+        first.peers.send(second.endpoint, ClaimsRequest(number))
         first.peers.flush()
     assert near.sends == sends and first.peers.links()[0].events == "rw"
     group.run()
@@ -118,7 +118,7 @@ def test_a_full_queue_drops_the_message_and_nothing_else() -> None:
     half = ForwardReply(1, 0, bytes(15 << 20), 1)
     sent = [first.peers.send(second.endpoint, half) for _ in range(5)]
     assert sent == [True] * 4 + [False]
-    assert first.peers.send(second.endpoint, GenesisCall(2))
+    assert first.peers.send(second.endpoint, ClaimsRequest(2))
     assert first.peers.statistics().dropped == 1
     group.run()
     assert len(second.received) == 1 + 4 + 1 and first.peers.statistics().queued_bytes == 0
@@ -138,7 +138,7 @@ def test_cluster_links_are_shown() -> None:
     (view,) = first.peers.links()
     assert (view.is_outgoing, view.node, view.events) == (True, second.identity.node, "r")
     assert view.created_ms >= START_MS
-    first.peers.send(second.endpoint, GenesisCall(2))
+    first.peers.send(second.endpoint, ClaimsRequest(2))
     assert first.peers.links()[0].send_buffer_used > 8
     (view,) = second.peers.links()
     assert (view.is_outgoing, view.node, view.send_buffer_used) == (False, first.identity.node, 0)
@@ -150,7 +150,7 @@ def test_counters_tell_links_bytes_and_messages() -> None:
     first.peers.send(second.endpoint, NodeStateRequest(3))
     group.run()
     here, there = first.peers.statistics(), second.peers.statistics()
-    assert here.messages_out == there.messages_in == {"GenesisCall": 1, "NodeStateRequest": 1}
+    assert here.messages_out == there.messages_in == {"ClaimsRequest": 1, "NodeStateRequest": 1}
     assert here.bytes_out == there.bytes_in > 0 and here.bytes_in == there.bytes_out > 0
     assert (here.links_to, here.links_from, here.dialled, here.pending) == (1, 0, 1, 0)
     assert (there.links_to, there.links_from, there.accepted, there.pending) == (0, 1, 1, 0)
@@ -179,10 +179,10 @@ def test_a_lost_link_is_made_again_when_somebody_wants_it() -> None:
     ends_of(group, second.endpoint.host)[0].is_reset = True
     group.run()
     assert second.down and first.down
-    assert not first.peers.send(second.endpoint, GenesisCall(2))  # the endpoint rests
+    assert not first.peers.send(second.endpoint, ClaimsRequest(2))  # the endpoint rests
     group.advance(0.2)
     assert len(first.up) == 2, "wanted, so it was opened without another message"
-    assert first.peers.send(second.endpoint, GenesisCall(3))
+    assert first.peers.send(second.endpoint, ClaimsRequest(3))
     group.run()
     assert numbers(second) == [1, 3]
 
@@ -195,7 +195,7 @@ def test_an_unreachable_endpoint_is_tried_ever_less_often() -> None:
     times = []
     node.peers.on_dial_failed = lambda endpoint, reason: times.append(group.now_s)
     for _ in range(600):
-        node.peers.send(nowhere, GenesisCall(1))
+        node.peers.send(nowhere, ClaimsRequest(1))
         group.advance(0.1)
     pauses = [later - earlier for earlier, later in pairwise(times)]
     assert pauses[0] <= 0.35 and 4.5 <= max(pauses) <= 10.5
@@ -209,7 +209,7 @@ def test_a_failed_endpoint_that_nobody_wants_is_forgotten() -> None:
     """Endpoints come and go; their memory does not grow."""
     group = PeerGroup(1)
     (node,) = group.nodes
-    node.peers.send(Endpoint("10.9.9.9", 7400), GenesisCall(1))
+    node.peers.send(Endpoint("10.9.9.9", 7400), ClaimsRequest(1))
     group.advance(200.0)
     assert node.peers.statistics().failed_endpoints == 0 and node.peers.deadline() is None
 
@@ -220,11 +220,11 @@ def test_a_peer_that_knocks_ends_the_pause() -> None:
     (node,) = group.nodes
     late = Endpoint("10.0.0.2", 7400)
     for _ in range(300):
-        node.peers.send(late, GenesisCall(1))
+        node.peers.send(late, ClaimsRequest(1))
         group.advance(0.1)
     other = group.add()
-    node.peers.send(late, GenesisCall(1))
-    other.peers.send(node.endpoint, GenesisCall(9))
+    node.peers.send(late, ClaimsRequest(1))
+    other.peers.send(node.endpoint, ClaimsRequest(9))
     group.advance(0.3)
     assert node.peers.statistics().links_to == 1
 
@@ -242,19 +242,19 @@ def test_a_name_is_looked_up_without_waiting() -> None:
     names = SlowNames()
     node = group.add(names=names)
     named = Endpoint("first.example", 7400)
-    assert node.peers.send(named, GenesisCall(1))
+    assert node.peers.send(named, ClaimsRequest(1))
     group.advance(1.0)
     assert group.nodes[0].received == [] and node.failed == []
     names.answers["first.example"] = ("10.9.9.9", group.nodes[0].endpoint.host)
     group.advance(0.2)
     assert [reason for _, reason in node.failed] == ["Connection refused"]
     group.advance(0.5)
-    assert node.peers.send(named, GenesisCall(2))
+    assert node.peers.send(named, ClaimsRequest(2))
     group.run()
     assert numbers(group.nodes[0]) == [2]
     names.answers["void.example"] = ()
-    node.peers.send(Endpoint("void.example", 7400), GenesisCall(3))
-    node.peers.send(Endpoint("never.example", 7400), GenesisCall(3))
+    node.peers.send(Endpoint("void.example", 7400), ClaimsRequest(3))
+    node.peers.send(Endpoint("never.example", 7400), ClaimsRequest(3))
     group.advance(6.0)
     assert [reason for _, reason in node.failed[1:]] == ["its host has no address", "timed out"]
 
@@ -286,7 +286,7 @@ def test_a_link_that_nobody_uses_is_closed_by_who_opened_it() -> None:
     group.advance(group.options.idle_s + 10.0)
     assert first.down == [(second.identity.node, "not used for long")]
     assert second.down == [(first.identity.node, "closed by the peer")]
-    assert first.peers.send(second.endpoint, GenesisCall(2))
+    assert first.peers.send(second.endpoint, ClaimsRequest(2))
     group.run()
     assert numbers(second) == [1, 2]
 
@@ -296,14 +296,14 @@ def test_an_owner_may_send_from_every_callback() -> None:
     group, first, second = joined()
 
     def on_down(link: Link, reason: str) -> None:
-        assert not link.send(GenesisCall(7))
-        assert not first.peers.send(second.endpoint, GenesisCall(8))
-        first.peers.send(first.endpoint, GenesisCall(9))
+        assert not link.send(ClaimsRequest(7))
+        assert not first.peers.send(second.endpoint, ClaimsRequest(8))
+        first.peers.send(first.endpoint, ClaimsRequest(9))
 
     first.peers.on_link_down = on_down
 
     def on_up(link: Link) -> None:
-        assert link.send(GenesisCall(10))
+        assert link.send(ClaimsRequest(10))
 
     first.peers.on_link_up = on_up
     ends_of(group, second.endpoint.host)[0].is_reset = True
@@ -314,8 +314,8 @@ def test_an_owner_may_send_from_every_callback() -> None:
 def test_closing_sends_what_is_queued_and_leaves_nothing_open() -> None:
     """The last words reach the peer; sockets and the listener are closed, nobody is told."""
     group, first, second = joined()
-    first.peers.send(second.endpoint, GenesisCall(2))
-    first.peers.send(Endpoint("10.9.9.9", 7400), GenesisCall(2))
+    first.peers.send(second.endpoint, ClaimsRequest(2))
+    first.peers.send(Endpoint("10.9.9.9", 7400), ClaimsRequest(2))
     first.peers.close()
     group.run()
     assert numbers(second) == [1, 2] and first.down == [] and first.failed == []
@@ -326,16 +326,16 @@ def test_closing_sends_what_is_queued_and_leaves_nothing_open() -> None:
 def test_a_renewed_node_greets_as_another() -> None:
     """All links end, in both directions; new ones carry the new id, and nobody rests."""
     group, first, second = joined()
-    second.peers.send(first.endpoint, GenesisCall(9))
+    second.peers.send(first.endpoint, ClaimsRequest(9))
     group.run()
     identity = identity_of(7, endpoint=first.endpoint)
     first.peers.renew(identity)
     group.run()
     reason = "this node has another id now"
     assert first.down == [(second.identity.node, reason)] * 2
-    assert first.peers.send(second.endpoint, GenesisCall(2))
+    assert first.peers.send(second.endpoint, ClaimsRequest(2))
     group.run()
-    assert second.received[-1] == (identity.node, GenesisCall(2))
+    assert second.received[-1] == (identity.node, ClaimsRequest(2))
 
 
 def test_deadlines_that_come_nearer_are_told() -> None:
@@ -345,7 +345,7 @@ def test_deadlines_that_come_nearer_are_told() -> None:
     told = []
     first.peers.on_earlier_deadline = lambda: told.append(first.peers.deadline())
     assert first.peers.deadline() is None
-    first.peers.send(second.endpoint, GenesisCall(1))
+    first.peers.send(second.endpoint, ClaimsRequest(1))
     assert told == [first.peers.deadline()]
 
 
@@ -356,13 +356,13 @@ def test_a_node_learns_its_address_from_its_first_link(is_dialling: bool) -> Non
     other = group.nodes[0]
     node = group.add(guess="127.0.0.1")
     first, second = (node, other) if is_dialling else (other, node)
-    assert first.peers.send(second.endpoint, GenesisCall(1))
+    assert first.peers.send(second.endpoint, ClaimsRequest(1))
     group.run()
     assert node.peers.identity.endpoint == node.endpoint
     (link,) = other.links
     assert link.endpoint == node.endpoint
 
     node.peers.identity = evolve(node.peers.identity, endpoint=Endpoint("10.9.9.9", PORT))
-    assert group.nodes[1].peers.send(node.endpoint, GenesisCall(2))
+    assert group.nodes[1].peers.send(node.endpoint, ClaimsRequest(2))
     group.run()
     assert node.peers.identity.endpoint.host == "10.9.9.9"

@@ -7,13 +7,13 @@ from hypothesis import strategies as st
 
 from cluster.transport.frames import HEADER, encode_frame
 from cluster.transport.handshake import MAGIC, Handshake
-from cluster.transport.messages import GenesisCall, encode_message
+from cluster.transport.messages import ClaimsRequest, encode_message
 from tests.harness.memory_peers import PeerEnd, PeerGroup, PeerNode, identity_of, joined
 
 garbage = st.binary(min_size=1, max_size=200)
 frames = garbage.map(encode_frame)
 oversized = st.integers((16 << 20) + 1, 2**32 - 1).map(lambda size: HEADER.pack(size, 0))
-messages = st.integers(0, 2**63 - 1).map(lambda n: encode_frame(encode_message(GenesisCall(n))))
+messages = st.integers(0, 2**63 - 1).map(lambda n: encode_frame(encode_message(ClaimsRequest(n))))
 #: What comes from somebody who knows the protocol, and from somebody who does not.
 pieces = st.lists(
     st.one_of(garbage, frames, oversized, messages, st.just(MAGIC)), min_size=1, max_size=6
@@ -45,9 +45,9 @@ def say(end: PeerEnd, data: bytes) -> None:
 def assert_serves(group: PeerGroup, first: PeerNode, second: PeerNode) -> None:
     """The link that was there, and a new peer, are served."""
     received = len(second.received)
-    assert first.peers.send(second.endpoint, GenesisCall(2))
+    assert first.peers.send(second.endpoint, ClaimsRequest(2))
     third = group.add()
-    assert third.peers.send(second.endpoint, GenesisCall(3))
+    assert third.peers.send(second.endpoint, ClaimsRequest(3))
     group.run()
     assert len(second.received) == received + 2
     assert len(first.up) == 1 and first.down == []
@@ -101,7 +101,7 @@ def test_a_broken_peer(conversation: list[bytes]) -> None:
     """A peer that has proved itself may go mad as well: its link ends, the others do not."""
     group, first, second = joined()
     mad = group.add()
-    mad.peers.send(second.endpoint, GenesisCall(3))
+    mad.peers.send(second.endpoint, ClaimsRequest(3))
     group.run()
     (end,) = (e for e in group.network.ends if e.host == mad.endpoint.host)
     for piece in conversation:

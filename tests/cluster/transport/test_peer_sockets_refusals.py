@@ -7,9 +7,9 @@ import logging
 import pytest
 from attrs import evolve
 
-from cluster.identity import Boot, Endpoint
+from cluster.identity import Endpoint, Generation
 from cluster.transport.frames import encode_frame
-from cluster.transport.messages import GenesisCall
+from cluster.transport.messages import ClaimsRequest
 from cluster.transport.options import TransportOptions
 from tests.harness.memory_peers import (
     PeerEnd,
@@ -36,7 +36,7 @@ def test_who_does_not_belong_is_refused_and_told_why(
     group = PeerGroup(1)
     (node,) = group.nodes
     stranger = group.add(secret=secret, **changes)
-    stranger.peers.send(node.endpoint, GenesisCall(1))
+    stranger.peers.send(node.endpoint, ClaimsRequest(1))
     group.run()
     assert node.peers.statistics().refused == {reason: 1}
     assert stranger.peers.statistics().refused == {"by_peer": 1}
@@ -49,7 +49,7 @@ def test_calling_oneself_is_noticed() -> None:
     """A seed list may hold the node itself."""
     group = PeerGroup(1)
     (node,) = group.nodes
-    node.peers.send(node.endpoint, GenesisCall(1))
+    node.peers.send(node.endpoint, ClaimsRequest(1))
     group.run()
     assert node.peers.statistics().refused == {"own_id": 1, "by_peer": 1}
     assert node.received == []
@@ -59,8 +59,8 @@ def test_a_second_process_with_our_id_is_refused() -> None:
     """A cloned data directory has the id, but not the nonce of this boot."""
     group = PeerGroup(1)
     (node,) = group.nodes
-    clone = group.add(node=node.identity.node, boot=Boot(1, 77))
-    clone.peers.send(node.endpoint, GenesisCall(1))
+    clone = group.add(node=node.identity.node, generation=Generation(1, 77))
+    clone.peers.send(node.endpoint, ClaimsRequest(1))
     group.run()
     assert node.peers.statistics().refused == {"duplicate_id": 1}
 
@@ -92,7 +92,7 @@ def test_too_many_strangers_make_room_for_younger_ones() -> None:
     strangers = [knock(group, second) for _ in range(group.options.pending_max)]
     group.run()
     third = group.add()
-    assert third.peers.send(second.endpoint, GenesisCall(3))
+    assert third.peers.send(second.endpoint, ClaimsRequest(3))
     group.run()
     assert numbers(second) == [1, 3]
     assert second.peers.statistics().refused == {"too_many": 1}
@@ -117,7 +117,7 @@ def test_above_the_bound_of_links_new_ones_are_turned_away() -> None:
     for _ in range(2):
         knock(group, second)
         group.run()
-    third.peers.send(second.endpoint, GenesisCall(3))
+    third.peers.send(second.endpoint, ClaimsRequest(3))
     group.run()
     assert second.peers.statistics().refused["too_many"] == 1
     assert first.links[0].is_up
@@ -127,11 +127,11 @@ def test_no_more_links_are_opened_than_the_bound() -> None:
     """Endpoints come from others: a table that is too large must not eat all sockets."""
     group, first, second = joined(evolve(TransportOptions(), links_max=3, pending_max=2))
     elsewhere = [Endpoint(f"10.9.9.{number}", 7400) for number in range(3)]
-    sent = [first.peers.send(endpoint, GenesisCall(1)) for endpoint in elsewhere]
+    sent = [first.peers.send(endpoint, ClaimsRequest(1)) for endpoint in elsewhere]
     assert sent == [True, True, False]
-    assert first.peers.send(second.endpoint, GenesisCall(2))
+    assert first.peers.send(second.endpoint, ClaimsRequest(2))
     group.advance(1.0)
-    assert first.peers.send(elsewhere[2], GenesisCall(1)), "there is room again"
+    assert first.peers.send(elsewhere[2], ClaimsRequest(1)), "there is room again"
 
 
 def test_failing_accepts_rest_for_a_second() -> None:
@@ -140,7 +140,7 @@ def test_failing_accepts_rest_for_a_second() -> None:
     first.listener.failure = OSError(24, "Too many open files")
     group.run()  # would not come to rest
     third = group.add()
-    third.peers.send(first.endpoint, GenesisCall(3))
+    third.peers.send(first.endpoint, ClaimsRequest(3))
     group.run()
     assert numbers(first) == []
     group.advance(1.1)
@@ -160,16 +160,16 @@ def test_a_frame_that_is_no_message_ends_the_link(data: bytes, reason: str) -> N
     """What came before it counts; the link is closed and counted, others go on."""
     group, first, second = joined()
     third = group.add()
-    third.peers.send(second.endpoint, GenesisCall(3))
+    third.peers.send(second.endpoint, ClaimsRequest(3))
     group.run()
     near = ends_of(group, first.endpoint.host)[0]
-    first.peers.send(second.endpoint, GenesisCall(4))
+    first.peers.send(second.endpoint, ClaimsRequest(4))
     first.peers.flush()
     near.send(data)
     group.run()
     assert second.peers.statistics().refused == {reason: 1}
     assert second.down == [(first.identity.node, f"refused: {reason}")]
-    assert third.peers.send(second.endpoint, GenesisCall(5))
+    assert third.peers.send(second.endpoint, ClaimsRequest(5))
     group.run()
     assert numbers(second) == [1, 3, 4, 5]
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.identity import Boot, NodeId, new_id
+from cluster.identity import Generation, NodeId, new_id
 from cluster.transport.messages import WireError
 from cluster.transport.seal import OVERHEAD_BYTES, Opener, Sealer, seal_key
 
@@ -16,7 +16,7 @@ NODE, OTHER = (NodeId(new_id(Random(seed))) for seed in (1, 2))
 
 def sealer(key: bytes = KEY, node: NodeId = NODE, nonce: int = 7) -> Sealer:
     """What one life of a node seals with."""
-    return Sealer(key, node, Boot(1, nonce))
+    return Sealer(key, node, Generation(1, nonce))
 
 
 def reason_of(opener: Opener, data: bytes) -> str:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.transport.messages import ForwardReply, GenesisCall
+from cluster.transport.messages import ClaimsRequest, ForwardReply
 from cluster.transport.tls import TlsSession
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.memory_peers import PeerGroup
@@ -77,15 +77,15 @@ def test_a_link_over_tls_carries_messages(authority: Authority) -> None:
     first, second = (group.add(tls=authority.issue(name)) for name in ("first", "second"))
     packet = bytes(2 << 20)
     assert first.peers.send(second.endpoint, ForwardReply(1, 0, packet, 1))
-    assert first.peers.send(second.endpoint, GenesisCall(2))
+    assert first.peers.send(second.endpoint, ClaimsRequest(2))
     group.run()
     assert [message for _, message in second.received] == [
         ForwardReply(1, 0, packet, 1),
-        GenesisCall(2),
+        ClaimsRequest(2),
     ]
-    assert second.links[0].send(GenesisCall(3))
+    assert second.links[0].send(ClaimsRequest(3))
     group.advance(30.0)
-    assert first.received == [(second.identity.node, GenesisCall(3))]
+    assert first.received == [(second.identity.node, ClaimsRequest(3))]
     assert first.down == second.down == []
 
 
@@ -95,12 +95,12 @@ def test_links_with_and_without_tls_do_not_mix(authority: Authority, strangers: 
     (plain,) = group.nodes
     first, second = (group.add(tls=authority.issue(f"mixed{i}")) for i in range(2))
     foreign = group.add(tls=strangers.issue("mixed", trusts=authority))
-    first.peers.send(second.endpoint, GenesisCall(1))
-    foreign.peers.send(second.endpoint, GenesisCall(1))
-    plain.peers.send(second.endpoint, GenesisCall(2))
-    second.peers.send(plain.endpoint, GenesisCall(3))
+    first.peers.send(second.endpoint, ClaimsRequest(1))
+    foreign.peers.send(second.endpoint, ClaimsRequest(1))
+    plain.peers.send(second.endpoint, ClaimsRequest(2))
+    second.peers.send(plain.endpoint, ClaimsRequest(3))
     group.advance(6.0)
-    assert [m for _, m in second.received] == [GenesisCall(1)] and plain.received == []
+    assert [m for _, m in second.received] == [ClaimsRequest(1)] and plain.received == []
     assert second.peers.statistics().refused["tls"] >= 2
     assert plain.peers.statistics().refused["magic"] >= 1
     assert first.links[0].is_up

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.control.options import ControlOptions
 from cluster.identity import Endpoint
-from cluster.membership.facts import Role
+from cluster.membership.node_metadata import Role
 from cluster.options import TlsFiles
 from meridian_resp import __version__
 from meridian_resp.config import choices
@@ -45,7 +45,7 @@ def test_a_node_behind_a_translation_says_where_it_is_reached() -> None:
     )
     assert listening_endpoint(settings) == Endpoint("0.0.0.0", 7400)
     assert cluster_options(settings).announced == Endpoint("192.0.2.1", 17400)
-    assert cluster_options(settings).facts.client_port == 17401
+    assert cluster_options(settings).metadata.client_port == 17401
 
 
 def test_a_name_to_listen_at_is_looked_up() -> None:
@@ -84,8 +84,8 @@ def test_a_seed_without_a_port_is_at_our_own() -> None:
 
 def test_a_machine_is_called_like_its_host() -> None:
     """So that two nodes of one machine know it; a name that is given outweighs it."""
-    assert cluster_options(Settings()).facts.machine == socket.gethostname()[:64]
-    assert cluster_options(Settings(machine="m1")).facts.machine == "m1"
+    assert cluster_options(Settings()).metadata.machine == socket.gethostname()[:64]
+    assert cluster_options(Settings(machine="m1")).metadata.machine == "m1"
 
 
 def test_facts_are_those_of_the_settings() -> None:
@@ -93,10 +93,14 @@ def test_facts_are_those_of_the_settings() -> None:
     settings = Settings(
         port=7, datacenter="d", rack="r", capacity_weight=2.5, roles=Role.STORAGE, machine="m"
     )
-    facts = cluster_options(settings).facts
-    assert (facts.datacenter, facts.rack, facts.machine) == ("d", "r", "m")
-    assert (facts.capacity_weight, facts.roles, facts.client_port) == (2.5, Role.STORAGE, 7)
-    assert facts.software_version == __version__
+    metadata = cluster_options(settings).metadata
+    assert (metadata.datacenter, metadata.rack, metadata.machine) == ("d", "r", "m")
+    assert (metadata.capacity_weight, metadata.roles, metadata.client_port) == (
+        2.5,
+        Role.STORAGE,
+        7,
+    )
+    assert metadata.software_version == __version__
 
 
 def test_every_choice_reaches_the_control_plane() -> None:
@@ -114,7 +118,7 @@ def test_every_choice_reaches_the_control_plane() -> None:
     ).control
     assert (options.phi.threshold_suspected, options.phi.threshold_dead) == (2.0, 12.0)
     assert options.seeds == (Endpoint("a", 1),)
-    assert (options.birth.replicas, options.birth.is_bootstrap) == (5, True)
+    assert (options.bootstrap.replicas, options.bootstrap.is_bootstrap) == (5, True)
     assert (options.is_auto_rebalance, options.rebalance_settle_s) == (False, 9.0)
 
 

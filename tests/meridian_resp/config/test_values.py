@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.membership.facts import ALL_ROLES, Role
+from cluster.membership.node_metadata import ALL_ROLES, Role
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.redis_values import (

@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from cluster.control.requests import ChangeFacts, ScaleSuspicions
+from cluster.control.requests import ChangeMetadata, ScaleSuspicions
 from cluster.membership.messages import MemberStatus
 from cluster.slots import slot_of
 from meridian_resp.config.choices import AppendFsync
@@ -558,7 +558,7 @@ def test_options_of_the_cluster_change_at_run_time() -> None:
     ):  # fmt: skip
         assert servers.ask(1, f"CONFIG SET {name} {value}") == b"+OK\r\n"
     assert port.announced == [("10.1.2.3", 0), ("10.1.2.3", 17000)]
-    assert port.asked == [ScaleSuspicions(2.0), ChangeFacts(client_port=7000)]
+    assert port.asked == [ScaleSuspicions(2.0), ChangeMetadata(client_port=7000)]
 
 
 def test_a_password_is_refused_if_the_gossip_port_gets_around_it() -> None:

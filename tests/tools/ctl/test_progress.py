@@ -85,8 +85,8 @@ def test_what_moves_wait_for_is_asked_of_the_leader() -> None:
     asked = told_cluster(current)
     asked.metadata_status = attrs.evolve(METADATA, leader=node_id(1))
     with told_server(leader) as at_leader, told_server(asked) as server:
-        facts = replace(asked.views[1].facts, client_port=at_leader.address.port)
-        asked.views[1] = attrs.evolve(asked.views[1], facts=facts)
+        metadata = replace(asked.views[1].metadata, client_port=at_leader.address.port)
+        asked.views[1] = attrs.evolve(asked.views[1], metadata=metadata)
         with Connection(server.address) as connection:
             lines = watch_moves(Cluster(connection), counting(now))
             next(lines)

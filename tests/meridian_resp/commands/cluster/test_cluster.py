@@ -20,7 +20,7 @@ def lines(reply: bytes) -> list[str]:
     return reply.decode().split("\r\n", 1)[1].strip().splitlines()
 
 
-def facts(reply: bytes) -> dict[str, str]:
+def metadata(reply: bytes) -> dict[str, str]:
     """The fields of CLUSTER INFO."""
     return dict(line.split(":") for line in lines(reply) if line)
 
@@ -81,7 +81,7 @@ def test_known_nodes_that_are_not_members_are_shown_without_slots() -> None:
     runner.cluster.views += [member(4), member(5, MemberStatus.LEFT)]
     assert lines(runner.run("cluster nodes"))[3].startswith(f"{ID[4]} 127.0.0.1:7004@17004 master")
     assert len(lines(runner.run("cluster nodes"))) == 4
-    assert facts(runner.run("cluster info"))["cluster_known_nodes"] == "4"
+    assert metadata(runner.run("cluster info"))["cluster_known_nodes"] == "4"
 
 
 def test_a_node_that_replicates_and_leads_nothing_is_a_slave() -> None:
@@ -127,7 +127,7 @@ def test_shards_are_masters_with_slots_as_pairs() -> None:
 def test_info_counts_slots_by_the_health_of_their_nodes() -> None:
     """And the state is ok as long as keys are served, or all of them where that is wanted."""
     runner = formed()
-    found = facts(runner.run("cluster info"))
+    found = metadata(runner.run("cluster info"))
     assert found["cluster_state"] == "ok"
     assert found["cluster_slots_assigned"] == found["cluster_slots_ok"] == "16384"
     assert (found["cluster_size"], found["cluster_known_nodes"]) == ("3", "3")
@@ -137,20 +137,20 @@ def test_info_counts_slots_by_the_health_of_their_nodes() -> None:
         member(2, MemberStatus.SUSPECTED),
         member(3, MemberStatus.DEAD),
     ]
-    found = facts(runner.run("cluster info"))
+    found = metadata(runner.run("cluster info"))
     assert found["cluster_slots_pfail"] == "5462"
     assert found["cluster_slots_fail"] == "5461"
     assert found["cluster_slots_ok"] == "5461"
     assert found["cluster_state"] == "ok"
     runner.settings = Settings(cluster_enabled=True, cluster_require_full_coverage=True)
-    assert facts(runner.run("cluster info"))["cluster_state"] == "fail"
+    assert metadata(runner.run("cluster info"))["cluster_state"] == "fail"
 
 
 def test_info_of_an_unformed_node_says_fail() -> None:
     """Whatever it claims; and it counts itself."""
     runner = ClusterRunner()
     runner.cluster.claim = Claim(node_id(1), SlotSet.span(0, 16383), 0)
-    found = facts(runner.run("cluster info"))
+    found = metadata(runner.run("cluster info"))
     assert found["cluster_state"] == "fail"
     assert found["cluster_slots_assigned"] == "16384"
     assert found["cluster_known_nodes"] == "1"
@@ -161,7 +161,7 @@ def test_info_sums_up_messages() -> None:
     runner = formed()
     runner.cluster.counters.sent = {"Forward": 2, "MapRequest": 1}
     runner.cluster.counters.received = {"ForwardReply": 2}
-    found = facts(runner.run("cluster info"))
+    found = metadata(runner.run("cluster info"))
     assert found["cluster_stats_messages_forward_sent"] == "2"
     assert found["cluster_stats_messages_sent"] == "3"
     assert found["cluster_stats_messages_received"] == "2"

@@ -9,8 +9,8 @@ import pytest
 from attrs import frozen
 
 from cluster.identity import Endpoint
-from cluster.membership.facts import Role
 from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import Role
 from cluster.slots import SlotSet
 from meridian_resp.commands.cluster.meridian_values import encode, plain
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import attrs
 
 from cluster.bootstrap.events import Save
-from cluster.bootstrap.machine import Birth
+from cluster.bootstrap.machine import Bootstrap
 from cluster.control.requests import Done, RequestRefused
-from cluster.identity import Boot, ClusterId, Endpoint, NodeId
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.journal.records import Record
 from cluster.membership.events import MemberView
-from cluster.membership.facts import ALL_ROLES, NodeFacts, Role
 from cluster.membership.messages import MemberStatus
-from cluster.metadata.values import Genesis
+from cluster.membership.node_metadata import ALL_ROLES, NodeMetadata, Role
+from cluster.metadata.values import InitialCluster
 
 
 def node_id(number: int) -> NodeId:
@@ -30,10 +30,10 @@ def view(number: int, *, cluster: ClusterId | None = None, roles: Role = ALL_ROL
     return MemberView(
         node=node_id(number),
         endpoint=endpoint(number),
-        boot=Boot(1, number),
+        generation=Generation(1, number),
         incarnation=0,
         cluster=cluster,
-        facts=NodeFacts(roles=roles),
+        metadata=NodeMetadata(roles=roles),
         status=MemberStatus.ALIVE,
         changed_at=0.0,
     )
@@ -48,10 +48,10 @@ class Process:
     has_data: bool = False
     journal: list[Record] = attrs.field(factory=list)
     entries: set[ClusterId] = attrs.field(factory=set)
-    core: Birth | None = None
+    core: Bootstrap | None = None
     saving: list[Save] = attrs.field(factory=list)
     appended: set[ClusterId] = attrs.field(factory=set)
-    group: Genesis | None = None
+    group: InitialCluster | None = None
     acknowledged: set[NodeId] = attrs.field(factory=set)
     adopted: ClusterId | None = None
     seen: tuple[MemberView, ...] = ()
@@ -63,7 +63,7 @@ class Process:
 class ClusterModel:
     """A formed cluster as its log has it."""
 
-    genesis: Genesis
+    initial: InitialCluster
     members: set[NodeId]
 
 

@@ -15,18 +15,18 @@ import attrs
 
 from cluster.bootstrap.events import ClaimSlots, FormNow
 from cluster.slots import SlotSet
-from tests.sim.birth_nodes import Process
-from tests.sim.birth_world import BirthWorld, Crash
+from tests.sim.bootstrap_nodes import Process
+from tests.sim.bootstrap_world import BootstrapWorld, Crash
 
 _FAULTS_S = 90.0
 _HEALING_S = 600.0
 
 
-def run_seed(seed: int) -> BirthWorld:
+def run_seed(seed: int) -> BootstrapWorld:
     """Let chance do its worst for a while, then heal; every node must be in a cluster."""
     rng = Random(seed)
     count = rng.randrange(3, 8)
-    world = BirthWorld(count, seed=seed)
+    world = BootstrapWorld(count, seed=seed)
     numbers = set(world.processes)
     world.loss = rng.choice((0.0, 0.05, 0.3))
     world.duplication = rng.choice((0.0, 0.2))
@@ -69,7 +69,7 @@ def run_seed(seed: int) -> BirthWorld:
     return world
 
 
-def _next_fault(world: BirthWorld, rng: Random) -> None:
+def _next_fault(world: BootstrapWorld, rng: Random) -> None:
     numbers = sorted(world.processes)
     match rng.randrange(5):
         case 0:
@@ -86,7 +86,7 @@ def _next_fault(world: BirthWorld, rng: Random) -> None:
     world.run(rng.choice((0.5, 3.0, 20.0)) * rng.random())
 
 
-def _return(world: BirthWorld, number: int) -> None:
+def _return(world: BootstrapWorld, number: int) -> None:
     if world.processes[number].core is None:
         world.start(number)
 
@@ -101,7 +101,7 @@ class CrashPoint:
 
 def crash_points(count: int) -> list[CrashPoint]:
     """Every step of every node in an undisturbed birth of `count` nodes."""
-    world = BirthWorld(count)
+    world = BootstrapWorld(count)
     steps = dict.fromkeys(world.processes, 0)
 
     def before_step(process: Process, step: str) -> None:
@@ -113,9 +113,9 @@ def crash_points(count: int) -> list[CrashPoint]:
     return [CrashPoint(n, step) for n, total in steps.items() for step in range(1, total + 1)]
 
 
-def run_crash(count: int, point: CrashPoint, *, back_s: float | None) -> BirthWorld:
+def run_crash(count: int, point: CrashPoint, *, back_s: float | None) -> BootstrapWorld:
     """Crash a node at this step; it comes back after so many seconds, or never (None)."""
-    world = BirthWorld(count)
+    world = BootstrapWorld(count)
     taken = 0
 
     def before_step(process: Process, step: str) -> None:
@@ -139,7 +139,7 @@ def run_crash(count: int, point: CrashPoint, *, back_s: float | None) -> BirthWo
     return world
 
 
-def all_crashes(count: int, back_s: float | None) -> Iterator[BirthWorld]:
+def all_crashes(count: int, back_s: float | None) -> Iterator[BootstrapWorld]:
     """Run every crash point."""
     for point in crash_points(count):
         yield run_crash(count, point, back_s=back_s)

@@ -38,7 +38,7 @@ Port = Annotated[int, Meta(ge=0, le=65535)]
 _Version = Annotated[int, Meta(ge=0, le=255)]
 
 
-class NodeFacts(Value, frozen=True):
+class NodeMetadata(Value, frozen=True):
     """Where a node stands, how much it can take, and what it speaks.
 
     Attributes:

@@ -34,17 +34,17 @@ from cluster.bootstrap.events import (
     SetClaimEpoch,
     UnclaimSlots,
 )
-from cluster.bootstrap.machine import Birth
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.machine import Bootstrap
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.control.requests import Done
 from cluster.identity import ClusterId
 from cluster.journal.records import Record
-from cluster.membership.facts import ALL_ROLES, Role
-from cluster.metadata.values import Claim, Genesis
+from cluster.membership.node_metadata import ALL_ROLES, Role
+from cluster.metadata.values import Claim, InitialCluster
 from cluster.slots import SlotSet
-from cluster.transport.messages import ClaimsReply, GenesisHeld, GenesisOffer, PeerMessage
+from cluster.transport.messages import BootstrapCommit, BootstrapPrepare, ClaimsReply, PeerMessage
 from tests.scenario.runner import Command
-from tests.sim.birth_nodes import endpoint, node_id, view
+from tests.sim.bootstrap_nodes import endpoint, node_id, view
 
 _ROUNDS_MAX = 100
 _STEP_S = 0.1
@@ -57,7 +57,7 @@ class Node:
 
     roles: Role = ALL_ROLES
     has_data: bool = False
-    core: Birth | None = None
+    core: Bootstrap | None = None
     adopted: ClusterId | None = None
     journal: list[Record] = attrs.field(factory=list)
     saving: list[Save] = attrs.field(factory=list)
@@ -66,15 +66,15 @@ class Node:
     contacts: set[int] = attrs.field(factory=set)
 
 
-class BirthScenario:
+class BootstrapScenario:
     """The world of one scenario file."""
 
     def __init__(self) -> None:
         self.now = 0.0
-        self.options = BirthOptions()
+        self.options = BootstrapOptions()
         self.nodes: dict[int, Node] = {}
         self.messages: list[tuple[int, int, PeerMessage]] = []
-        self.geneses: dict[ClusterId, Genesis] = {}
+        self.initials: dict[ClusterId, InitialCluster] = {}
         self.names: dict[str, str] = {}
         self.cut: set[tuple[int, int]] = set()
         self.lines: list[str] = []
@@ -144,11 +144,11 @@ class BirthScenario:
 
     def do_committed(self, command: Command) -> str:
         """`committed A 1,2,3 [and=4]`: these nodes learn that its map names its founders and 4."""
-        genesis = self._genesis(command.arguments[0])
-        members = {member.node for member in genesis.members}
+        initial = self._initial(command.arguments[0])
+        members = {member.node for member in initial.members}
         members |= {node_id(n) for n in _numbers(command.options.get("and", ""))}
         for number in sorted(_numbers(command.arguments[1])):
-            self._handle(number, ClusterFormed(genesis.identifier, members))
+            self._handle(number, ClusterFormed(initial.identifier, members))
         return self._told()
 
     def do_entries(self, command: Command) -> str:
@@ -163,7 +163,7 @@ class BirthScenario:
     # Messages and time.
 
     def do_deliver(self, command: Command) -> str:
-        """`deliver [from=1] [to=2] [kind=GenesisOffer] [times=2]`: what waits now."""
+        """`deliver [from=1] [to=2] [kind=BootstrapPrepare] [times=2]`: what waits now."""
         chosen = self._choose(command)
         for _ in range(int(command.options.get("times", "1"))):
             for source, target, message in chosen:
@@ -258,7 +258,7 @@ class BirthScenario:
     def _start(self, number: int) -> None:
         node = self.nodes[number]
         node.saving, node.is_disk_held = [], False
-        node.core = Birth(
+        node.core = Bootstrap(
             node_id(number),
             endpoint(number),
             recovered=tuple(node.journal),
@@ -330,9 +330,9 @@ class BirthScenario:
                 node.saving.append(output)
                 if not node.is_disk_held:
                     self._finish_disk(number)
-            case Hold(genesis):
-                self.geneses[genesis.identifier] = genesis
-                self._say(number, f"holds {self._name(genesis.identifier)}")
+            case Hold(initial):
+                self.initials[initial.identifier] = initial
+                self._say(number, f"holds {self._name(initial.identifier)}")
             case Release(cluster):
                 self._say(number, f"releases {self._name(cluster)}")
             case Adopt(cluster):
@@ -391,16 +391,16 @@ class BirthScenario:
             return str(int(identifier[-12:]))
         return self.names.setdefault(identifier, chr(ord("A") + len(self.names)))
 
-    def _genesis(self, name: str) -> Genesis:
-        return next(g for g in self.geneses.values() if self._name(g.identifier) == name)
+    def _initial(self, name: str) -> InitialCluster:
+        return next(g for g in self.initials.values() if self._name(g.identifier) == name)
 
     def _show(self, source: int, target: int, message: PeerMessage) -> str:
         parts = [f"{source}->{target} {type(message).__name__}"]
         match message:
-            case GenesisHeld(genesis):
-                parts.append(self._show_genesis(genesis))
-            case GenesisOffer(genesis, left_out):
-                parts.append(self._show_genesis(genesis))
+            case BootstrapCommit(initial):
+                parts.append(self._show_initial(initial))
+            case BootstrapPrepare(initial, left_out):
+                parts.append(self._show_initial(initial))
                 if left_out:
                     nodes = ",".join(self._name(node) for node in left_out)
                     parts.append(f"left-out={nodes}")
@@ -415,12 +415,12 @@ class BirthScenario:
                 parts += ["keys"] if getattr(message, "held_keys", False) else []
         return " ".join(parts)
 
-    def _show_genesis(self, genesis: Genesis) -> str:
-        self.geneses[genesis.identifier] = genesis
-        voters = ",".join(self._name(node) for node in genesis.voters)
-        members = ",".join(self._name(member.node) for member in genesis.members)
-        claims = " ".join(f"{self._name(c.node)}:{_claim(c)}" for c in genesis.claims)
-        shown = f"{self._name(genesis.identifier)} voters={voters} members={members}"
+    def _show_initial(self, initial: InitialCluster) -> str:
+        self.initials[initial.identifier] = initial
+        voters = ",".join(self._name(node) for node in initial.voters)
+        members = ",".join(self._name(member.node) for member in initial.members)
+        claims = " ".join(f"{self._name(c.node)}:{_claim(c)}" for c in initial.claims)
+        shown = f"{self._name(initial.identifier)} voters={voters} members={members}"
         return f"{shown} claims={claims}" if claims else shown
 
     def _token(self) -> int:

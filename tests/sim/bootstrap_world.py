@@ -32,12 +32,12 @@ from cluster.bootstrap.events import (
     Saved,
     Send,
 )
-from cluster.bootstrap.machine import Birth
-from cluster.bootstrap.options import BirthOptions
+from cluster.bootstrap.machine import Bootstrap
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.bootstrap.state import Stage
 from cluster.identity import ClusterId
 from cluster.transport.messages import PeerMessage, decode_message, encode_message
-from tests.sim.birth_nodes import (
+from tests.sim.bootstrap_nodes import (
     ClusterModel,
     FormedMessage,
     GroupMessage,
@@ -55,13 +55,15 @@ class Crash(Exception):
     """This node's process ends here."""
 
 
-class BirthWorld(VirtualTime):
+class BootstrapWorld(VirtualTime):
     """Nodes 1 to `count`, from a seed."""
 
-    def __init__(self, count: int, *, seed: int = 1, options: BirthOptions | None = None) -> None:
+    def __init__(
+        self, count: int, *, seed: int = 1, options: BootstrapOptions | None = None
+    ) -> None:
         super().__init__()
         self.rng = Random(seed)
-        self.options = options or BirthOptions()
+        self.options = options or BootstrapOptions()
         self.processes = {n: Process(n) for n in range(1, count + 1)}
         self.clusters: dict[ClusterId, ClusterModel] = {}
         self.loss = 0.0
@@ -93,7 +95,7 @@ class BirthWorld(VirtualTime):
         process.acknowledged = set()
         process.appended = set(process.entries)
         process.saving = []
-        process.core = Birth(
+        process.core = Bootstrap(
             node_id(number),
             endpoint(number),
             recovered=tuple(process.journal),
@@ -186,10 +188,10 @@ class BirthWorld(VirtualTime):
                 process.saving.append(output)
                 life = process.life
                 self.after(self.rng.random() * self.save_max_s, lambda: self._saved(process, life))
-            case Hold(genesis):
-                process.group = genesis
+            case Hold(initial):
+                process.group = initial
                 process.acknowledged = set()
-                self._append(process, genesis.identifier)
+                self._append(process, initial.identifier)
             case Release(cluster):
                 if process.group is not None and process.group.identifier == cluster:
                     process.group = None
@@ -310,7 +312,7 @@ class BirthWorld(VirtualTime):
 
     def _reaches_majority(self, process: Process, model: ClusterModel) -> bool:
         """Whether this voter could commit something now."""
-        voters = model.genesis.voters
+        voters = model.initial.voters
         if node_id(process.number) not in voters:
             return False
         live = [
@@ -318,8 +320,8 @@ class BirthWorld(VirtualTime):
             for node in voters
             if (other := self.processes[int(node[-12:])]).core is not None
             and self.is_connected(process.number, other.number)
-            and model.genesis.identifier in other.entries | other.appended
-            and other.core.cluster in (None, model.genesis.identifier)
+            and model.initial.identifier in other.entries | other.appended
+            and other.core.cluster in (None, model.initial.identifier)
         ]
         return len(live) > len(voters) // 2
 
@@ -341,7 +343,7 @@ class BirthWorld(VirtualTime):
             if can_commit and is_free and not other.has_data:
                 model.members.add(node_id(other.number))
             if other.core.cluster is None and node_id(other.number) in model.members:
-                self._send(number, other.number, FormedMessage(model.genesis.identifier))
+                self._send(number, other.number, FormedMessage(model.initial.identifier))
 
     def _formed_message(self, process: Process, message: FormedMessage) -> None:
         members = frozenset(self.clusters[message.cluster].members)
@@ -363,7 +365,7 @@ class BirthWorld(VirtualTime):
                 assert process.group.identifier in own, "a voter of a cluster that it left"
         for cluster, model in self.clusters.items():
             # A voter that acknowledged the entry of a formed cluster has not given it up.
-            voters = [self.processes[int(node[-12:])] for node in model.genesis.voters]
+            voters = [self.processes[int(node[-12:])] for node in model.initial.voters]
             counted = [p for p in voters if cluster in p.entries]
             assert len(counted) > len(voters) // 2
             self._check_not_given_up(cluster, counted)

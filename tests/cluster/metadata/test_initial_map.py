@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from cluster.encoding import encode
 from cluster.identity import NodeId
-from cluster.membership.facts import Role
-from cluster.metadata.genesis import claimed_slots, genesis_map, home_datacenter
+from cluster.membership.node_metadata import Role
+from cluster.metadata.initial_map import claimed_slots, home_datacenter, initial_map
 from cluster.metadata.values import Claim, ClusterMap
 from cluster.metadata.views import SlotView
 from cluster.slots import SLOT_COUNT, SlotSet
-from tests.cluster.metadata.maps import first_map, genesis_of, member, node_id, some_map
+from tests.cluster.metadata.maps import first_map, initial_of, member, node_id, some_map
 
 weights = st.lists(st.sampled_from((0.5, 1.0, 2.0)), min_size=1, max_size=9)
 
@@ -36,7 +36,7 @@ def led_slots(current: ClusterMap) -> Counter[NodeId]:
 def test_leads_follow_weights(given_weights: list[float]) -> None:
     """Without claims all slots are led, each node within 1.2 of its share or a partition of it."""
     members = [member(i, weight=weight) for i, weight in enumerate(given_weights)]
-    current = genesis_map(genesis_of(members))
+    current = initial_map(initial_of(members))
     assert SlotView(current).is_covered
     counts = led_slots(current)
     # Partitions are equal up to one slot; a node is off by less than a partition, or by a fifth.
@@ -70,7 +70,7 @@ def test_replicas_are_spread_over_racks_and_datacenters() -> None:
     """Each datacenter has its replicas, in racks of their own; the larger one is home."""
     members = [member(i, "dc1", rack=f"r{i % 3}") for i in range(6)]
     members += [member(i, "dc0", rack=f"r{i % 3}") for i in range(6, 9)]
-    current = genesis_map(genesis_of(members))
+    current = initial_map(initial_of(members))
     assert current.home_datacenter == "dc1"
     for partition in current.partitions.values():
         for datacenter in ("dc0", "dc1"):
@@ -110,12 +110,12 @@ def test_claims_in_conflict() -> None:
         Claim(node_id(1), SlotSet.span(50, 149), 2),
         Claim(node_id(2), SlotSet.span(140, 199), 2),
     )
-    genesis = genesis_of([member(i) for i in range(3)], *claims)
+    initial = initial_of([member(i) for i in range(3)], *claims)
     expected = {0: "0-49", 1: "50-149", 2: "150-199"}
     assert {node_id(i): SlotSet.parse(text) for i, text in expected.items()} == claimed_slots(
-        genesis
+        initial
     )
-    view = SlotView(genesis_map(genesis))
+    view = SlotView(initial_map(initial))
     assert not view.is_covered
     assert view.leaders[200] is None
 
@@ -130,7 +130,7 @@ def test_a_single_claimed_slot_is_a_partition() -> None:
 def test_a_claim_far_from_home_leads() -> None:
     """A claimant leads, in whichever datacenter: where others would lead first they have none."""
     members = [member(0, "dc1"), member(1, "dc1"), member(2, "dc0"), member(3, "dc2")]
-    current = genesis_map(genesis_of(members, Claim(node_id(3), SlotSet.span(0, 99))))
+    current = initial_map(initial_of(members, Claim(node_id(3), SlotSet.span(0, 99))))
     assert current.home_datacenter == "dc1"
     for partition in current.partitions.values():
         assert (("dc2", (node_id(3),)),) == partition.placements
@@ -139,13 +139,13 @@ def test_a_claim_far_from_home_leads() -> None:
 def test_members_without_data_claim_nothing() -> None:
     """The claim of a node without the storage role does not count; the planner assigns all."""
     members = [member(0, roles=Role.COORDINATOR), member(1)]
-    current = genesis_map(genesis_of(members, Claim(node_id(0), SlotSet.span(0, 99))))
+    current = initial_map(initial_of(members, Claim(node_id(0), SlotSet.span(0, 99))))
     assert {node_id(0): 0, node_id(1): SLOT_COUNT} == led_slots(current)
 
 
 def test_a_cluster_without_storage_has_no_slots() -> None:
     """Coordinators can form; slots come with the first member that stores data."""
-    current = genesis_map(genesis_of([member(0, roles=Role.COORDINATOR)]))
+    current = initial_map(initial_of([member(0, roles=Role.COORDINATOR)]))
     assert not current.partitions
 
 
@@ -176,6 +176,6 @@ def test_all_voters_make_the_same_map(seed: int) -> None:
 )
 def test_a_cluster_that_cannot_exist_is_not_proposed(changed: dict[str, Any]) -> None:
     """Its members, voters and claims have to fit together."""
-    good = genesis_of([member(0), member(1)])
+    good = initial_of([member(0), member(1)])
     with pytest.raises(ValueError, match="no cluster can be made"):
         msgspec.structs.replace(good, **changed)

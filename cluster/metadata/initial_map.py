@@ -1,4 +1,4 @@
-"""Genesis: the first map of a cluster, made of its founding members and what they claim.
+"""InitialCluster: the first map of a cluster, made of its founding members and what they claim.
 
 Every voter makes the same map of the same genesis, so nothing here depends on anything else.
 Without claims the planner spreads all slots over the members that store data: 128 partitions at
@@ -22,7 +22,7 @@ from cluster.identity import NodeId
 from cluster.metadata.spreading import Spread, spread_partitions
 from cluster.metadata.values import (
     ClusterMap,
-    Genesis,
+    InitialCluster,
     MapMember,
     MapPartition,
     voters_wanted,
@@ -33,12 +33,12 @@ from cluster.slots import SLOT_COUNT, SlotSet
 FIRST_EPOCH = 1
 
 
-def genesis_map(genesis: Genesis) -> ClusterMap:
+def initial_map(initial: InitialCluster) -> ClusterMap:
     """Return the map of epoch 1."""
-    epochs = {claim.node: claim.config_epoch for claim in genesis.claims}
-    members = {member.node: _founder(member, epochs) for member in genesis.members}
+    epochs = {claim.node: claim.config_epoch for claim in initial.claims}
+    members = {member.node: _founder(member, epochs) for member in initial.members}
     home = home_datacenter(tuple(members.values()))
-    owned = claimed_slots(genesis)
+    owned = claimed_slots(initial)
     storing = sum(member.is_storage for member in members.values())
     wanted = partitions_wanted(storing) if storing else 0
     pieces: list[tuple[SlotSet, NodeId | None]]
@@ -49,16 +49,16 @@ def genesis_map(genesis: Genesis) -> ClusterMap:
     spread = Spread(
         members=[member for member in members.values() if member.is_storage],
         home_datacenter=home,
-        replicas=genesis.replicas,
+        replicas=initial.replicas,
         old=dict.fromkeys(range(len(pieces)), ()),
         pinned={n: owner for n, (_, owner) in enumerate(pieces) if owner is not None},
     )
     placements = spread_partitions(spread)
     first = ClusterMap(
-        genesis.identifier,
+        initial.identifier,
         FIRST_EPOCH,
         home,
-        replicas=genesis.replicas,
+        replicas=initial.replicas,
         members=members,
         partitions={
             number: MapPartition(
@@ -72,7 +72,7 @@ def genesis_map(genesis: Genesis) -> ClusterMap:
             for number, (slots, owner) in enumerate(pieces)
         },
         next_partition=len(pieces),
-        settings=dict(genesis.settings),
+        settings=dict(initial.settings),
     )
     first.check_invariants()
     return first
@@ -85,15 +85,15 @@ def home_datacenter(members: tuple[MapMember, ...]) -> str:
     return min(counts, key=lambda name: (-counts[name], name))
 
 
-def claimed_slots(genesis: Genesis) -> dict[NodeId, SlotSet]:
+def claimed_slots(initial: InitialCluster) -> dict[NodeId, SlotSet]:
     """Return which member gets which of the claimed slots; members that get none are left out.
 
     The claim of a member that stores no data does not count.
     """
-    storing = {member.node for member in genesis.members if member.is_storage}
+    storing = {member.node for member in initial.members if member.is_storage}
     owner: list[NodeId | None] = [None] * SLOT_COUNT
     # The strongest claim is laid down last.
-    for claim in sorted(genesis.claims, key=lambda c: (-c.config_epoch, c.node), reverse=True):
+    for claim in sorted(initial.claims, key=lambda c: (-c.config_epoch, c.node), reverse=True):
         if claim.node in storing:
             for first, last in claim.slots.ranges:
                 owner[first : last + 1] = [claim.node] * (last - first + 1)
@@ -109,7 +109,7 @@ def _founder(member: MapMember, epochs: dict[NodeId, int]) -> MapMember:
     fresh = MapMember(
         member.node, member.endpoint, config_epoch=epochs.get(member.node, member.config_epoch)
     )
-    return fresh.with_facts_of(member)
+    return fresh.with_metadata_of(member)
 
 
 def _cut(owned: dict[NodeId, SlotSet], wanted: int) -> Iterator[tuple[SlotSet, NodeId]]:
