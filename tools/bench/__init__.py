@@ -1,8 +1,9 @@
-"""`meridian-bench`: compares Meridian with redis-server, also with noisy clients.
+"""`meridian-bench`: measures a running server, or compares Meridian with redis-server and etcd.
 
-`compare.py` is the main measurement; `mixed.py` and `idle.py` are the others. `servers.py` starts
-and stops the servers, `accounting.py` reads CPU time and memory from the kernel, `client.py` and
-`redis_benchmark.py` generate the load, and `report.py` formats the results.
+The measurements are `profiles.py`, `compare.py`, `cluster.py`, `mixed.py` and `idle.py`.
+`servers.py` and `etcd.py` start and stop servers, `accounting.py` reads CPU time and memory from
+the kernel, `client.py` and `redis_benchmark.py` generate the load, and `report.py` and `plot.py`
+format the results.
 """
 
 from __future__ import annotations

@@ -3,19 +3,37 @@
 from __future__ import annotations
 
 import argparse
+import math
+import os
 import signal
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
 
-from tools.bench import compare, idle, mixed, page, redis_benchmark, report, workload
+from tools.bench import (
+    cluster,
+    compare,
+    etcd,
+    idle,
+    mixed,
+    page,
+    plot,
+    profiles,
+    redis_benchmark,
+    report,
+    workload,
+)
 from tools.bench.machine import cores_for_measuring
 from tools.bench.servers import BenchmarkError
-from tools.connection import ConnectionLost, ErrorReply
+from tools.connection import Address, ConnectionLost, ErrorReply
+from tools.ctl.general import PASSWORD_VARIABLE, address
 
 EXAMPLES = """\
 examples:
+  meridian-bench run --server db1:7401        reads, writes and scans on a running server
+  meridian-bench run --profile cache --plot cache.svg
+  meridian-bench cluster                      three nodes at each consistency level, and etcd
   meridian-bench compare                      both servers, SET and GET, pipelines 1 and 16
   meridian-bench compare --quick              the same in a few seconds, less precise
   meridian-bench compare --json > today.json  machine-readable
@@ -39,7 +57,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     signal.signal(signal.SIGTERM, stop)
     try:
         text: str = options.run(options)
-    except (BenchmarkError, ConnectionLost, ErrorReply) as error:
+    except (BenchmarkError, ConnectionLost, ErrorReply, OSError) as error:
         print(f"meridian-bench: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
@@ -60,18 +78,65 @@ def stop(number: int, frame: FrameType | None) -> None:
 def parser() -> argparse.ArgumentParser:
     top = argparse.ArgumentParser(
         prog="meridian-bench",
-        description="Compares Meridian with redis-server under different loads.",
+        description="Measures a running server, or compares Meridian with redis-server and etcd.",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     measurements = top.add_subparsers(required=True, metavar="MEASUREMENT")
-    add_compare(measurements.add_parser("compare", help="the same load on both servers, in turn"))
+    add_run(measurements.add_parser("run", help="a typical load on a server that already runs"))
+    add_cluster(measurements.add_parser("cluster", help="each consistency level, beside etcd"))
+    add_compare(measurements.add_parser("compare", help="Meridian and redis-server, in turn"))
     add_idle(measurements.add_parser("idle", help="memory and CPU of idle connections"))
     add_mixed(
         measurements.add_parser("mixed", help="latency of normal clients next to noisy ones")
     )
-    add_page(measurements.add_parser("page", help="all three, as a page of Markdown"))
+    add_page(measurements.add_parser("page", help="compare, idle and mixed, as Markdown"))
     return top
+
+
+def add_run(command: argparse.ArgumentParser) -> None:
+    add = command.add_argument
+    add(
+        "--server",
+        type=address,
+        default=Address(),
+        metavar="HOST:PORT",
+        help="default %(default)s",
+    )
+    add(
+        "--password",
+        default=os.environ.get(PASSWORD_VARIABLE, ""),
+        help=f"the variable {PASSWORD_VARIABLE} is safer",
+    )
+    add("--profile", choices=profiles.PROFILES, default="standard", help="default standard")
+    add("--seconds", type=duration, default=5, help="length of each workload (default 5)")
+    add("--clients", type=positive, default=50, help="connections (default 50)")
+    add("--pipeline", type=positive, default=1, help="commands per packet (default 1)")
+    add("--rate", type=positive, help="operations per second (default: as many as possible)")
+    add("--keys", type=positive, help="number of keys (default: that of the profile)")
+    add("--value-bytes", type=positive, help="size of values (default: that of the profile)")
+    add("--consistency", default="", metavar="LEVEL", help="default: that of the server")
+    add("--plot", type=Path, metavar="FILE", help="also draw the result as SVG")
+    add_formats(command)
+    command.set_defaults(run=run_profile)
+
+
+def add_cluster(command: argparse.ArgumentParser) -> None:
+    add = command.add_argument
+    add("--nodes", type=positive, default=3, help="nodes to start on this machine (default 3)")
+    add(
+        "--levels",
+        type=levels,
+        default=cluster.LEVELS,
+        help=f"some of: {','.join(cluster.LEVELS)} (default: all)",
+    )
+    add_requests(command)
+    add("--keys", type=positive, default=10_000, help="number of keys (default 10,000)")
+    add("--seconds", type=duration, default=3, help="length of each run (default 3)")
+    add("--etcd", metavar="PATH|none", help="program to start (default: etcd, if it is installed)")
+    add_option(command)
+    add_formats(command)
+    command.set_defaults(run=run_cluster)
 
 
 def add_page(command: argparse.ArgumentParser) -> None:
@@ -96,11 +161,8 @@ def add_load(command: argparse.ArgumentParser) -> None:
         help=f"requests per run (default {REQUESTS:,}; quick {QUICK_REQUESTS:,})",
     )
     add("--rounds", type=positive, help="rounds per test, servers in turn (default 3; quick 1)")
-    add("--clients", type=positive, default=50, help="connections (default 50)")
-    add("--value-bytes", type=positive, default=64, help="size of values (default 64)")
+    add_requests(command)
     add("--keys", type=positive, default=100_000, help="number of keys (default 100,000)")
-    add("--pipeline", type=positives, default=(1, 16), help="depths, for example 1,16 (default)")
-    add("--tests", type=tests, default=workload.TESTS, help="set,get (default) or one of them")
     add(
         "--driver",
         choices=("redis-benchmark", compare.OWN),
@@ -108,6 +170,14 @@ def add_load(command: argparse.ArgumentParser) -> None:
         help=f"program that sends the load (default here: {default})",
     )
     add_servers(command)
+
+
+def add_requests(command: argparse.ArgumentParser) -> None:
+    add = command.add_argument
+    add("--clients", type=positive, default=50, help="connections (default 50)")
+    add("--value-bytes", type=positive, default=64, help="size of values (default 64)")
+    add("--pipeline", type=positives, default=(1, 16), help="depths, for example 1,16 (default)")
+    add("--tests", type=tests, default=workload.TESTS, help="set,get (default) or one of them")
 
 
 def add_idle(command: argparse.ArgumentParser) -> None:
@@ -156,7 +226,11 @@ def add_servers(command: argparse.ArgumentParser) -> None:
     add(
         "--load-core", type=core, default=load_core, help=f"default {load_core}; none = no pinning"
     )
-    add(
+    add_option(command)
+
+
+def add_option(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
         "--option",
         action="append",
         default=[],
@@ -189,6 +263,50 @@ def compare_settings(options: argparse.Namespace) -> compare.Settings:
         load_core=options.load_core,
         meridian_options=server_options(options.option),
     )
+
+
+def run_profile(options: argparse.Namespace) -> str:
+    profile = profiles.PROFILES[options.profile]
+    settings = profiles.Settings(
+        server=options.server,
+        profile=options.profile,
+        clients=options.clients,
+        pipeline=options.pipeline,
+        seconds=options.seconds,
+        keys=options.keys or profile.keys,
+        value_bytes=options.value_bytes or profile.value_bytes,
+        rate=options.rate,
+        consistency=options.consistency.upper(),
+    )
+    if options.plot and not options.plot.parent.is_dir():
+        raise BenchmarkError(f"there is no directory {options.plot.parent}")
+    result = profiles.measure(settings, options.password)
+    if options.plot:
+        options.plot.write_text(plot.as_svg(result), encoding="utf-8")
+    return report.json_of(result) if options.json else profiles.as_text(result)
+
+
+def run_cluster(options: argparse.Namespace) -> str:
+    program = "" if options.etcd == "none" else options.etcd or "etcd"
+    if program and not etcd.is_installed(program):
+        if options.etcd:
+            raise BenchmarkError(f"there is no program {program}")
+        print("meridian-bench: etcd is not installed and is left out", file=sys.stderr)
+        program = ""
+    settings = cluster.Settings(
+        nodes=options.nodes,
+        levels=options.levels,
+        tests=options.tests,
+        pipelines=options.pipeline,
+        clients=options.clients,
+        value_bytes=options.value_bytes,
+        keys=options.keys,
+        seconds=options.seconds,
+        etcd=program,
+        meridian_options=server_options(options.option),
+    )
+    result = cluster.measure(settings)
+    return report.json_of(result) if options.json else cluster.as_text(result)
 
 
 def run_compare(options: argparse.Namespace) -> str:
@@ -252,6 +370,17 @@ def positive(text: str) -> int:
 def positives(text: str) -> tuple[int, ...]:
     """Parses positive integers separated by commas."""
     return tuple(positive(word) for word in text.split(","))
+
+
+def duration(text: str) -> float:
+    seconds = float(text)
+    if not 0 < seconds < math.inf:
+        raise argparse.ArgumentTypeError(f"{text}: must be more than 0")
+    return seconds
+
+
+def levels(text: str) -> tuple[str, ...]:
+    return known(text, cluster.LEVELS)
 
 
 def tests(text: str) -> tuple[str, ...]:

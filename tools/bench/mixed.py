@@ -1,6 +1,6 @@
 """`meridian-bench mixed`: measures the latency of normal clients next to noisy ones.
 
-Normal clients send SET and GET at a constant rate (paced.py). In each phase, a different noisy
+Normal clients send SET and GET at a constant rate. In each phase, a different noisy
 client runs next to them (disturbances.py). Only the latency of the normal clients is measured.
 Phases after `filling` run on a server with `keys` keys, those after `doubling` on one with twice
 as many.
@@ -8,7 +8,9 @@ as many.
 
 from __future__ import annotations
 
+import itertools
 import json
+import random
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,10 +19,10 @@ from contextlib import ExitStack, contextmanager
 import attrs
 
 from tools.bench.accounting import resident_bytes
+from tools.bench.client import LoadClient
 from tools.bench.compare import on_core
 from tools.bench.histogram import Histogram
 from tools.bench.machine import Machine, this_machine
-from tools.bench.paced import PacedClients
 from tools.bench.progress import Progress
 from tools.bench.report import aligned, machine_lines, server_line
 from tools.bench.servers import (
@@ -30,6 +32,8 @@ from tools.bench.servers import (
     prepared_child,
     redis_server,
 )
+from tools.bench.workload import Packet
+from tools.connection import encode_request
 
 #: All phases in order, with the noisy client of each; empty if there is none.
 BESIDE = {
@@ -140,7 +144,7 @@ def run_phase(
 ) -> Phase:
     """Runs one phase for the configured time, or until the keys are written."""
     numbers = (first, end_key) if BESIDE[name] == "filler" else ()
-    clients = PacedClients(server.address, settings.clients)
+    clients = LoadClient(server.address, settings.clients)
     try:
         with disturbance(server, BESIDE[name], numbers, settings.load_core) as process:
 
@@ -150,13 +154,22 @@ def run_phase(
                     return process is not None and process.poll() is None
                 return seconds < settings.seconds
 
-            result = clients.run(settings.rate, goes_on)
+            result = clients.run_paced(normal_packets(), settings.rate, goes_on)
             operations = finished_operations(process)
     finally:
         clients.close()
     if result.errors:
         raise BenchmarkError(f"{name}: {result.errors} errors, first: {result.first_error}")
     return summary(name, result.latencies, result.lateness, operations, server)
+
+
+def normal_packets() -> Iterator[Packet]:
+    """Returns endless SETs and GETs of a thousand keys."""
+    names = [b"normal:%04d" % number for number in range(1000)]
+    requests = [encode_request("SET", name, b"x" * 64) for name in names]
+    requests += [encode_request("GET", name) for name in names]
+    random.Random(1).shuffle(requests)
+    return itertools.cycle([Packet(request, 1) for request in requests])
 
 
 def summary(

@@ -149,8 +149,8 @@ def aligned(cells: Sequence[Sequence[str]]) -> list[str]:
 
 
 def is_text(cells: Sequence[Sequence[str]], column: int) -> bool:
-    """Returns whether a cell below the title begins with a letter."""
-    return any(row[column][:1].isalpha() for row in cells[1:])
+    """Returns whether a cell below the title has a letter."""
+    return any(character.isalpha() for row in cells[1:] for character in row[column])
 
 
 def markdown_table(titles: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str]:

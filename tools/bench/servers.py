@@ -148,14 +148,25 @@ def started(
     Raises:
         BenchmarkError: it could not be started; the message has the end of its log.
     """
+    with temporary_process(name, [*command, "--dir"], core) as (process, log):
+        address = Address(port=port)
+        facts = wait_until_it_answers(name, process, address, log)
+        yield Server(name, address, version_of(facts), process.pid, core, setup, is_ours=True)
+
+
+@contextmanager
+def temporary_process(
+    name: str, command: Sequence[str], core: int | None = None
+) -> Iterator[tuple[subprocess.Popen[bytes], Path]]:
+    """Runs a command with a temporary directory as last argument; yields process and log file."""
     with tempfile.TemporaryDirectory(prefix=f"meridian-bench-{name}-") as directory:
         log = Path(directory) / "server.log"
         data = Path(directory) / "data"
-        data.mkdir()
+        data.mkdir(mode=0o700)
         with log.open("wb") as output:
             try:
                 process = subprocess.Popen(
-                    [*command, "--dir", str(data)],
+                    [*command, str(data)],
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=subprocess.STDOUT,
@@ -164,9 +175,7 @@ def started(
             except OSError as error:
                 raise BenchmarkError(f"{name}: {command[0]}: {error.strerror}") from error
         try:
-            address = Address(port=port)
-            facts = wait_until_it_answers(name, process, address, log)
-            yield Server(name, address, version_of(facts), process.pid, core, setup, is_ours=True)
+            yield process, log
         finally:
             end(process)
 
@@ -198,16 +207,21 @@ def wait_until_it_answers(
     """
     deadline = time.monotonic() + START_SECONDS_MAX
     while time.monotonic() < deadline:
-        if process.poll() is not None:
-            words = log.read_text(encoding="utf-8", errors="replace").strip().splitlines()
-            last = "\n".join(words[-8:])
-            raise BenchmarkError(f"{name} ended with code {process.returncode}:\n{last}")
+        check_running(name, process, log)
         try:
             with Connection(address, timeout_s=1.0) as connection:
                 return connection.info("server")
         except (ConnectionLost, ErrorReply):
             time.sleep(0.02)
     raise BenchmarkError(f"{name} did not answer within {START_SECONDS_MAX:.0f} s")
+
+
+def check_running(name: str, process: subprocess.Popen[bytes], log: Path) -> None:
+    """Raises `BenchmarkError` with the end of the log if the process has ended."""
+    if process.poll() is not None:
+        lines = log.read_text(encoding="utf-8", errors="replace").strip().splitlines()
+        last = "\n".join(lines[-8:])
+        raise BenchmarkError(f"{name} ended with code {process.returncode}:\n{last}")
 
 
 def end(process: subprocess.Popen[bytes]) -> None:

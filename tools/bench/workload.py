@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterator
+import time
+from collections.abc import Iterable, Iterator
 
 import attrs
 
@@ -80,7 +81,20 @@ def packets(workload: Workload, seed: int) -> Iterator[Packet]:
 def filling(first: int, end: int, value_bytes: int, per_packet: int = 500) -> Iterator[Packet]:
     """Yields packets that set every key from `first` up to, but not including, `end` once."""
     value = b"x" * value_bytes
-    for start in range(first, end, per_packet):
-        numbers = range(start, min(start + per_packet, end))
-        data = b"".join(command("set", number, value) for number in numbers)
-        yield Packet(data, len(numbers))
+    return pipelined((command("set", number, value) for number in range(first, end)), per_packet)
+
+
+def pipelined(requests: Iterable[bytes], per_packet: int) -> Iterator[Packet]:
+    """Groups requests into packets. The last one may be shorter."""
+    remaining = iter(requests)
+    while group := list(itertools.islice(remaining, per_packet)):
+        yield Packet(b"".join(group), len(group))
+
+
+def during(seconds: float, source: Iterator[Packet]) -> Iterator[Packet]:
+    """Yields packets, at least one, until this time has passed since the first."""
+    deadline = time.monotonic() + seconds
+    for packet in source:
+        yield packet
+        if time.monotonic() >= deadline:
+            return

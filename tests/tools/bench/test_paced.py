@@ -7,7 +7,8 @@ import threading
 import pytest
 
 from tests.tools.answering_server import answering_server, like_redis
-from tools.bench.paced import PacedClients
+from tools.bench.client import LoadClient
+from tools.bench.mixed import normal_packets
 from tools.connection import ConnectionLost
 
 PAUSE_S = 0.2
@@ -16,9 +17,9 @@ PAUSE_S = 0.2
 def test_rate_is_kept() -> None:
     """In half a second at 400 per second about 200 requests are sent, all of them timed."""
     with answering_server() as server:
-        clients = PacedClients(server.address, 4)
+        clients = LoadClient(server.address, 4)
         try:
-            result = clients.run(400, lambda seconds: seconds < 0.5)
+            result = clients.run_paced(normal_packets(), 400, lambda seconds: seconds < 0.5)
         finally:
             clients.close()
     assert 195 <= result.latencies.total <= 201
@@ -38,9 +39,9 @@ def test_pause_is_charged_to_every_request_that_fell_into_it() -> None:
         return like_redis(command)
 
     with answering_server(answering) as server:
-        clients = PacedClients(server.address, 1)
+        clients = LoadClient(server.address, 1)
         try:
-            result = clients.run(500, lambda seconds: seconds < 0.6)
+            result = clients.run_paced(normal_packets(), 500, lambda seconds: seconds < 0.6)
         finally:
             clients.close()
     assert result.latencies.max_ns >= PAUSE_S * 1e9
@@ -51,9 +52,9 @@ def test_pause_is_charged_to_every_request_that_fell_into_it() -> None:
 def test_errors_are_counted() -> None:
     """A refused command is counted, with the server's text."""
     with answering_server(lambda command: b"-ERR no\r\n") as server:
-        clients = PacedClients(server.address, 2)
+        clients = LoadClient(server.address, 2)
         try:
-            result = clients.run(200, lambda seconds: seconds < 0.1)
+            result = clients.run_paced(normal_packets(), 200, lambda seconds: seconds < 0.1)
         finally:
             clients.close()
     assert result.errors == result.latencies.total > 0
@@ -63,9 +64,9 @@ def test_errors_are_counted() -> None:
 def test_server_that_leaves_is_told() -> None:
     """A closed connection ends the run with an error."""
     with answering_server(lambda command: b"") as server:
-        clients = PacedClients(server.address, 1)
+        clients = LoadClient(server.address, 1)
         try:
             with pytest.raises(ConnectionLost, match="closed a"):
-                clients.run(200, lambda seconds: seconds < 5)
+                clients.run_paced(normal_packets(), 200, lambda seconds: seconds < 5)
         finally:
             clients.close()
