@@ -4,7 +4,6 @@
     header := format u8 = 1 | flags u8 = 0 | partition u16 | term u64 | sequence u64 | count u32
     effect := op u8 | key length u32 | value length u32 | key | value
     op     := 1 put (key = storage key, value = record)
-            | 2 delete-range (key = start, value = version u64 | end)
 
 WAL records, replica messages and backup records all contain these bytes. So effects contain only
 absolute times and no random choices. Integers are big endian. These bytes are on disk and on the
@@ -26,7 +25,6 @@ if TYPE_CHECKING:
 
 FORMAT = 1
 OP_PUT = 1
-OP_DELETE_RANGE = 2
 
 HEADER = struct.Struct(">BBHQQI")
 EFFECT = struct.Struct(">BII")
@@ -67,9 +65,6 @@ def encode_parts(
         add(pack(OP_PUT, len(key), len(record)))
         add(key)
         add(record)
-    for start, end, version in batch.ranges:
-        value = version.to_bytes(8, "big") + end
-        parts += (pack(OP_DELETE_RANGE, len(start), len(value)), start, value)
     return parts
 
 
@@ -88,8 +83,8 @@ def decode_header(data: bytes | memoryview) -> BatchHeader:
     return BatchHeader(partition, term, sequence, count)
 
 
-def iterate_effects(data: bytes | memoryview) -> Iterator[tuple[int, bytes, bytes]]:
-    """Yields (op, key, value) of each effect in order.
+def iterate_effects(data: bytes | memoryview) -> Iterator[tuple[bytes, bytes]]:
+    """Yields (key, record) of each effect in order.
 
     Raises:
         CorruptionError: an effect is incomplete, or more bytes follow.
@@ -107,9 +102,9 @@ def iterate_effects(data: bytes | memoryview) -> Iterator[tuple[int, bytes, byte
         offset = value_start + value_length
         if offset > total:
             raise CorruptionError("", key_start, "batch ends inside an effect")
-        if op not in (OP_PUT, OP_DELETE_RANGE):
-            raise FormatVersionError("batch effect", op, OP_DELETE_RANGE)
-        yield op, bytes(data[key_start:value_start]), bytes(data[value_start:offset])
+        if op != OP_PUT:
+            raise FormatVersionError("batch effect", op, OP_PUT)
+        yield bytes(data[key_start:value_start]), bytes(data[value_start:offset])
     check_end(data, offset)
 
 
@@ -118,13 +113,10 @@ def take_effects(
     offset: int,
     count: int,
     shards: Sequence[dict[bytes, bytes]],
-    ranges: list[tuple[bytes, bytes]],
 ) -> int:
-    """Decodes `count` effects from `offset` on, faster than `iterate_effects`; returns the next
-    offset.
+    """Decodes `count` effects from `offset` on into `shards`; returns the next offset.
 
-    Stores each put in the dict of its first key byte, where it replaces earlier puts of the key,
-    and appends each delete-range to `ranges` as (key, value). Saves 0.35 us per put.
+    A put goes to the dict of its first key byte. This is 0.35 us faster than `iterate_effects`.
 
     Raises:
         CorruptionError: an effect is incomplete.
@@ -141,13 +133,10 @@ def take_effects(
         offset = middle + value_length
         if offset > total:
             raise CorruptionError("", start, "batch ends inside an effect")
+        if op != OP_PUT:
+            raise FormatVersionError("batch effect", op, OP_PUT)
         key = data[start:middle]
-        if op == OP_PUT:
-            shards[key[0]][key] = data[middle:offset]
-        elif op == OP_DELETE_RANGE:
-            ranges.append((key, data[middle:offset]))
-        else:
-            raise FormatVersionError("batch effect", op, OP_DELETE_RANGE)
+        shards[key[0]][key] = data[middle:offset]
     return offset
 
 
@@ -161,25 +150,8 @@ def check_end(data: bytes | memoryview, offset: int) -> None:
         raise CorruptionError("", offset, f"{len(data) - offset} bytes follow the last effect")
 
 
-def decode_range(value: bytes) -> tuple[bytes, int]:
-    """Returns (end, version) from the value of a delete-range effect.
-
-    Raises:
-        CorruptionError: the value is too short for a version.
-    """
-    if len(value) < 8:
-        raise CorruptionError("", None, "delete-range has no version")
-    return value[8:], int.from_bytes(value[:8], "big")
-
-
 def decode_batch(data: bytes | memoryview) -> tuple[BatchHeader, WriteBatch]:
     """Returns the header and the effects. Raises the errors of `iterate_effects`."""
     batch = WriteBatch()
-    entries = batch.entries
-    for op, key, value in iterate_effects(data):
-        if op == OP_PUT:
-            entries.append((key, value))
-        else:
-            end, version = decode_range(value)
-            batch.ranges.append((key, end, version))
+    batch.entries.extend(iterate_effects(data))
     return decode_header(data), batch

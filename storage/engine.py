@@ -237,7 +237,7 @@ class Engine(Store):
             writer = reopen_last(self.files, recovered, self.options.segment_bytes)
         except OSError as error:
             problem = error
-        self.install_tables(tables.sources(), tables.ranges(), tables.system_records())
+        self.install_tables(tables.sources(), tables.system_records())
         self.begin(recovered, writer)
         self._recovered_batches = recovered.batches
         self.log.keep_copies(self._keeps_copies())

@@ -9,8 +9,7 @@ SortedDict takes 1.5 us). For scans that run in slices, `sort_step` sorts a thou
 time, and the next scan only merges these runs.
 
 Invariants: the sorted list and the runs of a shard together have the first keys of its dict, in
-insertion order; each of them is sorted. Every key is in the shard of its first byte. Keys that are
-hidden by a later range of `ranges` are removed.
+insertion order; each of them is sorted. Every key is in the shard of its first byte.
 
 Memory use is estimated during writes, from the logged bytes and a constant per entry. This counts
 overwritten records as well. Before a memtable is sealed because of its size, the estimate is
@@ -22,8 +21,6 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from itertools import islice
 from typing import TYPE_CHECKING
-
-from storage.records import version_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sized
@@ -46,19 +43,17 @@ class Memtable:
 
     Attributes:
         shards: dict per first key byte. The store reads and writes them directly.
-        ranges: delete-ranges (start, exclusive end, version) in the order of arrival.
         estimated_bytes: memory use; usually too high, more exact after `reestimate`.
         logged_bytes: size of all batches in the log, including overwritten records.
         puts: number of records stored, including overwritten ones.
     """
 
     __slots__ = (
-        "_runs", "_sorted", "estimated_bytes", "logged_bytes", "puts", "ranges", "shards",
+        "_runs", "_sorted", "estimated_bytes", "logged_bytes", "puts", "shards",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(SHARDS)]
-        self.ranges: list[tuple[bytes, bytes, int]] = []
         self.estimated_bytes = 0
         self.logged_bytes = 0
         self.puts = 0
@@ -79,18 +74,12 @@ class Memtable:
         self.estimated_bytes += length + ENTRY_BYTES * len(entries)
 
     def merge(self, newer: Memtable) -> None:
-        """Adds the records of a newer memtable, but not its delete-ranges."""
+        """Adds the records of a newer memtable."""
         for shard, records in zip(self.shards, newer.shards, strict=True):
             shard.update(records)
         self.puts += newer.puts
         self.logged_bytes += newer.logged_bytes
         self.estimated_bytes += newer.estimated_bytes
-
-    def apply_ranges(self, ranges: list[tuple[bytes, bytes, int]]) -> None:
-        """Removes the records hidden by delete-ranges, and keeps the ranges to hide older data."""
-        for start, end, version in ranges:
-            self._remove(start, end, version)
-            self.ranges.append((start, end, version))
 
     def get(self, key: bytes) -> bytes | None:
         return self.shards[key[0]].get(key)
@@ -99,8 +88,7 @@ class Memtable:
         """Yields (key, record) of `[start, end)` in order.
 
         Writes may happen during the scan. It yields all keys that exist when their shard is
-        reached, unless they are removed in the meantime, and possibly newer ones, each with its
-        current record.
+        reached, and possibly newer ones, each with its current record.
         """
         if start >= end:
             return
@@ -119,9 +107,7 @@ class Memtable:
                 for key in part:
                     if key >= end:
                         return
-                    record = shard.get(key)
-                    if record is not None:
-                        yield key, record
+                    yield key, shard[key]
                 keys = self._sorted[number]
                 low = bisect_right(keys, part[-1])
 
@@ -207,17 +193,6 @@ class Memtable:
         """
         parts: tuple[Sized, ...] = (*self.shards, *self._sorted, *self._runs.values())
         return [part for part in parts if part]
-
-    def _remove(self, start: bytes, end: bytes, version: int) -> None:
-        hidden = [key for key, record in self.scan(start, end) if version_of(record) <= version]
-        touched = set()
-        for key in hidden:
-            del self.shards[key[0]][key]
-            touched.add(key[0])
-        for number in touched:
-            # The new keys are no longer at the end of the dict, so the sorted list is rebuilt.
-            self._runs.pop(number, None)
-            self._sorted[number] = sorted(self.shards[number])
 
     def check_invariants(self) -> None:
         """Verifies the invariants of the module's docstring; for tests."""

@@ -6,9 +6,7 @@ map outlives the file name. So no reference counting is needed. The engine creat
 each seal, flush and compaction.
 
 A lookup uses the first source that has the key: sources are ordered by age, and for a given key
-this is also the order of versions. The delete-ranges of all sources are combined. A record is
-hidden if a delete-range with at least its version covers the key. The open memtable needs no such
-check, since it has already applied its own delete-ranges and has no older records.
+this is also the order of versions.
 """
 
 from __future__ import annotations
@@ -16,11 +14,10 @@ from __future__ import annotations
 import heapq
 from typing import TYPE_CHECKING, Protocol
 
-from storage.records import WriteBatch, version_of
-from storage.sstable.range_tombstones import RangeTombstone, RangeTombstones
+from storage.records import WriteBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
 Entry = tuple[bytes, bytes]
 
@@ -35,55 +32,31 @@ class Source(Protocol):
 
 
 class ReadView:
-    """An ordered list of sources and their delete-ranges.
+    """A list of sources, newest first."""
 
-    Attributes:
-        sources: newest first.
-        ranges: the delete-ranges of all sources.
-    """
+    __slots__ = ("sources",)
 
-    __slots__ = ("ranges", "sources")
-
-    def __init__(self, sources: Sequence[Source], ranges: RangeTombstones) -> None:
+    def __init__(self, sources: Sequence[Source]) -> None:
         self.sources = tuple(sources)
-        self.ranges = ranges
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the newest record of a key, which may be a tombstone; None if hidden or
-        missing.
-        """
+        """Returns the newest record of a key, which may be a tombstone."""
         for source in self.sources:
             record = source.get(key)
             if record is not None:
-                if self.ranges and version_of(record) <= self.ranges.version_at(key):
-                    return None
                 return record
         return None
 
     def scan(self, start: bytes, end: bytes, batch: WriteBatch | None = None) -> Iterator[Entry]:
         """Yields the newest (key, record) of each key in `[start, end)`, in order.
 
-        Tombstones are included, records hidden by delete-ranges are not. The effects of `batch`
-        are applied on top of all sources.
+        Tombstones are included. The effects of `batch` are applied on top of all sources.
         """
         scans = [source.scan(start, end) for source in self.sources]
-        ranges = self.ranges
         if batch:
-            if batch.ranges:
-                ranges = with_ranges(ranges, batch.ranges)
             overlay = {key: record for key, record in batch.entries if start <= key < end}
             scans.insert(0, iter(sorted(overlay.items())))
-        merged = merge_newest(scans)
-        if not ranges:
-            return merged
-        return _visible(merged, ranges)
-
-
-def with_ranges(
-    known: RangeTombstones, more: Iterable[tuple[bytes, bytes, int]]
-) -> RangeTombstones:
-    """Returns the union of delete-ranges."""
-    return RangeTombstones((*known, *(RangeTombstone(*part) for part in more)))
+        return merge_newest(scans)
 
 
 def merge_newest(scans: Sequence[Iterator[Entry]]) -> Iterator[Entry]:
@@ -126,10 +99,3 @@ def _merge(started: list[tuple[Entry, int, Iterator[Entry]]]) -> Iterator[Entry]
     if key != previous:
         yield key, record
     yield from scan
-
-
-def _visible(entries: Iterator[Entry], ranges: RangeTombstones) -> Iterator[Entry]:
-    covering = ranges.version_at
-    for key, record in entries:
-        if version_of(record) > covering(key):
-            yield key, record

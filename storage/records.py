@@ -8,8 +8,7 @@
 counter. `expiry` is absolute, in milliseconds since 1970. A plain string is `struct.pack(">BQ", 0,
 version) + value`, so GET returns `record[9:]`.
 
-The record of a key with the highest version is the newest. A delete-range `[start, end)` with
-version v hides every record in the range whose version is at most v.
+The record of a key with the highest version is the newest.
 
 These bytes are on disk and on the wire; see docs/formats/keys-and-records.md.
 """
@@ -77,38 +76,29 @@ class Record:
 class WriteBatch:
     """Effects that are logged and applied atomically.
 
-    Command handlers append to the lists directly, without checks, for speed.
+    Command handlers append to the list directly, without checks, for speed.
 
     Attributes:
         entries: (storage key, record) in write order. The last record of a key is used.
-        ranges: delete-ranges (start, exclusive end, version). They also hide records of this
-            batch, unless these have a higher version. So a write that follows a delete-range in
-            the same batch must have a higher version.
     """
 
-    __slots__ = ("entries", "ranges")
+    __slots__ = ("entries",)
 
     def __init__(self) -> None:
         self.entries: list[tuple[bytes, bytes]] = []
-        self.ranges: list[tuple[bytes, bytes, int]] = []
 
     def put(self, key: bytes, record: bytes) -> None:
         self.entries.append((key, record))
 
-    def delete_range(self, start: bytes, end: bytes, version: int) -> None:
-        """Adds a delete-range; `end` is exclusive."""
-        self.ranges.append((start, end, version))
-
     def clear(self) -> None:
-        """Removes all effects, but keeps the list objects."""
+        """Removes all effects, but keeps the list object."""
         self.entries.clear()
-        self.ranges.clear()
 
     def __bool__(self) -> bool:
-        return bool(self.entries or self.ranges)
+        return bool(self.entries)
 
     def __len__(self) -> int:
-        return len(self.entries) + len(self.ranges)
+        return len(self.entries)
 
 
 def encode_string(version: int, value: bytes) -> bytes:

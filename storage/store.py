@@ -33,9 +33,8 @@ from storage.errors import ClosedError, DiskFullError, StorageError, WriteRefuse
 from storage.group_logs import GroupLogs, has_entries
 from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Memtable
 from storage.options import FsyncPolicy, StorageOptions
-from storage.read_view import Entry, ReadView, Source, with_ranges
-from storage.records import WriteBatch, version_of
-from storage.sstable.range_tombstones import RangeTombstone, RangeTombstones
+from storage.read_view import Entry, ReadView, Source
+from storage.records import WriteBatch
 from storage.wal.log_state import ListedSegment, LogState
 from storage.wal.recovery import replay_batch
 from storage.wal.write_ahead_log import Rewrite, WriteAheadLog
@@ -130,8 +129,7 @@ class Store:
         self._shards = self._memtable.shards
         self._tables: tuple[Source, ...] = ()
         self._system_records: Mapping[bytes, bytes] = {}
-        self._table_ranges: tuple[RangeTombstone, ...] = ()
-        self._older = ReadView((), RangeTombstones())
+        self._older = ReadView(())
         # Doorbells, set by the engine: bytes appended; work for the keeper; trouble for flushes.
         self.on_appended: Callable[[], None] | None = None
         self.on_attention: Callable[[], None] = _nothing
@@ -140,10 +138,7 @@ class Store:
     # Reads
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the newest record of a key, tombstones included (0.1 us from the memtable).
-
-        None if the key was never written, or a delete-range hides it.
-        """
+        """Returns the newest record of a key, tombstones included (0.1 us from the memtable)."""
         record = self._shards[key[0]].get(key)
         if record is not None:
             return record
@@ -190,7 +185,7 @@ class Store:
     def view(self) -> ReadView:
         """Returns a pinned view of all sources."""
         older = self._older
-        return ReadView((self._memtable, *older.sources), older.ranges)
+        return ReadView((self._memtable, *older.sources))
 
     # Writes
 
@@ -198,8 +193,7 @@ class Store:
         """Appends and applies a batch; returns the log offset after it (`appended_offset`).
 
         The batch is atomic: if this raises, nothing of it is left in memory, and it does not
-        come back at recovery. Writes must come in the order of their versions; use
-        `commit_checked` for others.
+        come back at recovery. Writes must come in the order of their versions.
 
         Raises:
             WriteRefusedError, DiskFullError: it cannot be logged now.
@@ -208,7 +202,7 @@ class Store:
         if self._blocked is not None:
             raise self._refused()
         entries = batch.entries
-        if not entries and not batch.ranges:
+        if not entries:
             return self.log.appended_offset
         if len(entries) > 1 and len(entries[0][1]) > _LONG_RECORD_BYTES:
             _coalesce(entries)
@@ -217,8 +211,6 @@ class Store:
             payload = encode_batch(batch)
         end = self.append(payload)
         self.apply(entries, len(payload))
-        if batch.ranges:
-            self._apply_ranges(batch.ranges)
         return end
 
     def append(self, payload: bytes) -> int:
@@ -260,32 +252,6 @@ class Store:
         if memtable.estimated_bytes > self._memtable_bytes_max:
             self._want_seal()
 
-    def commit_checked(self, batch: WriteBatch) -> int:
-        """Commits a batch whose effects may be out of order.
-
-        An entry with a lower version than what is stored (or than a delete-range that covers its
-        key) is ignored and not logged, so that within a segment the last effect of a key is always
-        its newest. Delete-ranges carry their own version and are logged as they are.
-
-        Raises:
-            as `commit`.
-        """
-        winners = WriteBatch()
-        winners.ranges.extend(batch.ranges)
-        newest: dict[bytes, int] = {}
-        covering = self._older.ranges.version_at
-        for key, record in batch.entries:
-            known = newest.get(key)
-            if known is None:
-                stored = self.get(key)
-                known = -1 if stored is None else version_of(stored)
-                known = max(known, covering(key))
-            version = version_of(record)
-            if version >= known:
-                newest[key] = version
-                winners.entries.append((key, record))
-        return self.commit(winners)
-
     def _check_size(self, length: int) -> None:
         if length > self.options.wal_record_bytes_max:
             limit = self.options.wal_record_bytes_max
@@ -294,11 +260,6 @@ class Store:
             self._seal_wanted = True
             self.on_attention()
             raise WriteRefusedError("the log segment is full and the next one is not ready")
-
-    def _apply_ranges(self, ranges: list[tuple[bytes, bytes, int]]) -> None:
-        self._memtable.apply_ranges(ranges)
-        older = self._older
-        self._older = ReadView(older.sources, with_ranges(older.ranges, ranges))
 
     def _want_seal(self) -> None:
         """Asks for a seal, unless only the (high) estimate of memory says that it is time."""
@@ -359,24 +320,18 @@ class Store:
             self.note_reserve_error(error)
 
     def rebuild_view(self) -> None:
-        """Rebuilds the list of older sources and all ranges."""
+        """Rebuilds the list of older sources."""
         sealed = [seal.memtable for seal in reversed(self.seals)]
-        ranges = RangeTombstones(self._table_ranges)
-        for memtable in (self._memtable, *sealed):
-            if memtable.ranges:
-                ranges = with_ranges(ranges, memtable.ranges)
-        self._older = ReadView((*sealed, *self._tables), ranges)
+        self._older = ReadView((*sealed, *self._tables))
 
     def install_tables(
         self,
         tables: Iterable[Source],
-        ranges: Iterable[RangeTombstone],
         system_records: Mapping[bytes, bytes],
     ) -> None:
         """Takes other tables (newest first) and what belongs to them into use."""
         self._system_records = system_records
         self._tables = tuple(tables)
-        self._table_ranges = tuple(ranges)
         self.rebuild_view()
 
     def log_state(self, seals: Sequence[Seal]) -> LogState:

@@ -30,7 +30,6 @@ from storage.manifest.version import Version
 from storage.manifest.version_set import Pin, VersionSet
 from storage.read_view import ReadView
 from storage.sstable.cache import BlockCache
-from storage.sstable.range_tombstones import RangeTombstones
 from storage.sstable.reader import Table, UnreadableTable
 from storage.sstable.run import SortedRun
 from storage.wal.log_state import LogState, log_edit
@@ -42,7 +41,6 @@ if TYPE_CHECKING:
     from storage.manifest.state import ManifestState
     from storage.read_view import Source
     from storage.sstable.metadata import TableMetadata
-    from storage.sstable.range_tombstones import RangeTombstone
 
 _SYSTEM_RECORD = "system/"  # prefix of the names of manifest values that contain system records
 #: How many file numbers each edit reserves.
@@ -145,8 +143,7 @@ class TableSet:
         """Returns a view of all tables in levels deeper than this one."""
         runs = [run for run in self.version.levels[level + 1 :] if run]
         sources = [SortedRun([self._tables[table.number] for table in run]) for run in runs]
-        ranges = [part for run in sources for table in run.tables for part in table.ranges]
-        return ReadView(sources, RangeTombstones(ranges))
+        return ReadView(sources)
 
     def has_reserved(self, count: int) -> bool:
         """Returns whether this many file numbers are reserved."""
@@ -223,12 +220,6 @@ class TableSet:
             for name, record in self.state.values.items()
             if name.startswith(_SYSTEM_RECORD)
         }
-
-    def ranges(self) -> list[RangeTombstone]:
-        """Returns the delete-ranges of all tables."""
-        return [
-            part for table in self.version.ranged for part in self._tables[table.number].ranges
-        ]
 
     def bloom_counts(self, level: int) -> tuple[int, int]:
         """Returns (negatives, false positives) of a level's Bloom filters since the start."""

@@ -1,11 +1,9 @@
 """Flush: converts sealed WAL segments into one level-0 table.
 
-Within a segment, the last effect of a key is its newest, because out-of-order writes are resolved
-before they are logged. Records are therefore inserted in log order into dicts, one per first key
-byte as in the memtable, and each dict's keys are sorted in parts. Range deletions hide records by
-version, regardless of order. They are also written to the table as range tombstones, to hide
-records in deeper levels. A segment may be replaced by its condensed copy (condensed.py), which has
-only the last effect of each key.
+Within a segment, the last effect of a key is its newest. Records are therefore inserted in log
+order into dicts, one per first key byte as in the memtable, and each dict's keys are sorted in
+parts. A segment may be replaced by its condensed copy (condensed.py), which has only the last
+effect of each key.
 
 Measured in a worker in 2026-11, with records of 100 bytes in batches of 30: 2.2 us of CPU time per
 record if all keys differ (0.5 us for the Bloom filter, 0.9 us for blocks and writing), 1.15 us if
@@ -21,7 +19,6 @@ from storage.batch_format import (
     HEADER_BYTES,
     check_end,
     decode_header,
-    decode_range,
     take_effects,
 )
 from storage.compaction.condensed import read_pieces
@@ -30,9 +27,7 @@ from storage.errors import CorruptionError
 from storage.filenames import table_name
 from storage.files import FileSystem
 from storage.os_files import release_pages
-from storage.records import version_of
 from storage.sstable.builder import TableBuilder
-from storage.sstable.range_tombstones import RangeTombstone, RangeTombstones
 from storage.wal.reader import SegmentReader
 
 _SHARDS = 256
@@ -92,7 +87,6 @@ class _Contents:
         self.effects = 0
         self.bytes_read = 0
         self._shards: list[dict[bytes, bytes]] = [{} for _ in range(_SHARDS)]
-        self._ranges: list[RangeTombstone] = []
 
     def read_segment(
         self, files: FileSystem, name: str, limit_offset: int | None
@@ -100,13 +94,12 @@ class _Contents:
         data = files.map(name)
         reader = SegmentReader(data, name, limit_offset)
         shards = self._shards
-        ranges: list[tuple[bytes, bytes]] = []
         taken, released, position = 0, 0, reader.end_position
         for payload in reader.payloads():
             left, offset = decode_header(payload).count, HEADER_BYTES
             while left:
                 count = min(left, _SLICE_EFFECTS - taken)
-                offset = take_effects(payload, offset, count, shards, ranges)
+                offset = take_effects(payload, offset, count, shards)
                 left -= count
                 taken += count
                 if taken >= _SLICE_EFFECTS:
@@ -119,7 +112,6 @@ class _Contents:
                         released = position
                     yield read
             check_end(payload, offset)
-        self._ranges += [RangeTombstone(start, *decode_range(value)) for start, value in ranges]
         self.effects += taken
         self.bytes_read += reader.end_position - position
         if reader.damage is not None:
@@ -138,19 +130,14 @@ class _Contents:
             yield read
 
     def is_empty(self) -> bool:
-        return not self._ranges and not any(self._shards[:_SYSTEM_SHARD])
+        return not any(self._shards[:_SYSTEM_SHARD])
 
     def write(self, builder: TableBuilder) -> Generator[int, None, None]:
         """Adds all records to a builder in key order and frees their memory on the way."""
-        hiding = RangeTombstones(self._ranges)
-        for part in hiding:
-            builder.add_range(part.start, part.end, part.version)
         written = 0
         for number in range(_SYSTEM_SHARD):
             shard, self._shards[number] = self._shards[number], {}
             for keys in self._parts(shard):
-                if hiding:
-                    keys = [key for key in keys if version_of(shard[key]) > hiding.version_at(key)]
                 builder.extend(keys, [shard[key] for key in keys])
                 yield builder.bytes_written - written
                 written = builder.bytes_written

@@ -278,8 +278,6 @@ class Flusher:
 
         None if no file has exactly the contents of the memtable.
         """
-        if seal.has_entries and seal.memtable.ranges:
-            return None
         if seal.has_entries or seal_groups.is_overwritten(seal):
             try:
                 await self._run_blocking(condensing.check_room, self._store)

@@ -122,7 +122,7 @@ class Installer:
             names = self._tables.install(state.version, opened)
             on_installed()
             tables = self._tables
-            self._store.install_tables(tables.sources(), tables.ranges(), tables.system_records())
+            self._store.install_tables(tables.sources(), tables.system_records())
         await self.unlink(names)
         await self._release_retired()
 

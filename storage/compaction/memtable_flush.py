@@ -8,10 +8,7 @@ from typing import TYPE_CHECKING
 from storage.compaction.job import FlushJob, JobResult
 from storage.filenames import table_name
 from storage.memtable import SYSTEM_SHARD, Memtable
-from storage.read_view import with_ranges
-from storage.records import version_of
 from storage.sstable.builder import TableBuilder
-from storage.sstable.range_tombstones import RangeTombstones
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
@@ -32,22 +29,17 @@ def flush_memtables(
     Raises:
         OSError: the output could not be written.
     """
-    ranges = RangeTombstones()
-    for memtable in memtables:
-        ranges = with_ranges(ranges, memtable.ranges)
-    if not ranges and not any(any(memtable.shards[:SYSTEM_SHARD]) for memtable in memtables):
+    if not any(any(memtable.shards[:SYSTEM_SHARD]) for memtable in memtables):
         return JobResult()
     name = table_name(job.output_number)
     file = files.create(name)
     builder = TableBuilder(file, job.options, number=job.output_number, created_ms=job.now_ms)
     try:
-        for part in ranges:
-            builder.add_range(part.start, part.end, part.version)
         for number in range(SYSTEM_SHARD):
             shard: dict[bytes, bytes] = {}
             for memtable in memtables:
                 shard.update(memtable.shards[number])
-            keys = sorted(key for key in shard if version_of(shard[key]) > ranges.version_at(key))
+            keys = sorted(shard)
             for start in range(0, len(keys), _SLICE_ENTRIES):
                 part_keys = keys[start : start + _SLICE_ENTRIES]
                 builder.extend(part_keys, [shard[key] for key in part_keys])

@@ -1,10 +1,8 @@
 """Compaction: merges tables into one sorted run and drops records that are no longer needed.
 
 If several sources contain a key, the record of the newest source is kept. Sources are ordered by
-age, so versions are compared only with range tombstones. Of the remaining records, these are
-dropped:
+age, so no versions are compared. Of the remaining records, these are dropped:
 
-* records hidden by a range tombstone (their version is not greater than that of the tombstone);
 * records of deleted keyspaces;
 * elements whose generation is lower than that of their key's metadata record in this job.
   Generations only grow, so no newer table can make them visible again. Elements of a higher
@@ -12,8 +10,7 @@ dropped:
 * tombstones that are old enough, if no deeper table can contain the key. The tombstone of a
   deleted collection carries its generation and is kept as long as any table outside the job may
   contain elements of the key. Without it, a new collection at this key would start at generation
-  0, and after some deletions its generation could equal that of old elements;
-* range tombstones that are old enough, if no deeper table overlaps them.
+  0, and after some deletions its generation could equal that of old elements.
 
 Expired metadata records are kept and reported. The serving process then deletes the keys through
 the log, so that key counts stay exact and all replicas agree.
@@ -37,7 +34,6 @@ from storage.keys import KeyRange, after_prefix, metadata_length
 from storage.records import HAS_EXPIRY, TOMBSTONE, expiry_of, generation_of, version_of
 from storage.sstable.builder import TableBuilder
 from storage.sstable.metadata import TableMetadata
-from storage.sstable.range_tombstones import RangeTombstone, RangeTombstones
 from storage.sstable.reader import Table
 from storage.sstable.run import SortedRun
 
@@ -84,12 +80,10 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
         OSError: an output could not be written.
     """
     assert not job.is_move, "a move needs no merge"
-    sources, tables = _open_inputs(files, job.inputs)
+    sources = _open_inputs(files, job.inputs)
     spans: list[tuple[bytes, bytes | None]] = [(part.start, part.end) for part in job.keys]
-    ranges = RangeTombstones(part for table in tables for part in table.ranges)
-    kept_ranges = _ranges_to_keep(ranges, job)
-    records = _RecordFilter(job, ranges)
-    outputs = _Outputs(files, job, kept_ranges)
+    records = _RecordFilter(job)
+    outputs = _Outputs(files, job)
     entries_read = 0
     try:
         for start, end in spans or [(b"", None)]:
@@ -97,7 +91,7 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
             for keys, values in _batches(chunks, min(_BATCH_BYTES, job.table_bytes // 8)):
                 entries_read += len(keys)
                 yield from outputs.write(*records.apply(keys, values))
-            yield from outputs.finish(end)
+            yield from outputs.finish()
         files.sync_dir()
     except BaseException:
         outputs.abandon()
@@ -112,16 +106,12 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
     )
 
 
-def _open_inputs(
-    files: FileSystem, inputs: Sequence[InputTable]
-) -> tuple[list[Table | SortedRun], list[Table]]:
-    """Returns the sources, newest first, and all tables."""
+def _open_inputs(files: FileSystem, inputs: Sequence[InputTable]) -> list[Table | SortedRun]:
+    """Returns the sources, newest first."""
     sources: list[Table | SortedRun] = []
-    tables: list[Table] = []
     runs: dict[int, list[Table]] = {}
     for source in inputs:
         table = Table(files, table_name(source.table.number), source.table, None)
-        tables.append(table)
         if source.level == 0:
             sources.append(table)
         else:
@@ -129,20 +119,7 @@ def _open_inputs(
     for level in sorted(runs):
         tables_of_level = sorted(runs[level], key=lambda table: table.metadata.smallest)
         sources.append(SortedRun(tables_of_level))
-    return sources, tables
-
-
-def _ranges_to_keep(ranges: RangeTombstones, job: CompactionJob) -> list[RangeTombstone]:
-    deeper = KeyRanges(job.deeper)
-    kept = [
-        part
-        for part in ranges
-        if part.version > job.tombstone_version_max or deeper.overlaps(part.start, part.end)
-    ]
-    if not job.keys:
-        return kept
-    parts = [part.clipped(keys.start, keys.end) for keys in job.keys for part in kept]
-    return [part for part in parts if part is not None]
+    return sources
 
 
 def _batches(chunks: Iterable[Chunk], bytes_max: int) -> Iterator[tuple[list[bytes], list[bytes]]]:
@@ -164,10 +141,9 @@ def _batches(chunks: Iterable[Chunk], bytes_max: int) -> Iterator[tuple[list[byt
 class _RecordFilter:
     """Selects the merged records to keep. It must see every key once, in order."""
 
-    def __init__(self, job: CompactionJob, ranges: RangeTombstones) -> None:
+    def __init__(self, job: CompactionJob) -> None:
         self.expired: list[ExpiredKey] = []
         self._job = job
-        self._ranges = ranges
         self._deeper = KeyRanges(job.deeper)
         self._others = KeyRanges(job.others)
         self._live: frozenset[bytes] | None = None
@@ -185,15 +161,13 @@ class _RecordFilter:
         return [key for key, _ in kept], [record for _, record in kept]
 
     def _is_plain(self, keys: list[bytes], records: list[bytes]) -> bool:
-        if self._ranges or (self._owner and keys[0].startswith(self._owner)):
+        if self._owner and keys[0].startswith(self._owner):
             return False
         if bytes(map(_flags, records)).translate(None, _PLAIN_FLAGS):
             return False
         return self._live is None or self._live.issuperset(map(_keyspace, keys))
 
     def _stays(self, key: bytes, record: bytes) -> bool:
-        if self._ranges and version_of(record) <= self._ranges.version_at(key):
-            return False
         if self._live is not None and key[2:6] not in self._live:
             return False
         if metadata_length(key) < len(key):
@@ -230,17 +204,13 @@ class _RecordFilter:
 
 
 class _Outputs:
-    """Writes tables of about `table_bytes`, each with the range tombstones of its key range."""
+    """Writes tables of about `table_bytes`."""
 
-    def __init__(
-        self, files: FileSystem, job: CompactionJob, ranges: Sequence[RangeTombstone]
-    ) -> None:
+    def __init__(self, files: FileSystem, job: CompactionJob) -> None:
         self._files = files
         self._job = job
-        self._ranges = ranges
         self._created = 0
         self._builder: TableBuilder | None = None
-        self._lower = b""  # all keys below this are in finished tables
         self.finished: list[TableMetadata] = []
 
     def write(self, keys: list[bytes], records: list[bytes]) -> Generator[int, None, None]:
@@ -249,7 +219,7 @@ class _Outputs:
             return
         builder = self._builder
         if builder is not None and self._is_full(builder):
-            yield from self._end_table(builder, keys[0])
+            yield from self.finish()
             builder = None
         if builder is None:
             builder = self._start_table()
@@ -257,13 +227,11 @@ class _Outputs:
         builder.extend(keys, records)
         yield builder.bytes_written - before
 
-    def finish(self, upper: bytes | None) -> Generator[int, None, None]:
-        """Finishes the table that is being written, at the end of a key range."""
-        builder = self._builder
-        if builder is None and self._clipped(upper):
-            builder = self._start_table()
-        if builder is not None:
-            yield from self._end_table(builder, upper)
+    def finish(self) -> Generator[int, None, None]:
+        """Finishes the table that is being written, if there is one."""
+        if self._builder is not None:
+            self.finished.append((yield from self._builder.finish_slices()))
+            self._builder = None
 
     def abandon(self) -> None:
         """Closes and removes all outputs."""
@@ -285,17 +253,3 @@ class _Outputs:
         self._created += 1
         self._builder = TableBuilder(file, job.options, number=number, created_ms=job.now_ms)
         return self._builder
-
-    def _end_table(self, builder: TableBuilder, upper: bytes | None) -> Generator[int, None, None]:
-        for part in self._clipped(upper):
-            builder.add_range(part.start, part.end, part.version)
-        metadata = yield from builder.finish_slices()
-        self.finished.append(metadata)
-        self._builder = None
-        if upper is not None:
-            self._lower = upper
-
-    def _clipped(self, upper: bytes | None) -> list[RangeTombstone]:
-        """Returns the range tombstones, clipped to the keys from the last boundary to `upper`."""
-        parts = (part.clipped(self._lower, upper) for part in self._ranges)
-        return [part for part in parts if part is not None]

@@ -229,7 +229,7 @@ class _Planner:
             if tables[index].end > tables[index + 1].smallest:
                 return False
         options, version = self._options, self._version
-        has_tombstones = any(table.tombstones or table.range_tombstones for table in tables)
+        has_tombstones = any(table.tombstones for table in tables)
         start, end = _bounds(tables)
         is_bottom = all(
             not version.overlapping(level, start, end)
@@ -263,4 +263,4 @@ def _after_key(largest: bytes) -> bytes:
     try:
         return after_prefix(largest[: metadata_length(largest)])
     except CorruptionError:
-        return largest  # the end of a range tombstone is not a storage key
+        return largest  # not a storage key, so it has no elements

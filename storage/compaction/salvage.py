@@ -68,10 +68,8 @@ def salvage(
             start = part.end
         for keys, records in table.chunks(start, keep=False):
             builder.extend(keys, records)
-        for tombstones in table.ranges:
-            builder.add_range(tombstones.start, tombstones.end, tombstones.version)
         metadata = builder.finish()
-        if metadata.entries or metadata.range_tombstones:
+        if metadata.entries:
             files.sync_dir()
             return metadata
     except BaseException:

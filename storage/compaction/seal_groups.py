@@ -73,7 +73,7 @@ def size(seal: Seal) -> int:
 
 def seems_overwritten(memtable: Memtable) -> bool:
     """Returns whether most effects were overwritten, judging by their number only."""
-    if memtable.puts < _PUTS_MIN or memtable.ranges:
+    if memtable.puts < _PUTS_MIN:
         return False
     return memtable.count() * _OVERWRITES_MIN <= memtable.puts
 

@@ -26,10 +26,9 @@ class Version:
     Attributes:
         levels: tables per level; level 0 newest first, deeper levels in key order. There is at
             least one level; the last of several levels is never empty.
-        ranged: the tables with range tombstones (usually none), newest first.
     """
 
-    __slots__ = ("_ends", "_smallests", "levels", "ranged")
+    __slots__ = ("_ends", "_smallests", "levels")
 
     def __init__(self, levels: Levels = ((),)) -> None:
         while len(levels) > 1 and not levels[-1]:
@@ -37,9 +36,6 @@ class Version:
         self.levels: Levels = levels or ((),)
         self._smallests = [[table.smallest for table in level] for level in self.levels]
         self._ends = [[table.end for table in level] for level in self.levels]
-        self.ranged = tuple(
-            table for level in self.levels for table in level if table.range_tombstones
-        )
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Version) and other.levels == self.levels
@@ -133,7 +129,7 @@ class Version:
         if len(set(numbers)) != len(numbers):
             return "a table is listed twice"
         if not all(table.smallest < table.end for table in self.tables()):
-            return "a table is empty"
+            return "a table ends before it begins"
         for depth in range(1, len(self.levels)):
             smallests, ends = self._smallests[depth], self._ends[depth]
             if any(ends[index] > smallests[index + 1] for index in range(len(ends) - 1)):

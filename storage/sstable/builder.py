@@ -25,7 +25,6 @@ from storage.sstable.block import BlockCodec, encode_block
 from storage.sstable.bloom import FilterBuilder
 from storage.sstable.format import Footer, Section
 from storage.sstable.metadata import TableMetadata, encode_metadata
-from storage.sstable.range_tombstones import RangeTombstone, RangeTombstones, encode_ranges
 
 WRITE_BYTES = 1 << 17
 # Sync in steps. A single sync of the whole table would be a system call of tens of milliseconds.
@@ -77,11 +76,10 @@ class TableBuilder:
         self._raw_bytes = 0
         self._oldest = b"\xff" * 8
         self._newest = b"\x00" * 8
-        self._ranges: list[RangeTombstone] = []
 
     @property
     def bytes_written(self) -> int:
-        """Sizes of the file so far, including entries that are not in blocks yet."""
+        """Size of the file so far, including entries that are not in blocks yet."""
         return self._offset + self._pending_bytes
 
     @property
@@ -106,12 +104,6 @@ class TableBuilder:
             self._keys.extend(keys[start : start + _ENTRIES_PENDING_MAX])
             self._records.extend(records[start : start + _ENTRIES_PENDING_MAX])
             self._take_pending()
-
-    def add_range(self, start: bytes, end: bytes, version: int) -> None:
-        """Adds a range tombstone for `[start, end)`. May be called in any order before
-        `finish`.
-        """
-        self._ranges.append(RangeTombstone(start, end, version))
 
     def finish(self) -> TableMetadata:
         """Writes the rest, then syncs and closes the file.
@@ -143,9 +135,8 @@ class TableBuilder:
             if self._filter is not None:
                 bloom = yield from self._filter.finish_slices()
             before = self._offset
-            ranges = RangeTombstones(self._ranges)
-            metadata = self._metadata(ranges)
-            self._write_sections(bloom, ranges, metadata)
+            metadata = self._metadata()
+            self._write_sections(bloom, metadata)
             self._flush()
             self._file.sync()
             yield self._offset - before
@@ -211,36 +202,25 @@ class TableBuilder:
         self._stored_lengths.append(U32.pack(len(stored)))
         self._write(stored)
 
-    def _metadata(self, ranges: RangeTombstones) -> TableMetadata:
-        starts = [] if self._smallest is None else [self._smallest]
-        ends = [] if self._smallest is None else [self._largest + b"\x00"]
-        versions = [part.version for part in ranges]
-        if self._entries:
-            versions += (int.from_bytes(self._oldest, "big"), int.from_bytes(self._newest, "big"))
-        range_ends = [part.end for part in ranges]
+    def _metadata(self) -> TableMetadata:
         return TableMetadata(
             number=self._number,
             size=0,
-            smallest=min(starts + [part.start for part in ranges], default=b""),
-            largest=max([self._largest, *range_ends]),
-            end=max(ends + range_ends, default=b""),
+            smallest=self._smallest or b"",
+            largest=self._largest,
             entries=self._entries,
             tombstones=self._tombstones,
-            range_tombstones=len(ranges),
-            oldest_version=min(versions, default=0),
-            newest_version=max(versions, default=0),
+            oldest_version=int.from_bytes(self._oldest, "big") if self._entries else 0,
+            newest_version=int.from_bytes(self._newest, "big"),
             raw_bytes=self._raw_bytes,
             created_ms=self._created_ms,
         )
 
-    def _write_sections(
-        self, bloom: bytes, ranges: RangeTombstones, metadata: TableMetadata
-    ) -> None:
+    def _write_sections(self, bloom: bytes, metadata: TableMetadata) -> None:
         has_blocks = bool(self._separators)
         index = encode_block(self._separators, self._stored_lengths) if has_blocks else b""
         sections = [
-            self._write_section(section)
-            for section in (bloom, encode_ranges(ranges), index, encode_metadata(metadata))
+            self._write_section(section) for section in (bloom, index, encode_metadata(metadata))
         ]
         self._write(Footer(*sections).encode())
 

@@ -1,8 +1,8 @@
 """The bytes of a table file. They are described in docs/formats/sstable.md.
 
-table   := data block* | filter | ranges | index | properties | footer
+table   := data block* | filter | index | properties | footer
 block   := payload | compression u8 | crc32c u32          (crc over payload and compression)
-footer  := section * 4 | format u32 | crc32c u32 | magic 8
+footer  := section * 3 | format u32 | crc32c u32 | magic 8
 section := offset u64 | length u64 | crc32c u32
 """
 
@@ -16,7 +16,7 @@ from storage.codec import checksum
 from storage.errors import CorruptionError, FormatVersionError
 from storage.files import Mapped
 
-FORMAT = 1
+FORMAT = 2
 MAGIC = b"MERIDSST"
 
 COMPRESSION_NONE = 0
@@ -27,8 +27,8 @@ BLOCK_TRAILER_BYTES = BLOCK_TRAILER.size  # 5
 
 _SECTION = struct.Struct(">QQI")
 _TAIL = struct.Struct(">II8s")
-_SECTIONS = 4
-FOOTER_BYTES = _SECTIONS * _SECTION.size + _TAIL.size  # 96
+_SECTIONS = 3
+FOOTER_BYTES = _SECTIONS * _SECTION.size + _TAIL.size  # 76
 
 
 @frozen
@@ -49,13 +49,12 @@ class Footer:
     """The last bytes of a table, with the positions of its sections. `filter` may be empty."""
 
     filter: Section
-    ranges: Section
     index: Section
     properties: Section
 
     def encode(self) -> bytes:
-        """Returns the 96 bytes of the footer."""
-        sections = (self.filter, self.ranges, self.index, self.properties)
+        """Returns the 76 bytes of the footer."""
+        sections = (self.filter, self.index, self.properties)
         head = b"".join(_SECTION.pack(part.offset, part.length, part.crc) for part in sections)
         head += FORMAT.to_bytes(4, "big")
         return head + checksum(head).to_bytes(4, "big") + MAGIC
@@ -79,7 +78,9 @@ def decode_footer(data: Mapped, name: str) -> Footer:
         raise CorruptionError(name, start, "the footer's checksum does not match")
     if version != FORMAT:
         raise FormatVersionError(name, version, FORMAT)
-    parts = [Section(*_SECTION.unpack_from(raw, index * _SECTION.size)) for index in range(4)]
+    parts = [
+        Section(*_SECTION.unpack_from(raw, index * _SECTION.size)) for index in range(_SECTIONS)
+    ]
     ends = [part.end for part in parts]
     if [part.offset for part in parts[1:]] + [start] != ends:
         raise CorruptionError(name, start, "the sections do not follow one another")

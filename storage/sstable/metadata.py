@@ -11,7 +11,7 @@ from attrs import evolve, field, frozen
 from storage.codec import decode_blob, decode_varint, encode_blob, encode_varint
 from storage.errors import CorruptionError, FormatVersionError
 
-FORMAT = 1
+FORMAT = 2
 
 
 @frozen
@@ -21,15 +21,13 @@ class TableMetadata:
     Attributes:
         number: file number; the name is `filenames.table_name(number)`.
         size: length of the file in bytes.
-        smallest: lower bound of all keys and range tombstones.
-        largest: upper bound of all keys. It may equal the end of a range tombstone, which is
-            exclusive.
-        end: exclusive upper bound: all keys and range tombstones are in `[smallest, end)`.
+        smallest: the first key.
+        largest: the last key.
+        end: the successor of `largest`: all keys are in `[smallest, end)`.
         entries: number of records, including tombstones.
         tombstones: number of tombstones.
-        range_tombstones: number of range tombstone fragments.
-        oldest_version: lowest version of any record or range tombstone; 0 for an empty table.
-        newest_version: highest version of any record or range tombstone.
+        oldest_version: lowest version of any record; 0 for an empty table.
+        newest_version: highest version of any record.
         raw_bytes: size of all keys and records before compression.
         created_ms: wall clock when the table was written, ms since 1970.
     """
@@ -38,17 +36,20 @@ class TableMetadata:
     size: int
     smallest: bytes
     largest: bytes
-    end: bytes = field(repr=False)
+    end: bytes = field(init=False, repr=False)
     entries: int = 0
     tombstones: int = 0
-    range_tombstones: int = 0
     oldest_version: int = 0
     newest_version: int = 0
     raw_bytes: int = 0
     created_ms: int = 0
 
+    @end.default
+    def _after_largest(self) -> bytes:
+        return self.largest + b"\x00"
+
     def overlaps(self, start: bytes, end: bytes) -> bool:
-        """Returns whether the table may contain keys or range tombstones in `[start, end)`."""
+        """Returns whether the table may contain keys in `[start, end)`."""
         return self.smallest < end and start < self.end
 
     def with_size(self, size: int) -> TableMetadata:
@@ -61,13 +62,12 @@ def encode_metadata(metadata: TableMetadata) -> bytes:
         metadata.size,
         metadata.entries,
         metadata.tombstones,
-        metadata.range_tombstones,
         metadata.oldest_version,
         metadata.newest_version,
         metadata.raw_bytes,
         metadata.created_ms,
     )
-    keys = (metadata.smallest, metadata.largest, metadata.end)
+    keys = (metadata.smallest, metadata.largest)
     head = bytes((FORMAT,)) + b"".join(map(encode_varint, numbers))
     return head + b"".join(map(encode_blob, keys))
 
@@ -85,13 +85,12 @@ def decode_metadata(data: bytes) -> TableMetadata:
         raise FormatVersionError("table metadata", data[0], FORMAT)
     offset = 1
     numbers: list[int] = []
-    for _ in range(9):
+    for _ in range(8):
         value, offset = decode_varint(data, offset)
         numbers.append(value)
     smallest, offset = decode_blob(data, offset)
     largest, offset = decode_blob(data, offset)
-    end, offset = decode_blob(data, offset)
     if offset != len(data):
         raise CorruptionError("", offset, "unexpected bytes follow the table metadata")
     number, size, *counts = numbers
-    return TableMetadata(number, size, smallest, largest, end, *counts)
+    return TableMetadata(number, size, smallest, largest, *counts)

@@ -1,12 +1,12 @@
 """Reads a memory-mapped table. Blocks are parsed on demand and kept in a shared cache.
 
-Opening a table reads the footer, the index (a sorted list of separators) and the range tombstones.
+Opening a table reads the footer and the index (a sorted list of separators).
 A lookup probes the Bloom filter, finds the block with a `bisect` in the separators, gets it from
 the cache, and finds the key with a `bisect` in the block.
 
 The kernel may drop a page of the map at any time, and the disk may return other bytes when the
 page is read again. So bytes are always copied from the map first, and the copy is verified. The
-index, range tombstones and properties are copied when the table is opened, the filter at the first
+index and properties are copied when the table is opened, the filter at the first
 lookup, and a block whenever it is parsed. If verification fails, the part is read again from the
 file itself, since the map may have lost a page (bus_errors.py).
 
@@ -39,7 +39,6 @@ from storage.sstable.bloom import open_filter
 from storage.sstable.cache import BlockCache
 from storage.sstable.format import Section, decode_footer, read_section
 from storage.sstable.metadata import TableMetadata, decode_metadata
-from storage.sstable.range_tombstones import RangeTombstones, decode_ranges
 
 if TYPE_CHECKING:
     from storage.damage import KnownDamage
@@ -81,7 +80,6 @@ class Table:
 
     Attributes:
         metadata: the metadata from the manifest.
-        ranges: the table's range tombstones. `get` and `scan` do not apply them.
         negatives, false_positives: see `BloomCounters`.
         problem: damage to the index that was repaired in memory, or None.
     """
@@ -102,7 +100,6 @@ class Table:
         "name",
         "negatives",
         "problem",
-        "ranges",
     )
 
     def __init__(
@@ -144,12 +141,11 @@ class Table:
             footer = decode_footer(self._data, name)
             self._filter = footer.filter
             self.metadata = self._check_metadata(footer.properties, metadata)
-            self.ranges = self._read_ranges(footer.ranges)
             self._read_index(footer.index)
         except CorruptionError as error:
-            if metadata is None or metadata.range_tombstones or not self._find_blocks(metadata):
+            if metadata is None or not self._find_blocks(metadata):
                 raise
-            self.metadata, self.ranges, self.problem = metadata, RangeTombstones(), error
+            self.metadata, self.problem = metadata, error
             if damage is not None:
                 damage.note_harmless(error)
         self._may_contain: Callable[[bytes], bool] | None = (
@@ -422,13 +418,6 @@ class Table:
         expected = metadata.entries, metadata.raw_bytes, metadata.newest_version, metadata.largest
         return found == expected
 
-    def _read_ranges(self, section: Section) -> RangeTombstones:
-        ranges, end = decode_ranges(self._section(section))
-        self._require(
-            end == section.length, section.offset, "unexpected bytes follow the range tombstones"
-        )
-        return RangeTombstones(ranges)
-
     def _require(self, holds: bool, offset: int | None, detail: str) -> None:
         if not holds:
             raise CorruptionError(self.name, offset, detail)
@@ -439,7 +428,6 @@ class UnreadableTable:
 
     def __init__(self, metadata: TableMetadata, problem: CorruptionError) -> None:
         self.metadata = metadata
-        self.ranges = RangeTombstones()
         self.negatives = 0
         self.false_positives = 0
         self._problem = problem

@@ -14,9 +14,9 @@ from attrs import frozen
 
 from storage.codec import checksum
 from storage.errors import CorruptionError, FormatVersionError
-from storage.format_version import WAL_NEWEST
 from storage.wal.durable_mark import MARK_BYTES, decode_mark, encode_mark
 
+FORMAT = 2
 MAGIC = b"MERIDWAL"
 _HEADER = struct.Struct(">8sIQQQI")
 MARK_AT = _HEADER.size  # 40
@@ -57,7 +57,7 @@ class SegmentHeader:
         return checksum(self._encode())
 
     def _encode(self) -> bytes:
-        head = _HEADER.pack(MAGIC, WAL_NEWEST, self.number, self.base_offset, self.salt, 0)
+        head = _HEADER.pack(MAGIC, FORMAT, self.number, self.base_offset, self.salt, 0)
         return head[:_CHECKED_BYTES] + checksum(head[:_CHECKED_BYTES]).to_bytes(4, "big")
 
 
@@ -81,8 +81,8 @@ def decode_header(data: bytes, name: str) -> tuple[SegmentHeader, int] | None:
     _, version, number, base_offset, salt, crc = _HEADER.unpack_from(head)
     if crc != checksum(head[:_CHECKED_BYTES]):
         raise CorruptionError(name, 0, "the segment header's checksum does not match")
-    if version != WAL_NEWEST:
-        raise FormatVersionError(name, version, WAL_NEWEST)
+    if version != FORMAT:
+        raise FormatVersionError(name, version, FORMAT)
     durable_offset = decode_mark(head[MARK_AT:], checksum(head[:MARK_AT]))
     if durable_offset is None:
         raise CorruptionError(name, MARK_AT, "both copies of the durable mark are damaged")

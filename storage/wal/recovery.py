@@ -234,8 +234,6 @@ def replay_batch(payload: bytes, memtable: Memtable) -> None:
     """
     _, batch = decode_batch(payload)
     memtable.apply_logged(batch.entries, len(payload))
-    if batch.ranges:
-        memtable.apply_ranges(batch.ranges)
 
 
 def reopen_last(

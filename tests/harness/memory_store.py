@@ -58,7 +58,6 @@ class MemoryStore:
         """Apply a batch. Raises DiskFullError, nothing done, while `is_full`."""
         if self.is_full:
             raise DiskFullError("the disk is full")
-        assert not batch.ranges, "the keyspace writes no ranges"
         self.records.update(batch.entries)
         self.batches.append(list(batch.entries))
         self.appended_bytes += sum([len(key) + len(record) for key, record in batch.entries])

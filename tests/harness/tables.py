@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from hypothesis import strategies
 
@@ -128,15 +128,12 @@ def build_table(
     files: MemoryFiles,
     number: int,
     entries: Mapping[bytes, bytes],
-    ranges: Iterable[tuple[bytes, bytes, int]] = (),
     options: TableOptions = SMALL_BLOCKS,
 ) -> TableMetadata:
     """Write a table of these entries and return its metadata."""
     builder = TableBuilder(files.create(table_name(number)), options, number=number)
     for key in sorted(entries):
         builder.add(key, entries[key])
-    for start, end, version in ranges:
-        builder.add_range(start, end, version)
     return builder.finish()
 
 

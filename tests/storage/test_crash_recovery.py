@@ -4,7 +4,7 @@ Goal: whatever the moment of a power cut, and whatever the disk kept of what was
 directory opens again, nothing that was durable is missing, nothing appears that was never
 written, batches are there as a whole or not at all, and opening again gives the same.
 
-Method: a deterministic workload (commits, syncs, rotations, flushes, compactions, a delete-range)
+Method: a deterministic workload (commits, syncs, rotations, flushes, compactions)
 runs on `CrashableFileSystem` once to count its calls, then once per call with a crash there. The
 crashed disk is cloned with un-synced pages kept, dropped and torn. What recovery finds must equal
 the state after the first k batches, with k at least the number of batches known to be synced.
@@ -151,10 +151,6 @@ class Workload:
             else:
                 state[key] = encode_string(version, rng.randbytes(rng.randint(0, 300)))
                 batch.put(key, state[key])
-        if rng.random() < 0.08:
-            start, end = sorted(rng.sample(KEYS, 2))
-            batch.delete_range(start, end, step << 16 | 0xFFFF)
-            state = {key: record for key, record in state.items() if not start <= key < end}
         return batch, state
 
 

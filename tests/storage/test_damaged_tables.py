@@ -58,7 +58,7 @@ class Case:
         return engine
 
     def write(self) -> None:
-        """Put and delete keys, sometimes a range of them."""
+        """Put and delete keys."""
         batch = WriteBatch()
         for key in self.rng.choices(KEYS, k=self.rng.randrange(1, 100)):
             self.version += 1
@@ -70,15 +70,6 @@ class Case:
                 batch.put(key, record)
                 self.expected[key] = record
         self.engine.commit(batch)
-        if self.rng.random() < 0.1:
-            self.version += 1
-            start, end = sorted(self.rng.choices(KEYS, k=2))
-            ranged = WriteBatch()
-            ranged.delete_range(start, end, self.version)
-            self.engine.commit(ranged)
-            self.expected = {
-                key: record for key, record in self.expected.items() if not start <= key < end
-            }
 
     async def merge(self) -> None:
         """Flush what was written, and compact until nothing is due."""

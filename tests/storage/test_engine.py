@@ -233,27 +233,6 @@ async def test_flush_survives_a_damaged_segment(
         assert engine.statistics().flushes == 1
 
 
-async def test_out_of_order_effects_lose_before_they_are_logged(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
-    """Entries older than what is stored, or hidden by a delete-range, are dropped."""
-    async with running(CrashableFileSystem()) as engine:
-        put(engine, 1, version=10)
-        ranged = WriteBatch()
-        start, end = sorted([metadata_key(0, b"key:2"), metadata_key(0, b"key:2") + b"\xff"])
-        ranged.delete_range(start, end, 20)
-        engine.commit(ranged)
-        batch = WriteBatch()
-        for number, version in ((1, 9), (1, 11), (1, 10), (2, 19), (3, 1)):
-            key = metadata_key(0, b"key:%d" % number)
-            batch.put(key, encode_string(version, b""))
-        engine.commit_checked(batch)
-        expected = {metadata_key(0, b"key:1"): 11, metadata_key(0, b"key:3"): 1}
-        assert expected == versions(engine)
-        await engine.flush()
-        assert expected == versions(engine)
-
-
 async def test_back_pressure_grows_with_waiting_flushes(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

@@ -60,7 +60,6 @@ def test_batch() -> None:
     _, batch = decode_batch(data)
     record = records.encode_string(VERSION, b"bar")
     assert [(keys.metadata_key(0, b"foo"), record)] == batch.entries
-    assert [(*keys.slot_range(5), VERSION + 1)] == batch.ranges
     assert encode_batch(batch) == data
 
 

@@ -75,7 +75,7 @@ async def test_an_entry_is_visible_when_it_is_applied() -> None:
 
 
 async def test_batches_and_entries_share_a_log() -> None:
-    """A node commits records of its own beside the entries, also a delete-range."""
+    """A node commits records of its own beside the entries."""
     files = CrashableFileSystem()
     engine = open_engine(files)
     log = engine.groups.create(5)
@@ -84,14 +84,11 @@ async def test_batches_and_entries_share_a_log() -> None:
     batch = WriteBatch()
     batch.put(KEYS[1], encode_string(1, b""))
     engine.commit(batch)
-    batch.clear()
-    batch.delete_range(b"\x01b", b"\x01c", 2)
-    engine.commit(batch)
     for _ in range(2):
-        assert [key for key, _ in engine.scan(b"", b"\xff")] == [KEYS[0]]
+        assert [key for key, _ in engine.scan(b"", b"\xff")] == [KEYS[0], KEYS[1]]
         await seal(engine)
         await engine.background_step()
-        assert [key for key, _ in engine.scan(b"", b"\xff")] == [KEYS[0]]
+        assert [key for key, _ in engine.scan(b"", b"\xff")] == [KEYS[0], KEYS[1]]
         engine.groups.write_positions()
         engine = open_engine(files.process_clone())
 

@@ -11,13 +11,12 @@ from hypothesis import strategies as st
 
 from storage import memtable as module
 from storage.memtable import ENTRY_BYTES, Memtable
-from storage.records import encode_string, version_of
+from storage.records import encode_string
 
 KEYS = st.binary(min_size=1, max_size=3).map(lambda raw: bytes((raw[0] % 4,)) + raw[1:])
 ACTIONS = st.lists(
     st.one_of(
         st.tuples(st.just("put"), KEYS),
-        st.tuples(st.just("range"), st.tuples(KEYS, KEYS)),
         st.tuples(st.just("scan"), st.tuples(KEYS, KEYS)),
         st.tuples(st.just("step"), st.integers(0, 3)),
     ),
@@ -27,7 +26,7 @@ ACTIONS = st.lists(
 
 @given(ACTIONS)
 def test_against_a_dict(actions: list[tuple[str, object]]) -> None:
-    """Puts, delete-ranges, scans and sorting bit by bit in any order give a sorted dict's."""
+    """Puts, scans and sorting bit by bit in any order give a sorted dict's."""
     with patch.object(module, "_RUN_KEYS", 2):
         compare_with_a_dict(actions)
 
@@ -50,12 +49,8 @@ def compare_with_a_dict(actions: list[tuple[str, object]]) -> None:
             continue
         assert isinstance(operand, tuple)
         start, end = min(operand), max(operand)
-        if action == "range":
-            memtable.apply_ranges([(start, end, version)])
-            model = {k: r for k, r in model.items() if not start <= k < end}
-        else:
-            expected = [(key, model[key]) for key in sorted(model) if start <= key < end]
-            assert expected == list(memtable.scan(start, end))
+        expected = [(key, model[key]) for key in sorted(model) if start <= key < end]
+        assert expected == list(memtable.scan(start, end))
         memtable.check_invariants()
     assert len(model) == memtable.count()
     assert sorted(model.items()) == list(memtable.scan(b"", b"\xff"))
@@ -71,25 +66,14 @@ def test_many_new_keys_between_scans() -> None:
         memtable.check_invariants()
 
 
-def test_range_spares_newer_records() -> None:
-    """A delete-range hides versions up to its own only."""
-    memtable = Memtable()
-    memtable.apply([(b"a", encode_string(5, b"")), (b"b", encode_string(9, b""))])
-    memtable.apply_ranges([(b"a", b"c", 7)])
-    assert memtable.get(b"a") is None
-    record = memtable.get(b"b")
-    assert record is not None and version_of(record) == 9
-
-
-def test_scan_goes_on_while_keys_come_and_go() -> None:
+def test_scan_goes_on_while_keys_come() -> None:
     """A scan that is under way yields what was there and still is."""
     memtable = Memtable()
     memtable.apply([(b"\x01%d" % number, encode_string(1, b"")) for number in range(5)])
     scan = memtable.scan(b"", b"\xff")
     assert next(scan)[0] == b"\x010"
-    memtable.apply_ranges([(b"\x012", b"\x013", 9)])
     memtable.apply([(b"\x01a", encode_string(2, b""))])
-    assert [key for key, _ in scan] == [b"\x011", b"\x013", b"\x014"]
+    assert [key for key, _ in scan] == [b"\x011", b"\x012", b"\x013", b"\x014"]
 
 
 def test_recount_is_exact() -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from storage import records
 from storage.errors import CorruptionError
-from storage.records import Record, RecordType, VectorEntry, WriteBatch
+from storage.records import Record, RecordType, VectorEntry
 
 U64 = st.integers(0, 2**64 - 1)
 VECTORS = st.dictionaries(U64, st.tuples(U64, U64), max_size=4).map(
@@ -67,15 +67,3 @@ def test_cut_short(record: Record, kept: int) -> None:
             records.decode_record(data)
         except CorruptionError as error:
             assert error.detail
-
-
-def test_batch_counts_and_clears() -> None:
-    """A batch is false when empty, counts both kinds of effects, and clears in place."""
-    batch = WriteBatch()
-    assert not batch
-    entries = batch.entries
-    batch.put(b"k", b"r")
-    batch.delete_range(b"a", b"b", 1)
-    assert batch and len(batch) == 2
-    batch.clear()
-    assert not batch and batch.entries is entries

@@ -18,12 +18,10 @@ from tests.harness.crashable_files import CrashableFileSystem
 
 
 def build(files: CrashableFileSystem, number: int, keys: list[bytes]) -> TableMetadata:
-    """Write a table whose records carry its number as version; from 3 on with a delete-range."""
+    """Write a table whose records carry its number as version."""
     builder = TableBuilder(files.create(table_name(number)), TableOptions(), number=number)
     for key in keys:
         builder.add(key, encode_string(number, b""))
-    if number > 2:
-        builder.add_range(b"x", b"y", number)
     metadata = builder.finish()
     files.sync_dir()
     return metadata
@@ -53,7 +51,6 @@ def test_edits_change_sources_and_survive_reopening() -> None:
         sources = opened.sources()
         found = [source.get(b"1") for source in sources]
         assert [encode_string(version, b"") for version in (4, 3, 1)] == found
-        assert {3, 4} == {part.version for part in opened.ranges()}
 
 
 def test_removed_tables_are_unlinked_but_stay_readable() -> None:

@@ -24,18 +24,6 @@ def describe_put(key: bytes, record: bytes) -> tuple[str, dict[str, Value]]:
     return f"put {key_text} = {record_text}", {"op": "put", **key_data, **record_data}
 
 
-def describe_range(start: bytes, end: bytes, version: int) -> tuple[str, dict[str, Value]]:
-    """Formats a delete-range as text and JSON."""
-    text = f"delete-range {start.hex()} .. {end.hex()} {version_text(version)}"
-    data: dict[str, Value] = {
-        "op": "delete-range",
-        "start": start.hex(),
-        "end": end.hex(),
-        "version": version,
-    }
-    return text, data
-
-
 def describe_key(key: bytes) -> tuple[str, dict[str, Value]]:
     """Formats a storage key as text and JSON."""
     parsed = parse_key(key)

@@ -33,8 +33,6 @@ def finish(slices):
 steps = st.lists(
     st.tuples(
         st.sampled_from([b"a", b"b", b"bb", b"c", b"\xff"]),
-        st.booleans(),
-        st.sampled_from([b"a", b"b", b"c", b"d"]),
         st.integers(1, 3),
     ),
     max_size=40,
@@ -42,15 +40,12 @@ steps = st.lists(
 
 
 def batches_of(given_steps):
-    """Batches of one to three puts or delete-ranges with ascending versions."""
+    """Batches of one to three puts with ascending versions."""
     batches, batch, left = [], WriteBatch(), 1
-    for version, (key, is_range, end, size) in enumerate(given_steps, 1):
-        if is_range:
-            batch.delete_range(key, end, version)
-        else:
-            batch.put(key, encode_string(version, b"v%d" % version))
+    for version, (key, size) in enumerate(given_steps, 1):
+        batch.put(key, encode_string(version, b"v%d" % version))
         left -= 1
-        if left <= 0 or is_range:
+        if left <= 0:
             batches.append(batch)
             batch, left = WriteBatch(), size
     return [*batches, batch] if batch else batches
@@ -63,21 +58,17 @@ def test_table_equals_memtable(given_steps, cut):
     batches = batches_of(given_steps)
     for batch in batches:
         memtable.apply(batch.entries)
-        memtable.apply_ranges(batch.ranges)
     ends = [write_segment(files, 1, batches[:cut]), write_segment(files, 2, batches[cut:])]
     segments = tuple(SegmentInput(number, end) for number, end in zip((1, 2), ends, strict=True))
     result = finish(flush(files, FlushJob("", segments, 9, OPTIONS, 123)))
     data = list(memtable.scan(b"", b"\xff"))  # without system records
-    if not data and not memtable.ranges:
+    if not data:
         assert result.tables == ()
         assert not files.exists(table_name(9))
         return
     (metadata,) = result.tables
     table = Table(files, table_name(9), metadata, None)
     assert data == list(table.scan())
-    for key in (b"a", b"b", b"bb", b"c"):
-        covering = [version for start, end, version in memtable.ranges if start <= key < end]
-        assert max(covering, default=-1) == table.ranges.version_at(key)
     assert (metadata.number, metadata.created_ms) == (9, 123)
     assert result.entries_read == len(given_steps)
     assert result.entries_written == table.verify()

@@ -27,7 +27,7 @@ from storage.sstable.metadata import TableMetadata
 numbers = st.integers(0, 2**40)
 keys = st.binary(max_size=5)
 options = st.builds(TableOptions, numbers, numbers, st.integers(0, 22))
-tables = st.builds(TableMetadata, numbers, numbers, keys, keys, keys, numbers)
+tables = st.builds(TableMetadata, numbers, numbers, keys, keys, numbers)
 key_ranges = st.lists(st.builds(KeyRange, keys, keys), max_size=3).map(tuple)
 flush_jobs = st.builds(
     FlushJob,
@@ -98,7 +98,7 @@ def test_unknown_kind():
         decode_job(b"\x09")
 
 
-ONE, TWO = (TableMetadata(number, 5, b"a", b"b", b"b\x00") for number in (1, 2))
+ONE, TWO = (TableMetadata(number, 5, b"a", b"b") for number in (1, 2))
 
 
 def test_compaction_edit():

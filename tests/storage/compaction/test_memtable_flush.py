@@ -30,20 +30,17 @@ def run(files: CrashableFileSystem, memtables: list[Memtable]) -> JobResult:
             return result
 
 
-def test_newer_memtables_win_and_ranges_hide() -> None:
-    """The table holds the newest record per key, less what a delete-range hides."""
+def test_newer_memtables_win() -> None:
     old, new = Memtable(), Memtable()
-    old.apply([(b"\x01a", encode_string(1, b"")), (b"\x02b", encode_string(1, b""))])
+    old.apply([(b"\x01a", encode_string(1, b""))])
     old.apply([(b"\x03c", encode_string(1, b""))])
     new.apply([(b"\x01a", encode_string(2, b""))])
-    new.apply_ranges([(b"\x02", b"\x03", 3)])
     files = CrashableFileSystem()
     result = run(files, [old, new])
     assert len(result.tables) == 1
     table = Table(files, table_name(5), result.tables[0], None)
     expected = [(b"\x01a", encode_string(2, b"")), (b"\x03c", encode_string(1, b""))]
     assert expected == list(table.scan())
-    assert [(r.start, r.end, r.version) for r in table.ranges] == [(b"\x02", b"\x03", 3)]
 
 
 def test_nothing_to_flush_writes_nothing() -> None:

@@ -25,7 +25,6 @@ from storage.records import (
     encode_string,
     encode_tombstone,
     is_tombstone,
-    version_of,
 )
 from storage.sstable.reader import Table
 from tests.harness.tables import SMALL_BLOCKS, MemoryFiles, build_table
@@ -43,11 +42,11 @@ def finish(slices):
 
 
 def job_of(files, sources, **fields):
-    """A job over tables made of these (level, entries, ranges), newest first."""
+    """A job over tables made of these (level, entries), newest first."""
     inputs = []
-    for number, (level, entries, ranges) in enumerate(sources, 1):
-        if entries or ranges:
-            inputs.append(InputTable(level, build_table(files, number, entries, ranges)))
+    for number, (level, entries) in enumerate(sources, 1):
+        if entries:
+            inputs.append(InputTable(level, build_table(files, number, entries)))
     fields = {"table_bytes": 1 << 20, "first_output_number": 100, "outputs_max": 50, **fields}
     return CompactionJob("", tuple(inputs), 2, SMALL_BLOCKS, **fields)
 
@@ -70,45 +69,32 @@ data_keys = st.builds(metadata_key, st.integers(0, 1), st.sampled_from(USER_KEYS
     st.sampled_from([b"", b"x", b"\x00\x00"]),
 )
 strings = st.dictionaries(data_keys, st.integers(0, 9), max_size=15)
-edges = st.sampled_from([metadata_key(0, key) for key in USER_KEYS])
-ranges = st.lists(st.tuples(edges, edges, st.integers(0, 99)), max_size=2)
 
 
 @given(
-    st.lists(st.tuples(strings, ranges), min_size=1, max_size=4),
+    st.lists(strings, min_size=1, max_size=4),
     st.sampled_from([300, 1 << 20]),
     st.booleans(),
 )
 def test_newest_visible_record_stays(given_sources, table_bytes, has_deeper):
-    """Of plain records the newest of each key stays, unless a range tombstone hides it."""
-    files, expected, sources, hiding = MemoryFiles(), {}, [], []
-    for age, (entries, given_ranges) in enumerate(given_sources):
+    """Of plain records the newest of each key stays."""
+    files, expected, sources = MemoryFiles(), {}, []
+    for age, entries in enumerate(given_sources):
         # Newer sources have higher versions, as in a store.
         base = 10 * (len(given_sources) - age)
         records = {key: encode_string(base + low, b"value") for key, low in entries.items()}
-        level_ranges = [part for part in given_ranges if part[0] < part[1]]
         level = 0 if age < len(given_sources) - 1 else 1
-        sources.append((level, records, level_ranges))
-        hiding += level_ranges
+        sources.append((level, records))
         expected = {**records, **expected}
-    expected = {
-        key: record
-        for key, record in expected.items()
-        if not any(s <= key < e and version_of(record) <= v for s, e, v in hiding)
-    }
     deeper = (EVERYTHING,) if has_deeper else ()
     job = job_of(files, sources, table_bytes=table_bytes, deeper=deeper)
     if not job.inputs:
         return
-    result, found, tables = compacted(files, job)
+    result, found, _ = compacted(files, job)
     assert expected == found
     assert result.entries_written == len(expected)
-    # Outputs are disjoint, and together they hide in deeper levels what the inputs hid.
     for left, right in zip(result.tables, result.tables[1:], strict=False):
         assert left.end <= right.smallest
-    for key in [metadata_key(0, key) for key in USER_KEYS]:
-        wanted = max((v for s, e, v in hiding if s <= key < e), default=-1) if has_deeper else -1
-        assert wanted == max((table.ranges.version_at(key) for table in tables), default=-1)
 
 
 KEY = metadata_key(0, b"k")
@@ -122,7 +108,7 @@ def collection(version, generation, *, tombstone=False, expiry_ms=None):
 def one_source(entries, **fields):
     """What is left of one table's entries, and the result."""
     files = MemoryFiles()
-    result, found, _ = compacted(files, job_of(files, [(1, entries, [])], **fields))
+    result, found, _ = compacted(files, job_of(files, [(1, entries)], **fields))
     return found, result
 
 
@@ -173,14 +159,12 @@ def test_generation_tombstones_stay_above_elements_anywhere():
 
 
 def test_young_tombstones_stay():
-    """Tombstones and range tombstones newer than the grace bound stay even at the bottom."""
+    """Tombstones newer than the grace bound stay even at the bottom."""
     files = MemoryFiles()
     entries = {KEY: encode_tombstone(50), metadata_key(0, b"l"): encode_tombstone(51)}
-    young, old = (b"\x00", b"\x01", 51), (b"\x02", b"\x03", 50)
-    job = job_of(files, [(1, entries, [young, old])], tombstone_version_max=50)
-    _, found, tables = compacted(files, job)
+    job = job_of(files, [(1, entries)], tombstone_version_max=50)
+    _, found, _ = compacted(files, job)
     assert {metadata_key(0, b"l"): entries[metadata_key(0, b"l")]} == found
-    assert [part.version for table in tables for part in table.ranges] == [51]
 
 
 def test_dead_keyspaces_go():
@@ -276,21 +260,11 @@ def test_nothing_left_writes_nothing():
     assert [table_name(1)] == files.names()
 
 
-def test_only_range_tombstones_left():
-    """Range tombstones that must stay get a table even if no record is left."""
-    files = MemoryFiles()
-    job = job_of(files, [(0, {}, [(b"a", b"b", 4)])], deeper=(EVERYTHING,))
-    result, found, tables = compacted(files, job)
-    assert found == {}
-    assert result.tables[0].smallest == b"a" and result.tables[0].end == b"b"
-    assert tables[0].ranges.version_at(b"a") == 4
-
-
 @pytest.mark.parametrize("fail", range(1, 8))
 def test_failures_leave_nothing(fail):
     """A write that fails at any call leaves no output behind."""
     files = MemoryFiles()
-    job = job_of(files, [(0, {KEY: encode_string(1, b"")}, [])])
+    job = job_of(files, [(0, {KEY: encode_string(1, b"")})])
     files.fail_at = len(files.steps) + fail
     try:
         result = finish(compact(files, job))
@@ -306,7 +280,7 @@ def test_ended_early_leaves_nothing():
     entries = {
         metadata_key(0, b"%04d" % number): encode_string(1, bytes(90)) for number in range(99)
     }
-    slices = compact(files, job_of(files, [(0, entries, [])], table_bytes=1000))
+    slices = compact(files, job_of(files, [(0, entries)], table_bytes=1000))
     while not files.exists(table_name(102)):
         next(slices)
     slices.close()

@@ -37,7 +37,7 @@ TIERED = StorageOptions(
 def table(number, low, high, size=100, tombstones=0):
     """A table over keys that are numbers, both ends included."""
     smallest, largest = b"%04d" % low, b"%04d" % high
-    return TableMetadata(number, size, smallest, largest, largest + b"\x00", 10, tombstones)
+    return TableMetadata(number, size, smallest, largest, 10, tombstones)
 
 
 def version_of(*levels):

@@ -67,13 +67,9 @@ def test_what_is_left_is_measured_in_bytes_of_the_log() -> None:
 
 
 def test_overwritten_is_a_memtable_with_less_than_half_of_its_effects() -> None:
-    """Small ones are not worth a thought, and delete-ranges need the log."""
     assert seems_overwritten(memtable_of(keys=5000, puts=10_000))
     assert not seems_overwritten(memtable_of(keys=5001, puts=10_000))
     assert not seems_overwritten(memtable_of(keys=10, puts=8191))
-    ranged = memtable_of(keys=10, puts=10_000)
-    ranged.apply_ranges([(b"\x02", b"\x03", 1)])
-    assert not seems_overwritten(ranged)
     unmeasured = small(1)
     assert is_overwritten(unmeasured)
     unmeasured.contents = None

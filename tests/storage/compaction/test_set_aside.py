@@ -18,7 +18,7 @@ LEVELS_MAX = 4
 def table(number: int, low: int, high: int) -> TableMetadata:
     """A table from key `low` to key `high`, both included."""
     smallest, largest = bytes((low,)), bytes((high,))
-    return TableMetadata(number, 1, smallest, largest, largest + b"\x00")
+    return TableMetadata(number, 1, smallest, largest)
 
 
 def version_of(places: list[tuple[int, int, int]]) -> Version:

@@ -19,7 +19,7 @@ from storage.manifest.edit import (
 from storage.sstable.metadata import TableMetadata
 
 small = st.integers(0, 300)
-tables = st.builds(TableMetadata, small, small, *[st.binary(max_size=4)] * 3, small)
+tables = st.builds(TableMetadata, small, small, *[st.binary(max_size=4)] * 2, small)
 edits = st.builds(
     VersionEdit,
     added=st.lists(st.builds(AddedTable, small, tables), max_size=3).map(tuple),

@@ -29,7 +29,7 @@ edits = st.builds(
 def with_table(edit, number, level):
     """The edit, adding one table that overlaps no other."""
     key = b"%05d" % number
-    one = TableMetadata(number, 1, key, key, key + b"\x00")
+    one = TableMetadata(number, 1, key, key)
     return VersionEdit(
         added=(AddedTable(level, one),),
         next_file_number=edit.next_file_number,

@@ -15,7 +15,7 @@ from storage.sstable.metadata import TableMetadata
 def table(number, low, high, **more):
     """A table from key `low` to key `high` (numbers below 256), both included."""
     smallest, largest = bytes((low,)), bytes((high,))
-    return TableMetadata(number, 10 * number, smallest, largest, largest + b"\x00", **more)
+    return TableMetadata(number, 10 * number, smallest, largest, **more)
 
 
 def added(level, *tables):
@@ -108,19 +108,10 @@ def test_wrong_edits_are_refused():
         (VersionEdit(removed=(RemovedTable(7, 1),)), "absent"),
         (added(0, table(1, 1, 5)), "twice"),
         (added(1, table(2, 5, 6)), "overlap"),
-        (added(0, TableMetadata(3, 0, b"", b"", b"")), "empty"),
+        (added(0, TableMetadata(3, 0, b"z", b"a")), "ends before"),
     ):
         with pytest.raises(CorruptionError, match=text):
             version.apply(edit)
-
-
-def test_excluded_end_of_a_range_tombstone():
-    """A table that ends with a range tombstone may be followed by one that starts at its end."""
-    left = TableMetadata(1, 0, b"a", b"m", b"m", range_tombstones=1)
-    version = Version().apply(added(1, left, TableMetadata(2, 0, b"m", b"z", b"z\x00")))
-    version.check_invariants()
-    assert [one.number for one in version.candidates(b"m")] == [2]
-    assert (left,) == version.ranged
 
 
 def test_numbers_and_sizes():

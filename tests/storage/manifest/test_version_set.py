@@ -13,7 +13,7 @@ from storage.sstable.metadata import TableMetadata
 def version_of(numbers):
     """A version whose level 0 has these tables."""
     key = b"k"
-    tables = [TableMetadata(number, 1, key, key, key + b"\x00") for number in sorted(numbers)]
+    tables = [TableMetadata(number, 1, key, key) for number in sorted(numbers)]
     return Version((tuple(tables),))
 
 

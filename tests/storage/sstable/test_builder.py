@@ -44,17 +44,6 @@ def test_metadata_tells_the_truth(entries):
         assert metadata.raw_bytes == sum(len(key) + len(entries[key]) for key in entries)
 
 
-def test_bounds_include_range_tombstones():
-    """A range tombstone beyond the keys widens the bounds; its end stays excluded."""
-    metadata = build_table(
-        MemoryFiles(), 1, {b"m": encode_string(5, b"")}, [(b"a", b"c", 3), (b"x", b"z", 9)]
-    )
-    assert (metadata.smallest, metadata.end) == (b"a", b"z")
-    assert metadata.range_tombstones == 2
-    assert (metadata.oldest_version, metadata.newest_version) == (3, 9)
-    assert metadata.overlaps(b"y", b"zz") and not metadata.overlaps(b"z", b"zz")
-
-
 def test_order_is_enforced():
     """Equal or descending keys are refused, within a portion and between portions."""
     record = encode_string(1, b"x" * 100)

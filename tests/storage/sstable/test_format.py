@@ -23,7 +23,7 @@ from storage.sstable.reader import Table
 from tests.harness.documents import hex_example
 from tests.harness.tables import MemoryFiles
 
-SECTIONS = (Section(0, 4, 1), Section(4, 1, 2), Section(5, 0, 3), Section(5, 3, checksum(b"xyz")))
+SECTIONS = (Section(0, 4, 1), Section(4, 1, 2), Section(5, 3, checksum(b"xyz")))
 
 
 def file_of(footer, body=b"fffgrxyz"):
@@ -40,7 +40,7 @@ def test_footer_round_trip():
 
 def test_sections_must_tile():
     """A gap or an overlap between sections is corruption, even if the checksum fits."""
-    gap = Footer(SECTIONS[0], Section(5, 0, 2), SECTIONS[2], SECTIONS[3])
+    gap = Footer(SECTIONS[0], Section(5, 0, 2), SECTIONS[2])
     with pytest.raises(CorruptionError, match="follow"):
         decode_footer(file_of(gap), "t")
     with pytest.raises(CorruptionError, match="follow"):
@@ -63,7 +63,7 @@ def test_damage_is_named():
 
 def test_later_versions_are_refused():
     """A footer of a later format, in itself sound, is refused as such."""
-    head = Footer(*SECTIONS).encode()[: FOOTER_BYTES - 16] + (2).to_bytes(4, "big")
+    head = Footer(*SECTIONS).encode()[: FOOTER_BYTES - 16] + (3).to_bytes(4, "big")
     later = head + checksum(head).to_bytes(4, "big") + MAGIC
     with pytest.raises(FormatVersionError):
         decode_footer(b"fffgrxyz" + later, "t")
@@ -71,11 +71,11 @@ def test_later_versions_are_refused():
 
 def test_sections_are_checked():
     """Bytes of a section are given only if their checksum fits."""
-    assert read_section(b"fffgrxyz", SECTIONS[3], "t") == b"xyz"
+    assert read_section(b"fffgrxyz", SECTIONS[2], "t") == b"xyz"
     with pytest.raises(CorruptionError):
-        read_section(b"fffgrxyy", SECTIONS[3], "t")
+        read_section(b"fffgrxyy", SECTIONS[2], "t")
     with pytest.raises(CorruptionError):
-        read_section(b"fffgrxy", SECTIONS[3], "t")
+        read_section(b"fffgrxy", SECTIONS[2], "t")
 
 
 def test_documented_example():
@@ -91,10 +91,8 @@ def test_documented_example():
     )
     for key in sorted(entries):
         builder.add(key, entries[key])
-    builder.add_range(b"\x10\x00", b"\x10\x01", 8)
     metadata = builder.finish()
     assert example == bytes(files.contents[table_name(5)])
     table = Table(files, table_name(5), metadata, None)
     assert sorted(entries.items()) == list(table.scan())
-    assert table.ranges.version_at(b"\x10\x00k") == 8
-    assert (table.verify(), decode_footer(example, "t").ranges.offset) == (2, 68)
+    assert (table.verify(), decode_footer(example, "t").index.offset) == (2, 68)

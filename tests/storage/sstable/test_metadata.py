@@ -16,10 +16,8 @@ metadata = st.builds(
     size=numbers,
     smallest=st.binary(max_size=9),
     largest=st.binary(max_size=9),
-    end=st.binary(max_size=9),
     entries=numbers,
     tombstones=numbers,
-    range_tombstones=numbers,
     oldest_version=numbers,
     newest_version=numbers,
     raw_bytes=numbers,
@@ -44,7 +42,7 @@ def test_cut_bytes_are_corruption(table, data):
 
 def test_foreign_bytes():
     """Trailing bytes and later formats are refused."""
-    whole = encode_metadata(TableMetadata(1, 2, b"a", b"b", b"b\x00"))
+    whole = encode_metadata(TableMetadata(1, 2, b"a", b"b"))
     with pytest.raises(CorruptionError):
         decode_metadata(whole + b"x")
     with pytest.raises(FormatVersionError):
@@ -53,6 +51,6 @@ def test_foreign_bytes():
 
 def test_overlaps():
     """The end is excluded, the smallest key included."""
-    table = TableMetadata(1, 2, b"b", b"d", b"d\x00")
+    table = TableMetadata(1, 2, b"b", b"d")
     assert table.overlaps(b"d", b"e") and table.overlaps(b"a", b"b\x00")
     assert not table.overlaps(b"a", b"b") and not table.overlaps(b"d\x00", b"e")

@@ -61,18 +61,13 @@ def test_scan_like_a_sorted_dict(entries, options, cache_bytes, start, end):
 
 @given(
     entries_of_tables,
-    st.lists(st.tuples(short_keys, short_keys, st.integers(0, 9)), max_size=4),
     table_options,
 )
-def test_reopened_without_manifest(entries, ranges, options):
-    """A table tells its own metadata and range tombstones."""
+def test_reopened_without_manifest(entries, options):
     files = MemoryFiles()
-    metadata = build_table(files, 1, entries, ranges, options)
+    metadata = build_table(files, 1, entries, options)
     table = opened(files, 1, None)
     assert metadata == table.metadata
-    for key in [b"", b"a", b"ab", b"\xff"]:
-        covering = [version for start, end, version in ranges if start <= key < end]
-        assert max(covering, default=-1) == table.ranges.version_at(key)
 
 
 ENTRIES = {b"key%02d" % number: encode_string(number, b"v" * number) for number in range(12)}
@@ -83,7 +78,7 @@ FLIP_OPTIONS = [TableOptions(64, 10, 0), TableOptions(64, 10, 3), TableOptions(6
 def test_every_flipped_byte_is_found(options):
     """Damage anywhere raises when it is read: a get is right or raises, `verify` raises."""
     files = MemoryFiles()
-    metadata = build_table(files, 1, ENTRIES, [(b"a", b"b", 3)], options)
+    metadata = build_table(files, 1, ENTRIES, options)
     sound = bytes(files.contents[table_name(1)])
     bloom = decode_footer(sound, "").filter
     # The filter of a tiny table is 8 KB of nearly nothing: one byte in 97 of it will do.

@@ -70,7 +70,7 @@ def write_segment(files: OsFileSystem, number: int, base_offset: int) -> int:
     first.put(metadata_key(0, b"a\x00\xff"), encode_string(VERSION, b'quote " and \xfe'))
     first.put(metadata_key(2, b"gone"), encode_tombstone(VERSION, 1))
     second = WriteBatch()
-    second.delete_range(b"\x00\x01", b"\x00\x02", VERSION)
+    second.put(metadata_key(0, b"b"), encode_tombstone(VERSION))
     writer.append(encode_batch(first))
     end = writer.append(encode_batch(second))
     file.sync()

@@ -67,8 +67,7 @@ def run_dump(options: argparse.Namespace) -> Iterator[Line]:
 def metadata_line(metadata: TableMetadata) -> Line:
     lines = [
         f"table {metadata.number}, written {time_text(metadata.created_ms)}",
-        f"  {metadata.entries} entries, of which {metadata.tombstones} tombstones; "
-        f"{metadata.range_tombstones} range tombstones",
+        f"  {metadata.entries} entries, of which {metadata.tombstones} tombstones",
         f"  {metadata.size} bytes on disk, {metadata.raw_bytes} before compression",
         f"  oldest {version_text(metadata.oldest_version)}",
         f"  newest {version_text(metadata.newest_version)}",
@@ -81,7 +80,6 @@ def metadata_line(metadata: TableMetadata) -> Line:
             "created_ms": metadata.created_ms,
             "entries": metadata.entries,
             "tombstones": metadata.tombstones,
-            "range_tombstones": metadata.range_tombstones,
             "size_bytes": metadata.size,
             "raw_bytes": metadata.raw_bytes,
             "oldest_version": metadata.oldest_version,

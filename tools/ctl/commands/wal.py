@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from storage import entry_format
-from storage.batch_format import OP_PUT, decode_header, decode_range, iterate_effects
+from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
 from storage.filenames import FileKind
 from storage.group_logs import has_entries
@@ -16,7 +16,7 @@ from storage.wal.format import decode_header as decode_segment_header
 from storage.wal.reader import SegmentReader
 from tools.ctl.commands import add_command, add_group
 from tools.ctl.data_files import open_file
-from tools.ctl.entries import describe_put, describe_range
+from tools.ctl.entries import describe_put
 from tools.ctl.output import Failure, Line, Value
 
 if TYPE_CHECKING:
@@ -109,9 +109,6 @@ def entry_lines(payload: bytes) -> Iterator[Line]:
 
 
 def effect_lines(payload: bytes) -> Iterator[Line]:
-    for op, key, value in iterate_effects(payload):
-        if op == OP_PUT:
-            text, data = describe_put(key, value)
-        else:
-            text, data = describe_range(key, *decode_range(value))
+    for key, record in iterate_effects(payload):
+        text, data = describe_put(key, record)
         yield Line(f"  {text}", data)

@@ -26,7 +26,7 @@ from tools.ctl.__main__ import main
 
 
 def test_batches_are_shown_in_words(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Keys, values, versions and delete-ranges can be read; odd bytes are escaped."""
+    """Keys, values and versions can be read; odd bytes are escaped."""
     path = make_directory(tmp_path) / FIRST_SEGMENT
     assert main(["wal", "dump", str(path)]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -36,7 +36,7 @@ def test_batches_are_shown_in_words(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert '13 bytes "quote \\" and \\xfe", version 2024-01-02T03:04:05.678Z/9' in lines[2]
     assert 'put "gone"' in lines[3]
     assert "keyspace 2) = tombstone, version" in lines[3]
-    assert "delete-range 0001 .. 0002" in lines[5]
+    assert 'put "b"' in lines[5]
     assert lines[-1].startswith("2 batches")
     assert lines[-1].endswith("ends cleanly")
 
@@ -49,7 +49,7 @@ def test_json_lines_hold_the_same(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert documents[0] == {"segment": 1, "base_offset": 0}
     put = documents[2]
     assert (put["op"], put["key"], put["version"]) == ("put", "a\\x00\\xff", VERSION)
-    assert documents[5]["op"] == "delete-range"
+    assert documents[5]["key"] == "b"
     assert documents[-1]["damage"] is None
 
 
