@@ -31,8 +31,6 @@ from storage.compaction.executor import InProcessExecutor, WorkerExecutor
 from storage.compaction.flusher import Flusher
 from storage.compaction.installer import Installer
 from storage.compaction.shares import WHOLE_PERCENT
-from storage.durations import Durations
-from storage.errors import WriteRefusedError
 from storage.filenames import LOCK
 from storage.group_logs import GroupLogs
 from storage.groups import Groups
@@ -40,7 +38,7 @@ from storage.keeper import Keeper
 from storage.options import MEGABYTE, FsyncPolicy, StorageOptions
 from storage.os_files import OsFileSystem
 from storage.snapshots import Snapshots
-from storage.statistics import LevelStatistics, StorageStatistics
+from storage.statistics import Durations, LevelStatistics, StorageStatistics
 from storage.store import Store, random_salt
 from storage.table_set import TableSet
 from storage.wal.archive import FlushedSegments
@@ -60,12 +58,20 @@ logger = logging.getLogger(__name__)
 SPARE_POLL_S = 0.01
 
 
-class Engine(Store):
-    """A durable sorted map of records. Open it with `run`; see `Store` for reads and writes.
+class Engine:
+    """A durable sorted map of records. Open it with `run`.
+
+    The keyspace and the server are built from a recovered engine, so they cannot be arguments of
+    its constructor. They subscribe through the last three attributes, which may be None.
 
     Attributes:
+        store: for reads and writes.
         groups: the partitions that are replicated here, if there are any.
         snapshots: copies of partitions for other nodes.
+        on_synced: called in the Trio thread when `synced_offset` has grown.
+        on_expired: called with (storage key, version) of expired records that compaction found.
+        live_keyspaces: returns the ids of the keyspaces in use, besides those of groups.
+            Compaction drops all others. With None, it keeps all.
     """
 
     def __init__(
@@ -78,10 +84,9 @@ class Engine(Store):
         unix_ms: Callable[[], int] | None = None,
         executor: Executor | None = None,
     ) -> None:
-        """Makes an engine; nothing is opened yet.
+        """Creates an engine without opening any file.
 
         Args:
-            options: checked here.
             files: the disk; the real directory `options.directory` by default.
             run_blocking: how blocking calls are made.
             salt: source of segment salts.
@@ -92,86 +97,52 @@ class Engine(Store):
         Raises:
             OptionError: an option is out of bounds.
         """
-        options.validate()
-        super().__init__(options, files or OsFileSystem(options.directory), salt)
+        files = files or OsFileSystem(options.directory)
+        store = self.store = Store(options, files, salt, self._note_seals)
+        self.on_synced: Callable[[], None] | None = None
+        self.on_expired: Callable[[list[tuple[bytes, int]]], None] | None = None
+        self.live_keyspaces: Callable[[], frozenset[int] | None] | None = None
         self._run_blocking = run_blocking
-        self._unix_ms = unix_ms or _unix_ms
-        self._executor = executor or self._make_executor()
-        self._executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
-        self._keeper = Keeper(self, run_blocking)
-        tables = self._table_set = TableSet(self.files, options.cache_size_mb * MEGABYTE)
-        installer = self._installer = Installer(self, tables, run_blocking)
-        self._syncer = Syncer(
-            self, run_blocking, self._keeper.wakeup.ring, installer.list_segments_soon
-        )
+        executor = self._executor = executor or self._make_executor()
+        executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
+        self._keeper = Keeper(store, run_blocking)
+        tables = self._table_set = TableSet(files, options.cache_size_mb * MEGABYTE)
+        installer = self._installer = Installer(store, tables, run_blocking)
+        self._syncer = Syncer(store, run_blocking, installer.list_segments_soon, self._note_sync)
         archive = OsFileSystem(options.wal_archive_dir) if options.wal_archive_dir else None
-        clock, sync, groups = self._unix_ms, self.sync, Groups(self, self._syncer.request)
+        clock, sync = unix_ms or _unix_ms, self.sync
+        groups = self.groups = Groups(store, self._syncer.request)
         self._flushed_segments = FlushedSegments(
             options, tables, archive, run_blocking, clock, groups.backlog
         )
-        self._flusher = Flusher(self, tables, self._executor, installer, run_blocking, clock, sync)
-        self._compactor = Compactor(options, tables, self._executor, installer, clock, sync)
-        self.groups = groups
-        self.snapshots = Snapshots(
-            self, groups, tables, self._compactor, installer, self.flush, sync
-        )
+        self._flusher = Flusher(
+            store, tables, executor, installer, run_blocking, clock, sync,
+            on_begun=self._share_out, on_flushed=self._note_flush,
+        )  # fmt: skip
+        compactor = self._compactor = Compactor(
+            options, tables, executor, installer, clock, sync, live_keyspaces=self._live_keyspaces,
+            on_expired=self._note_expired, on_compacted=self._note_compaction,
+        )  # fmt: skip
+        self.snapshots = Snapshots(store, groups, tables, compactor, installer, self.flush, sync)
         self._durations = Durations()
-        self._flusher.on_begun = self._share_out
-        self._flusher.on_flushed = self._note_flush
-        self._compactor.on_compacted = self._note_compaction
         self._lock: DirectoryLock | None = None
         self._recovered_batches = 0
         self._recovery_seconds = 0.0
-        self.on_attention = self._attend
-        self.on_trouble = self._flusher.wakeup.ring
-        if options.fsync is FsyncPolicy.ALWAYS:
-            self.on_appended = self._syncer.wakeup.ring
 
     @property
     def appended_offset(self) -> int:
         """Bytes ever appended to the log; grows only."""
-        return self.log.appended_offset
+        return self.store.log.appended_offset
 
     @property
     def synced_offset(self) -> int:
         """Bytes of the log that are durable; at most `appended_offset`."""
-        return self.log.synced_offset
+        return self.store.log.synced_offset
 
     @property
-    def live_keyspaces(self) -> Callable[[], frozenset[int] | None]:
-        """Hook: ids of the keyspaces to keep; compaction drops the others'. None keeps all.
-
-        Those of groups are kept as well.
-        """
-        return self._compactor.live_keyspaces
-
-    @live_keyspaces.setter
-    def live_keyspaces(self, hook: Callable[[], frozenset[int] | None]) -> None:
-        def live() -> frozenset[int] | None:
-            keyspaces = hook()
-            if keyspaces is None:
-                return None
-            return keyspaces | self.group_logs.keyspaces(self._table_set.state.values)
-
-        self._compactor.live_keyspaces = live
-
-    @property
-    def on_expired(self) -> Callable[[list[tuple[bytes, int]]], None]:
-        """Hook: (storage key, version) of expired metadata records that compaction has met."""
-        return self._compactor.on_expired
-
-    @on_expired.setter
-    def on_expired(self, hook: Callable[[list[tuple[bytes, int]]], None]) -> None:
-        self._compactor.on_expired = hook
-
-    @property
-    def on_synced(self) -> Callable[[], None] | None:
-        """Called in the Trio thread after `synced_offset` grew."""
-        return self._syncer.on_synced
-
-    @on_synced.setter
-    def on_synced(self, callback: Callable[[], None] | None) -> None:
-        self._syncer.on_synced = callback
+    def refusal(self) -> str | None:
+        """Why writes are refused, or None."""
+        return self.store.refusal
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Opens the directory and runs until cancelled. Then it syncs the log and closes.
@@ -214,7 +185,7 @@ class Engine(Store):
     def open(self) -> None:
         """Locks and recovers the directory (blocking; `run` calls it)."""
         started = time.perf_counter()
-        self._lock = self.files.lock(LOCK)
+        self._lock = self.store.files.lock(LOCK)
         try:
             self._recover()
         except BaseException:
@@ -227,38 +198,40 @@ class Engine(Store):
         tables.open()
         tables.manifest.settle()
         groups = GroupLogs(tables.state.values)
-        recovered = recover_log(self.files, log_state(tables.state), groups)
+        recovered = recover_log(self.store.files, log_state(tables.state), groups)
         tables.remove_orphans()
         if recovered.dropped:
             logger.warning("the log ended in the middle of a write; dropped %s", recovered.dropped)
         writer = None
         problem: OSError | None = None
         try:
-            writer = reopen_last(self.files, recovered, self.options.segment_bytes)
+            writer = reopen_last(self.store.files, recovered, self.store.options.segment_bytes)
         except OSError as error:
             problem = error
-        self.install_tables(tables.sources(), tables.system_records())
-        self.begin(recovered, writer)
+        self.store.install_tables(tables.sources(), tables.system_records())
+        self.store.begin(recovered, writer)
         self._recovered_batches = recovered.batches
-        self.log.keep_copies(self._keeps_copies())
+        self.store.log.keep_copies(self._keeps_copies())
         self.groups.backlog.open()
         if writer is None:
             try:
-                self.note_spare(self.log.reserve(self.log.spare_name()))
+                self.store.note_spare(self.store.log.reserve(self.store.log.spare_name()))
             except OSError as error:
                 problem = error
         if problem is not None:
             logger.error("no log segment could be opened for writing: %s", problem)
-            self.note_reserve_error(problem)
+            self.store.note_reserve_error(problem)
 
     async def _shut_down(self) -> None:
         try:
             self.groups.write_positions()
             await self.sync()
-            await self._run_blocking(self._table_set.append, log_edit(self.log_state(self.seals)))
+            await self._run_blocking(
+                self._table_set.append, log_edit(self.store.log_state(self.store.seals))
+            )
         except Exception as error:
             logger.error("the end of the log could not be made durable: %s", error)
-        self.close()
+        self.store.close()
         self._table_set.close()
         if self._lock is not None:
             self._lock.release()
@@ -278,7 +251,7 @@ class Engine(Store):
         """
         await self._keeper.step()
         await self._installer.list_segments()
-        if self.seals:
+        if self.store.seals:
             await self._flusher.flush_oldest()
         await self._flushed_segments.step()
         await self._compactor.step()
@@ -290,41 +263,38 @@ class Engine(Store):
         Raises:
             WriteRefusedError: the memtable cannot be sealed now.
         """
-        target = self.log.appended_offset
+        target = self.store.log.appended_offset
         self._flusher.waiters += 1
-        self._flusher.wakeup.ring()
+        self.store.flush_wakeup.ring()
         self._share_out()
         try:
             # More than once only if a failed sync moves records to another segment meanwhile.
-            while self.log_state(self.seals).base_offset < target:
+            while self.store.log_state(self.store.seals).base_offset < target:
                 await trio.lowlevel.checkpoint()
                 await self._seal_up_to(target)
-                await self._flusher.wait_flushed(self.seals[-1].number if self.seals else 0)
+                await self._flusher.wait_flushed(
+                    self.store.seals[-1].number if self.store.seals else 0
+                )
         finally:
             self._flusher.waiters -= 1
             self._share_out()
 
     async def _seal_up_to(self, target: int) -> None:
         """Seals the open segment if it holds something from before an offset of the log."""
-        writer = self.log.writer
-        if self.log.is_empty() or (writer is not None and writer.header.base_offset >= target):
+        writer = self.store.log.writer
+        if self.store.log.is_empty() or (
+            writer is not None and writer.header.base_offset >= target
+        ):
             return
-        if self._blocked is not None:
-            raise WriteRefusedError(self._blocked)
-        while self.log.spare is None and self.log.writer is writer:
-            if self._reserve_error is not None or self._blocked is not None:
-                raise WriteRefusedError(self.refusal or "no log segment can be reserved")
-            self._keeper.wakeup.ring()
+        while self.store.log.writer is writer:
+            if self.store.seal_nowait():
+                return
             await trio.sleep(SPARE_POLL_S)
-        if self.log.writer is writer:
-            self._try_seal()
-        if self.log.writer is writer and not self.log.is_empty():
-            raise WriteRefusedError(self.refusal or "the next log segment can't be opened")
 
     def delay_s(self) -> float:
         """Returns how long writers should pause per tick: 0.0 unless the workers are behind."""
         waiting = self._flusher.waiting()
-        return pressure.delay_s(waiting, self._level0_tables(), self.options)
+        return pressure.delay_s(waiting, self._level0_tables(), self.store.options)
 
     def _level0_tables(self) -> int:
         return len(self._table_set.version.level(0))
@@ -332,11 +302,11 @@ class Engine(Store):
     def _share_out(self) -> None:
         """Sets the share of a core that the workers may use."""
         gentle = self._flusher.gentle_percent
-        flush = pressure.flush_percent(self._flusher.waiting(), gentle, self.options)
+        flush = pressure.flush_percent(self._flusher.waiting(), gentle, self.store.options)
         is_hurried = self._flusher.waiters > 0 or self.refusal is not None
         self._executor.shares.set(
             WHOLE_PERCENT if is_hurried else flush,
-            pressure.compaction_percent(self._level0_tables(), self.options),
+            pressure.compaction_percent(self._level0_tables(), self.store.options),
         )
 
     def reconfigure(self, options: StorageOptions) -> None:
@@ -348,39 +318,38 @@ class Engine(Store):
             OptionError: an option is out of bounds; nothing is changed.
         """
         options.validate()
-        self.options = evolve(
-            self.options,
+        self.store.options = evolve(
+            self.store.options,
             fsync=options.fsync,
             compaction_throughput_mb=options.compaction_throughput_mb,
         )
         self._executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
-        self.log.keep_copies(self._keeps_copies())
-        is_always = options.fsync is FsyncPolicy.ALWAYS
-        self.on_appended = self._syncer.wakeup.ring if is_always else None
-        self._syncer.wakeup.ring()
+        self.store.log.keep_copies(self._keeps_copies())
+        self.store.sync_wakeup.ring()
 
     def _keeps_copies(self) -> bool:
         """Returns whether what is not synced is kept, to be written again after a failed sync."""
-        return self.options.fsync is not FsyncPolicy.NO or bool(self.groups.logs)
+        return self.store.options.fsync is not FsyncPolicy.NO or bool(self.groups.logs)
 
     def statistics(self) -> StorageStatistics:
         """Returns the current statistics."""
-        log = self.log
+        log = self.store.log
         writer = log.writer
         cache = self._table_set.cache.statistics()
+        memtable = self.store.memtables()[0]
         damage = self._table_set.damage
         return StorageStatistics(
             wal_size_bytes=0 if writer is None else writer.position,
-            wal_segments=len(self.seals) + (writer is not None),
+            wal_segments=len(self.store.seals) + (writer is not None),
             wal_segment_number=0 if writer is None else writer.number,
             appended_offset=log.appended_offset,
             synced_offset=log.synced_offset,
             syncs=self._syncer.syncs,
             sync_failures=self._syncer.failures,
-            memtable_bytes=self._memtable.estimated_bytes,
-            memtable_entries=self._memtable.count(),
-            sealed_memtables=len(self.seals),
-            sealed_bytes=sum(seal.memtable.estimated_bytes for seal in self.seals),
+            memtable_bytes=memtable.estimated_bytes,
+            memtable_entries=memtable.count(),
+            sealed_memtables=len(self.store.seals),
+            sealed_bytes=sum(seal.memtable.estimated_bytes for seal in self.store.seals),
             levels=self._level_statistics(),
             archive_waiting=self._flushed_segments.waiting,
             archive_failures=self._flushed_segments.failures,
@@ -436,19 +405,28 @@ class Engine(Store):
         self._share_out()
 
     def _make_executor(self) -> Executor:
-        if self.options.workers == 0:
-            return InProcessExecutor(self.files)
-        return WorkerExecutor(self.files, self.options.workers + 1)
+        if self.store.options.workers == 0:
+            return InProcessExecutor(self.store.files)
+        return WorkerExecutor(self.store.files, self.store.options.workers + 1)
 
-    def _attend(self) -> None:
-        self._keeper.wakeup.ring()
+    def _note_seals(self) -> None:
         self._flusher.count()
         self._flusher.note_flushed()
         self._share_out()
-        if self.seals:
-            self._flusher.wakeup.ring()
-        if self.log.has_sealed_unsynced():
-            self._syncer.wakeup.ring()
+
+    def _note_sync(self) -> None:
+        if self.on_synced is not None:
+            self.on_synced()
+
+    def _note_expired(self, expired: list[tuple[bytes, int]]) -> None:
+        if self.on_expired is not None:
+            self.on_expired(expired)
+
+    def _live_keyspaces(self) -> frozenset[int] | None:
+        keyspaces = None if self.live_keyspaces is None else self.live_keyspaces()
+        if keyspaces is None:
+            return None
+        return keyspaces | self.store.group_logs.keyspaces(self._table_set.state.values)
 
 
 def _unix_ms() -> int:

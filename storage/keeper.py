@@ -10,8 +10,6 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from storage.wakeup import Wakeup
-
 if TYPE_CHECKING:
     from storage.blocking import BlockingRunner
     from storage.store import Store
@@ -23,14 +21,9 @@ PROBE_BYTES = 4096
 
 
 class Keeper:
-    """Keeps one store writable.
-
-    Attributes:
-        wakeup: ring it when a segment was sealed or should be, and when an append failed.
-    """
+    """Keeps one store writable."""
 
     def __init__(self, store: Store, run_blocking: BlockingRunner) -> None:
-        self.wakeup = Wakeup()
         self._store = store
         self._run_blocking = run_blocking
 
@@ -38,7 +31,7 @@ class Keeper:
         while True:
             await self.step()
             in_trouble = self._store.refusal is not None or self._store.log.spare is None
-            await self.wakeup.wait(RETRY_INTERVAL_S if in_trouble else None)
+            await self._store.keeper_wakeup.wait(RETRY_INTERVAL_S if in_trouble else None)
 
     async def step(self) -> None:
         """Does what is necessary now, once."""

@@ -35,6 +35,7 @@ from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Memtable
 from storage.options import FsyncPolicy, StorageOptions
 from storage.read_view import Entry, ReadView, Source
 from storage.records import WriteBatch
+from storage.wakeup import Wakeup
 from storage.wal.log_state import ListedSegment, LogState
 from storage.wal.recovery import replay_batch
 from storage.wal.write_ahead_log import Rewrite, WriteAheadLog
@@ -55,6 +56,7 @@ _COALESCE_BYTES = 1 << 18
 _LONG_RECORD_BYTES = 1 << 13
 #: A shorter record fits into every segment that is not full: it can have 4 GB, and is full at 2.
 _UNCHECKED_BYTES_MAX = 1 << 30
+_ALWAYS = FsyncPolicy.ALWAYS
 
 
 def random_salt() -> int:
@@ -96,8 +98,11 @@ class Seal:
 class Store:
     """Sorted map of records with a log below it; see the module's docstring.
 
+    Args:
+        on_change: called when a seal is due or made, and when an append has failed.
+
     Attributes:
-        options: as given.
+        sync_wakeup, flush_wakeup, keeper_wakeup: rung when there is work for that task.
         refusal: why writes are refused now, None if they are not.
         seals: sealed memtables that wait for their flush, oldest first.
         group_logs: the logs of the groups that are replicated here.
@@ -108,6 +113,7 @@ class Store:
         options: StorageOptions,
         files: FileSystem,
         salt: Callable[[], int] = random_salt,
+        on_change: Callable[[], None] | None = None,
     ) -> None:
         options.validate()
         self.options = options
@@ -115,6 +121,9 @@ class Store:
         self.refusal: str | None = None
         self.seals: list[Seal] = []
         self.group_logs = GroupLogs()
+        self.sync_wakeup = Wakeup()
+        self.flush_wakeup = Wakeup()
+        self.keeper_wakeup = Wakeup()
         keep = options.fsync is not FsyncPolicy.NO
         self.log = WriteAheadLog(files, options.segment_bytes, salt, keep_unsynced=keep)
         self._blocked: str | None = str(ClosedError())
@@ -130,10 +139,7 @@ class Store:
         self._tables: tuple[Source, ...] = ()
         self._system_records: Mapping[bytes, bytes] = {}
         self._older = ReadView(())
-        # Doorbells, set by the engine: bytes appended; work for the keeper; trouble for flushes.
-        self.on_appended: Callable[[], None] | None = None
-        self.on_attention: Callable[[], None] = _nothing
-        self.on_trouble: Callable[[], None] = _nothing
+        self._on_change = on_change
 
     # Reads
 
@@ -226,7 +232,7 @@ class Store:
             raise self._refused()
         if self._seal_wanted and self.log.spare is not None:
             self._try_seal()
-            self.on_attention()
+            self._notify()
         # Any other record fits: the segment is not full.
         if self._seal_wanted or len(payload) > self._unchecked_bytes_max:
             self._check_size(len(payload))
@@ -236,8 +242,8 @@ class Store:
             raise self._append_failed(error) from error
         if self.log.is_full():
             self._want_seal()
-        if self.on_appended is not None:
-            self.on_appended()
+        if self.options.fsync is _ALWAYS:
+            self.sync_wakeup.ring()
         return end
 
     def apply(self, entries: Sequence[tuple[bytes, bytes]], length: int) -> None:
@@ -258,7 +264,7 @@ class Store:
             raise WriteRefusedError(f"a batch of {length} bytes exceeds the limit of {limit}")
         if not self.log.has_room(length):
             self._seal_wanted = True
-            self.on_attention()
+            self._notify()
             raise WriteRefusedError("the log segment is full and the next one is not ready")
 
     def _want_seal(self) -> None:
@@ -273,7 +279,7 @@ class Store:
         if self._reserve_error is not None:
             self.assess()
         if wanted_before != self._seal_wanted:
-            self.on_attention()
+            self._notify()
 
     # Seal
 
@@ -305,12 +311,40 @@ class Store:
         self._shards = memtable.shards
         self._seal_wanted = False
         self.rebuild_view()
-        self.on_attention()
+        self._notify()
 
     def seal_if_wanted(self) -> None:
         """Seals if that is due and the next segment is there; an idle store seals by this."""
         if self._seal_wanted and self.log.spare is not None and self._blocked is None:
             self._try_seal()
+
+    def seal_nowait(self) -> bool:
+        """Seals now; returns False if the keeper has yet to allocate the next segment.
+
+        Raises:
+            WriteRefusedError: the next segment cannot be allocated or opened.
+        """
+        if self._blocked is not None:
+            raise WriteRefusedError(self._blocked)
+        if self.log.spare is None:
+            if self._reserve_error is not None:
+                raise WriteRefusedError(self.refusal or "no log segment can be reserved")
+            self.keeper_wakeup.ring()
+            return False
+        writer = self.log.writer
+        self._try_seal()
+        if self.log.writer is writer and not self.log.is_empty():
+            raise WriteRefusedError(self.refusal or "the next log segment can't be opened")
+        return True
+
+    def _notify(self) -> None:
+        self.keeper_wakeup.ring()
+        if self.seals:
+            self.flush_wakeup.ring()
+        if self.log.has_sealed_unsynced():
+            self.sync_wakeup.ring()
+        if self._on_change is not None:
+            self._on_change()
 
     def _try_seal(self) -> None:
         try:
@@ -383,7 +417,7 @@ class Store:
     def _append_failed(self, error: OSError) -> StorageError:
         self._append_error = error
         self.assess()
-        self.on_attention()
+        self._notify()
         return self._refused()
 
     def _refused(self) -> StorageError:
@@ -417,7 +451,7 @@ class Store:
             refusal = f"{len(self.seals)} memtables wait to be flushed"
         self.refusal = refusal
         if self.is_in_trouble:
-            self.on_trouble()
+            self.flush_wakeup.ring()
 
     @property
     def is_in_trouble(self) -> bool:
@@ -521,10 +555,6 @@ class Store:
 
 def _text(error: OSError | None) -> str:
     return "reason unknown" if error is None else (error.strerror or str(error))
-
-
-def _nothing() -> None:
-    pass
 
 
 def _coalesce(entries: list[tuple[bytes, bytes]]) -> bool:

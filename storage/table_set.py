@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
-from storage.damage import KnownDamage
 from storage.errors import CorruptionError
 from storage.filenames import FileKind, parse_name, table_name
 from storage.keys import system_key
@@ -30,7 +29,7 @@ from storage.manifest.version import Version
 from storage.manifest.version_set import Pin, VersionSet
 from storage.read_view import ReadView
 from storage.sstable.cache import BlockCache
-from storage.sstable.reader import Table, UnreadableTable
+from storage.sstable.reader import KnownDamage, Table, UnreadableTable
 from storage.sstable.run import SortedRun
 from storage.wal.log_state import LogState, log_edit
 
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from storage.files import FileSystem
-    from storage.manifest.state import ManifestState
+    from storage.manifest.log import ManifestState
     from storage.read_view import Source
     from storage.sstable.metadata import TableMetadata
 

@@ -23,7 +23,7 @@ from storage.records import (
 )
 
 if TYPE_CHECKING:
-    from storage import Engine
+    from storage.store import Store
 
 COUNTS_KEY: Final = system_key("counts")
 KEYSPACES_KEY: Final = system_key("keyspaces")
@@ -77,7 +77,7 @@ def decode_number(record: bytes) -> int:
     return number
 
 
-def recount(store: Engine) -> int:
+def recount(store: Store) -> int:
     """Counts all keys again after some were lost; returns their number.
 
     Takes a few seconds per million keys. The store must not be in use by a keyspace.

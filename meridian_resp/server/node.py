@@ -72,7 +72,7 @@ def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
             not configured.
     """
     keyspace = Keyspace(
-        engine,
+        engine.store,
         collection_classes(),
         databases=settings.databases,
         cache_bytes_max=settings.cache_size_mb << 20,

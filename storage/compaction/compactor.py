@@ -45,11 +45,12 @@ RETRY_MAX_S = 60.0
 class Compactor:
     """Compacts the tables of one engine.
 
+    Args:
+        live_keyspaces, on_expired: see `Engine`.
+        on_compacted: called after each compaction with its output level and duration in seconds.
+
     Attributes:
         wakeup: ring it after a flush.
-        live_keyspaces, on_expired: see `Engine`.
-        on_compacted: called after each compaction with the output level and the duration in
-            seconds.
         compactions, failures: counters for statistics.
         is_busy: a compaction is running.
         lock: held while a compaction runs. Other jobs that take or replace tables hold it, too.
@@ -63,11 +64,15 @@ class Compactor:
         installer: Installer,
         unix_ms: Callable[[], int],
         sync_log: Callable[[], Awaitable[None]],
+        *,
+        live_keyspaces: Callable[[], frozenset[int] | None],
+        on_expired: Callable[[list[tuple[bytes, int]]], None],
+        on_compacted: Callable[[int, float], None],
     ) -> None:
         self.wakeup = Wakeup()
-        self.live_keyspaces: Callable[[], frozenset[int] | None] = _unknown
-        self.on_expired: Callable[[list[tuple[bytes, int]]], None] = _ignore
-        self.on_compacted: Callable[[int, float], None] = _nothing
+        self.live_keyspaces = live_keyspaces
+        self._on_expired = on_expired
+        self._on_compacted = on_compacted
         self.compactions = 0
         self.failures = 0
         self.is_busy = False
@@ -124,7 +129,7 @@ class Compactor:
         finally:
             self.is_busy = False
         self.compactions += 1
-        self.on_compacted(job.output_level, time.perf_counter() - started)
+        self._on_compacted(job.output_level, time.perf_counter() - started)
         return True
 
     async def survey(self, number: int) -> tuple[Loss, int] | None:
@@ -190,7 +195,7 @@ class Compactor:
         result = JobResult() if job.is_move else await self.merge(job)
         await self._installer.install(lambda: job.edit(result), _installed)
         if result.expired:
-            self.on_expired([(found.key, found.version) for found in result.expired])
+            self._on_expired([(found.key, found.version) for found in result.expired])
 
     async def merge(self, job: CompactionJob) -> JobResult:
         """Executes a job whose result the caller installs.
@@ -202,18 +207,6 @@ class Compactor:
         await self._sync_log()
         numbers = await self._installer.new_numbers(job.outputs_max)
         return await self._executor.run(job.started(numbers, self._unix_ms()))
-
-
-def _unknown() -> None:
-    return None
-
-
-def _ignore(expired: list[tuple[bytes, int]]) -> None:
-    pass
-
-
-def _nothing(level: int, seconds: float) -> None:
-    pass
 
 
 def _installed() -> None:

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Protocol
 
 import trio
 
-from storage.compaction.execution import slices
 from storage.compaction.job import Job, JobResult
 from storage.compaction.pool import WorkerPool
 from storage.compaction.shares import Shares, Throttle
+from storage.compaction.worker import slices
 from storage.errors import WorkerError
 
 if TYPE_CHECKING:

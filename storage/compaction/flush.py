@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from storage.batch_format import (
     HEADER_BYTES,
@@ -26,12 +27,16 @@ from storage.compaction.job import FlushJob, JobResult
 from storage.errors import CorruptionError
 from storage.filenames import table_name
 from storage.files import FileSystem
+from storage.memtable import SHARDS, SYSTEM_SHARD, Memtable
 from storage.os_files import release_pages
 from storage.sstable.builder import TableBuilder
 from storage.wal.reader import SegmentReader
 
-_SHARDS = 256
-_SYSTEM_SHARD = 255  # stored in the manifest, see `Store`
+if TYPE_CHECKING:
+    from collections.abc import Generator, Sequence
+
+    from storage.files import FileSystem
+
 # One slice takes about 0.1 ms, because workers may share a core with clients.
 _SLICE_EFFECTS = 64
 _SLICE_KEYS = 1024
@@ -80,13 +85,51 @@ def flush(files: FileSystem, job: FlushJob) -> Generator[int, None, JobResult]:
     )
 
 
+def flush_memtables(
+    files: FileSystem, job: FlushJob, memtables: Sequence[Memtable]
+) -> Generator[int, None, JobResult]:
+    """Writes sealed memtables, oldest first, to the job's output table, in slices.
+
+    Yields the bytes written so far and returns the result. If closed early or failed, it removes
+    its output.
+
+    Raises:
+        OSError: the output could not be written.
+    """
+    if not any(any(memtable.shards[:SYSTEM_SHARD]) for memtable in memtables):
+        return JobResult()
+    name = table_name(job.output_number)
+    file = files.create(name)
+    builder = TableBuilder(file, job.options, number=job.output_number, created_ms=job.now_ms)
+    try:
+        for number in range(SYSTEM_SHARD):
+            shard: dict[bytes, bytes] = {}
+            for memtable in memtables:
+                shard.update(memtable.shards[number])
+            keys = sorted(shard)
+            for start in range(0, len(keys), _SLICE_ENTRIES):
+                part_keys = keys[start : start + _SLICE_ENTRIES]
+                builder.extend(part_keys, [shard[key] for key in part_keys])
+                yield builder.bytes_written
+        metadata = builder.finish()
+        files.sync_dir()
+    except BaseException:
+        builder.abandon()
+        with suppress(OSError):
+            files.unlink(name)
+        raise
+    return JobResult(
+        tables=(metadata,), entries_written=metadata.entries, bytes_written=metadata.size
+    )
+
+
 class _Contents:
     """The last effect of each key in the segments."""
 
     def __init__(self) -> None:
         self.effects = 0
         self.bytes_read = 0
-        self._shards: list[dict[bytes, bytes]] = [{} for _ in range(_SHARDS)]
+        self._shards: list[dict[bytes, bytes]] = [{} for _ in range(SHARDS)]
 
     def read_segment(
         self, files: FileSystem, name: str, limit_offset: int | None
@@ -130,12 +173,12 @@ class _Contents:
             yield read
 
     def is_empty(self) -> bool:
-        return not any(self._shards[:_SYSTEM_SHARD])
+        return not any(self._shards[:SYSTEM_SHARD])
 
     def write(self, builder: TableBuilder) -> Generator[int, None, None]:
         """Adds all records to a builder in key order and frees their memory on the way."""
         written = 0
-        for number in range(_SYSTEM_SHARD):
+        for number in range(SYSTEM_SHARD):
             shard, self._shards[number] = self._shards[number], {}
             for keys in self._parts(shard):
                 builder.extend(keys, [shard[key] for key in keys])

@@ -24,13 +24,12 @@ import trio
 from attrs import evolve
 
 from storage.compaction import condensing, pressure, seal_groups
+from storage.compaction.flush import flush_memtables
 from storage.compaction.job import FlushJob, JobResult, SegmentInput
-from storage.compaction.memtable_flush import flush_memtables
 from storage.errors import CorruptionError, StorageError
 from storage.manifest.edit import AddedTable, VersionEdit
 from storage.memtable import SYSTEM_SHARD
 from storage.table_set import encode_system_records
-from storage.wakeup import Wakeup
 from storage.wal.log_state import log_edit
 
 if TYPE_CHECKING:
@@ -58,13 +57,13 @@ _LEARN_BYTES_MIN = 4 << 20
 class Flusher:
     """Flushes the seals of one store.
 
+    Args:
+        on_begun: called when the size of a flush is known.
+        on_flushed: called with the duration in seconds when a new level-0 table is installed.
+
     Attributes:
-        wakeup: ring it when there is a new seal, and when `waiters` grew.
         waiters: number of callers that wait for sealed data to be flushed. The engine counts them.
             While it is not 0, flushes are not delayed to group seals.
-        on_begun: called when the size of a flush is known.
-        on_flushed: called after each flush with its duration in seconds. There is a new level-0
-            table then.
         gentle_percent: CPU share of the current flush while writers do not wait for it.
         flushes, failures, last_seconds, last_unix_ms: for statistics.
     """
@@ -78,10 +77,12 @@ class Flusher:
         run_blocking: BlockingRunner,
         unix_ms: Callable[[], int],
         sync: Callable[[], Awaitable[None]],
+        *,
+        on_begun: Callable[[], None],
+        on_flushed: Callable[[float], None],
     ) -> None:
-        self.wakeup = Wakeup()
-        self.on_begun: Callable[[], None] = _nothing
-        self.on_flushed: Callable[[float], None] = _nothing_after
+        self._on_begun = on_begun
+        self._on_flushed = on_flushed
         self.waiters = 0
         self.gentle_percent = pressure.GENTLE_FLUSH_PERCENT
         self.flushes = 0
@@ -109,13 +110,13 @@ class Flusher:
         pause_s = RETRY_FIRST_S
         while True:
             if not self._store.seals:
-                await self.wakeup.wait()
+                await self._store.flush_wakeup.wait()
                 continue
             await self._measure()
             rest_s = self._rest_s(trio.current_time())
             if rest_s:
                 with trio.move_on_after(rest_s):
-                    await self.wakeup.wait()
+                    await self._store.flush_wakeup.wait()
                 continue
             while not await self.flush_oldest():
                 await trio.sleep(pause_s)
@@ -215,7 +216,7 @@ class Flusher:
         self.last_seconds = time.perf_counter() - started
         self.last_unix_ms = self._unix_ms()
         self.note_flushed()
-        self.on_flushed(self.last_seconds)
+        self._on_flushed(self.last_seconds)
         await _release(seals)
         return True
 
@@ -253,7 +254,7 @@ class Flusher:
                 cpu_s = size * self._cpu_s_per_byte
                 self.gentle_percent = pressure.gentle_flush_percent(cpu_s, filling_s)
                 self.count()
-                self.on_begun()
+                self._on_begun()
                 result = await self._executor.run(evolve(job, segments=tuple(segments)))
                 self._learn(result.cpu_s, size)
                 return result
@@ -319,11 +320,3 @@ async def _release(seals: list[Seal]) -> None:
 
 def _input_bytes(segment: SegmentInput, seal: Seal) -> int:
     return (segment.limit_offset or 0) if segment.is_condensed else seal_groups.size(seal)
-
-
-def _nothing() -> None:
-    pass
-
-
-def _nothing_after(seconds: float) -> None:
-    pass

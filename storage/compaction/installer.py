@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from storage.blocking import BlockingRunner
     from storage.manifest.edit import VersionEdit
-    from storage.manifest.state import ManifestState
+    from storage.manifest.log import ManifestState
     from storage.manifest.version_set import Pin
     from storage.store import Store
     from storage.table_set import TableSet

@@ -26,9 +26,11 @@ import select
 import signal
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 
-from storage.compaction.execution import slices
+from attrs import evolve
+
+from storage.compaction.flush import flush
 from storage.compaction.frames import (
     GREETING,
     HEAD_BYTES,
@@ -37,8 +39,10 @@ from storage.compaction.frames import (
     encode_error,
     encode_message,
 )
-from storage.compaction.job import Job, JobResult, decode_job, encode_result
+from storage.compaction.job import FlushJob, Job, JobResult, decode_job, encode_result
+from storage.compaction.merge import compact
 from storage.compaction.shares import WHOLE_PERCENT, Shares, Throttle
+from storage.files import FileSystem
 from storage.os_files import OsFileSystem
 
 MEMORY_BYTES_MAX = 256 << 20
@@ -169,6 +173,26 @@ def main(arguments: Sequence[str] = ()) -> int:
                 return 0
     except (ParentGoneError, BrokenPipeError):
         return 0
+
+
+def slices(
+    files: FileSystem,
+    job: Job,
+    monotonic: Callable[[], float],
+    process_time: Callable[[], float],
+) -> Generator[int, None, JobResult]:
+    """Runs a job as a generator that yields after every few milliseconds of work.
+
+    Yields the bytes read or written by each slice and returns the result. The two clocks, in
+    seconds, are used to fill in its durations. For errors and clean-up, see `flush.flush` and
+    `merge.compact`.
+    """
+    started, cpu_started = monotonic(), process_time()
+    if isinstance(job, FlushJob):
+        result = yield from flush(files, job)
+    else:
+        result = yield from compact(files, job)
+    return evolve(result, duration_s=monotonic() - started, cpu_s=process_time() - cpu_started)
 
 
 def _answer(body: bytes, wait: Callable[[float], None], shares: Shares) -> bytes:

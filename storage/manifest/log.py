@@ -27,14 +27,22 @@ from __future__ import annotations
 
 import contextlib
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+
+from attrs import Factory, frozen
 
 from storage.codec import checksum
 from storage.errors import ClosedError, CorruptionError, FormatVersionError
 from storage.filenames import CURRENT, FileKind, manifest_name, parse_name, temporary_name
 from storage.files import File, FileSystem
-from storage.manifest.edit import VersionEdit, decode_edit, encode_edit
-from storage.manifest.state import ManifestState
+from storage.manifest.edit import (
+    AddedTable,
+    CompactionPointer,
+    VersionEdit,
+    decode_edit,
+    encode_edit,
+)
+from storage.manifest.version import Version
 from storage.wal.durable_mark import MARK_BYTES, decode_mark, encode_mark
 
 FORMAT = 2
@@ -47,6 +55,51 @@ HEADER_BYTES = MARK_AT + MARK_BYTES  # 48
 _RECORD = struct.Struct(">II")
 RECORD_BYTES = _RECORD.size  # 8
 _EDIT_BYTES_MAX = 1 << 30
+
+
+@frozen
+class ManifestState:
+    """The contents of the store. Immutable.
+
+    Attributes:
+        version: the layout of tables.
+        next_file_number: tables may have any number below it, and none from it on.
+        values: named values of the engine.
+        pointers: compaction pointer of each level.
+    """
+
+    version: Version = Factory(Version)
+    next_file_number: int = 1
+    values: Mapping[str, bytes] = Factory(dict)
+    pointers: Mapping[int, bytes] = Factory(dict)
+
+    def apply(self, edit: VersionEdit) -> ManifestState:
+        """Returns the state after an edit.
+
+        Raises:
+            CorruptionError: the edit does not fit the layout.
+        """
+        highest = max((added.table.number for added in edit.added), default=0)
+        return ManifestState(
+            version=self.version.apply(edit) if edit.added or edit.removed else self.version,
+            next_file_number=max(self.next_file_number, edit.next_file_number or 0, highest + 1),
+            values={**self.values, **edit.values},
+            pointers={**self.pointers, **{part.level: part.key for part in edit.pointers}},
+        )
+
+    def snapshot(self) -> VersionEdit:
+        """Returns a single edit that creates this state."""
+        added = []
+        for depth, level in enumerate(self.version.levels):
+            # Level 0 is stored newest first, but tables must be added oldest first.
+            tables = reversed(level) if depth == 0 else iter(level)
+            added += [AddedTable(depth, table) for table in tables]
+        return VersionEdit(
+            added=tuple(added),
+            next_file_number=self.next_file_number,
+            values=dict(self.values),
+            pointers=tuple(CompactionPointer(level, key) for level, key in self.pointers.items()),
+        )
 
 
 class ManifestLog:

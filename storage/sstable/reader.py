@@ -19,6 +19,7 @@ The map remains valid after the file was removed, until `close`. All results are
 from __future__ import annotations
 
 import errno
+import logging
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -41,7 +42,7 @@ from storage.sstable.format import Section, decode_footer, read_section
 from storage.sstable.metadata import TableMetadata, decode_metadata
 
 if TYPE_CHECKING:
-    from storage.damage import KnownDamage
+    from storage.errors import CorruptionError
 
 Chunk = tuple[Sequence[bytes], Sequence[bytes]]
 """Keys in ascending order, and their records: what scans and merges work on, block by block."""
@@ -49,6 +50,8 @@ Chunk = tuple[Sequence[bytes], Sequence[bytes]]
 _RELEASE_BYTES = 1 << 20
 # Errors that concern this file, not the state of the process or the whole directory.
 _LOST = (errno.ENOENT, errno.EIO, errno.EBADMSG, errno.EUCLEAN, errno.ESTALE)
+
+logger = logging.getLogger(__name__)
 
 
 @frozen
@@ -475,6 +478,31 @@ class UnreadableTable:
             self._problem
         )  # a new object each time, because raising the same one again would extend its traceback
         return CorruptionError(problem.name, problem.offset, problem.detail)
+
+
+class KnownDamage:
+    """Damaged tables by file name. Each one is logged once.
+
+    Attributes:
+        tables: tables with unreadable parts, and the first error of each.
+        harmless: tables with a damaged filter or index. Reads are slower, but complete.
+    """
+
+    def __init__(self) -> None:
+        self.tables: dict[str, CorruptionError] = {}
+        self.harmless: dict[str, CorruptionError] = {}
+
+    def note(self, error: CorruptionError) -> None:
+        """Records that a part of a table cannot be read."""
+        if error.name not in self.tables:
+            self.tables[error.name] = error
+            logger.error("%s. Commands that need it fail. See docs/recovery.md", error)
+
+    def note_harmless(self, error: CorruptionError) -> None:
+        """Records that the filter or index of a table is damaged."""
+        if error.name not in self.harmless:
+            self.harmless[error.name] = error
+            logger.warning("%s. No data is lost, but reads are slower", error)
 
 
 def _map(files: FileSystem, name: str) -> Mapped:

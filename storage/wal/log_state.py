@@ -15,7 +15,7 @@ from attrs import frozen
 
 from storage.errors import CorruptionError
 from storage.manifest.edit import VersionEdit
-from storage.manifest.state import ManifestState
+from storage.manifest.log import ManifestState
 
 _VALUE_NAME = "log"
 _HEAD = struct.Struct(">QQQ")

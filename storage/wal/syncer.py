@@ -21,7 +21,6 @@ import trio
 
 from storage.errors import WriteRefusedError
 from storage.options import FsyncPolicy
-from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -39,35 +38,31 @@ class Syncer:
     """Syncs the log.
 
     Attributes:
-        on_synced: called in the Trio thread when `synced_offset` has grown; None to disable.
         syncs: number of successful syncs.
         failures: number of failed syncs.
-        wakeup: ring it after an append with policy `always`, and when a segment was sealed.
     """
 
     def __init__(
         self,
         store: Store,
         run_blocking: BlockingRunner,
-        request_spare: Callable[[], None],
         list_segments: Callable[[], Awaitable[None]],
+        on_synced: Callable[[], None],
     ) -> None:
         """Creates a syncer.
 
         Args:
             store: the store whose log is synced.
             run_blocking: runs blocking calls.
-            request_spare: called when a rewrite needs the next segment.
             list_segments: called when a segment got its first durable records, before callers are
                 notified of them.
+            on_synced: called in the Trio thread when `synced_offset` has grown.
         """
-        self.on_synced: Callable[[], None] | None = None
+        self._on_synced = on_synced
         self.syncs = 0
         self.failures = 0
-        self.wakeup = Wakeup()
         self._store = store
         self._run_blocking = run_blocking
-        self._request_spare = request_spare
         self._list_segments = list_segments
         self._lock = trio.Lock()
         self._is_requested = False
@@ -75,7 +70,7 @@ class Syncer:
     def request(self) -> None:
         """Makes `run` sync the log soon, whatever the policy."""
         self._is_requested = True
-        self.wakeup.ring()
+        self._store.sync_wakeup.ring()
 
     async def run(self) -> None:
         """Syncs until cancelled. Cancellation lets a running sync finish."""
@@ -87,19 +82,19 @@ class Syncer:
                     await trio.sleep(RETRY_INTERVAL_S)
             elif policy is FsyncPolicy.ALWAYS:
                 is_marked = self._store.log.marked_offset == self._store.log.synced_offset
-                await self.wakeup.wait(None if is_marked else SYNC_INTERVAL_S)
+                await self._store.sync_wakeup.wait(None if is_marked else SYNC_INTERVAL_S)
                 await self._sync_once()
                 while self._store.log.has_unsynced() and not self._store.log.sync_failed:
                     await self._sync_once()
                 await self._forget()
             elif policy is FsyncPolicy.EVERYSEC:
-                await self.wakeup.wait(SYNC_INTERVAL_S)
+                await self._store.sync_wakeup.wait(SYNC_INTERVAL_S)
                 # Drop the copies that the last sync made unnecessary, if appends have not dropped
                 # them.
                 await self._forget()
                 await self._sync_once()
             else:
-                await self.wakeup.wait()
+                await self._store.sync_wakeup.wait()
                 if self._is_requested or self._store.log.has_sealed_unsynced():
                     await self._sync_once()
 
@@ -134,12 +129,12 @@ class Syncer:
                 self.failures += 1
                 logger.error("the write-ahead log could not be synced: %s", error)
                 self._store.note_sync_error(error)
-                self.wakeup.ring()  # `run` repairs the log, whichever caller requested this sync
+                self._store.sync_wakeup.ring()  # `run` repairs the log
                 return
             self.syncs += 1
             if log.synced(target):
                 await self._list_segments()
-            self._tell()
+            self._on_synced()
 
     async def _rewrite(self) -> bool:
         """Writes the unsynced records again; returns whether that worked or was not needed."""
@@ -148,7 +143,7 @@ class Syncer:
             if not log.sync_failed:
                 return True
             if log.spare is None:
-                self._request_spare()
+                self._store.keeper_wakeup.ring()
                 return False
             rewrite = self._store.prepare_rewrite()
             try:
@@ -160,9 +155,5 @@ class Syncer:
             self._store.install_rewrite(rewrite, writer)
             logger.warning("the unsynced records were written again to %s", rewrite.file.name)
             await self._list_segments()
-            self._tell()
+            self._on_synced()
             return True
-
-    def _tell(self) -> None:
-        if self.on_synced is not None:
-            self.on_synced()

@@ -16,7 +16,7 @@ def damage_table(path: Path, rng: Random) -> None:
     """Remove or truncate a table, write zeros into it or flip a bit, in any of its sections."""
     content = path.read_bytes()
     footer = decode_footer(content, path.name)
-    sections = (footer.filter, footer.ranges, footer.index, footer.properties)
+    sections = (footer.filter, footer.index, footer.properties)
     ends = sorted({0, footer.filter.offset, len(content), *(part.end for part in sections)})
     part = rng.randrange(len(ends) - 1)
     offset = rng.randrange(ends[part], ends[part + 1])

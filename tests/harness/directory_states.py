@@ -57,7 +57,7 @@ def make_engine(files: CrashableFileSystem, seed: int) -> Engine:
 
 def live(engine: Engine) -> State:
     """All records but tombstones (compaction may forget those)."""
-    everything = engine.scan(b"", b"\xff" * 8)
+    everything = engine.store.scan(b"", b"\xff" * 8)
     return {key: record for key, record in everything if not is_tombstone(record)}
 
 
@@ -120,27 +120,27 @@ class Writer:
         """Commit batches of a few effects each."""
         for _ in range(count):
             batch, state = make_batch(self._rng, self.states, value_bytes)
-            self.engine.commit(batch)
+            self.engine.store.commit(batch)
             self.states.append(state)
 
     def sync(self) -> None:
         """Make all durable: acknowledged."""
-        target = self.engine.log.sync_target()
+        target = self.engine.store.log.sync_target()
         assert target is not None
         target.sync()
-        self.engine.log.synced(target)
+        self.engine.store.log.synced(target)
         self.acknowledged = len(self.states) - 1
 
     def reserve(self) -> None:
         """Do what the keeper does first."""
-        log = self.engine.log
+        log = self.engine.store.log
         if log.spare is None:
-            self.engine.note_spare(log.reserve(log.spare_name()))
+            self.engine.store.note_spare(log.reserve(log.spare_name()))
 
     def seal(self) -> None:
         """Go on in a new segment."""
         self.reserve()
-        assert self.engine.seal()
+        assert self.engine.store.seal()
 
     async def step(self) -> None:
         """Let the background tasks work: a seal is flushed, tables are compacted."""

@@ -92,10 +92,10 @@ def check_state(state: State, directory: Directory, where: str) -> None:
 
 def sync(engine: Engine) -> None:
     """Make all durable, as the syncer does."""
-    target = engine.log.sync_target()
+    target = engine.store.log.sync_target()
     assert target is not None
     target.sync()
-    engine.log.synced(target)
+    engine.store.log.synced(target)
 
 
 def check_start(files: CrashableFileSystem, directory: Directory, where: str) -> None:
@@ -113,7 +113,7 @@ def check_goes_on(engine: Engine, files: CrashableFileSystem, state: State, wher
     probe = encode_string(1 << 40, b"acknowledged after the start")
     batch = WriteBatch()
     batch.put(PROBE, probe)
-    engine.commit(batch)
+    engine.store.commit(batch)
     sync(engine)
     end = Random(where).choice(MODES)
     after = make_engine(found_after(files, end, where), 5)

@@ -72,7 +72,9 @@ def make_engine(files: CrashableFileSystem, policy: FsyncPolicy, seed: int) -> E
 
 def live(engine: Engine) -> State:
     """All records but tombstones (compaction may forget those)."""
-    return {key: record for key, record in engine.scan(*EVERYTHING) if not is_tombstone(record)}
+    return {
+        key: record for key, record in engine.store.scan(*EVERYTHING) if not is_tombstone(record)
+    }
 
 
 @define
@@ -122,7 +124,7 @@ class Workload:
     def commit(self, engine: Engine, batch: WriteBatch) -> int | None:
         """Commit; None if refused."""
         try:
-            return engine.commit(batch)
+            return engine.store.commit(batch)
         except StorageError:
             return None
 

@@ -86,7 +86,7 @@ class Case:
                 offsets = {0: len(self.states) - 1}
                 for _ in range(self.rng.randint(1, 40)):
                     batch = self.make_batch()
-                    offsets[engine.commit(batch)] = len(self.states) - 1
+                    offsets[engine.store.commit(batch)] = len(self.states) - 1
                     if self.rng.random() < 0.3:
                         await engine.sync()
                     if self.rng.random() < 0.2:
@@ -94,7 +94,9 @@ class Case:
                 left = self.files.process_clone()
                 if self.end == "power failure":
                     left = self.files.crash_clone(self.rng, "torn")
-                durable = engine.synced_offset if self.end == "kill" else engine.log.marked_offset
+                durable = (
+                    engine.synced_offset if self.end == "kill" else engine.store.log.marked_offset
+                )
                 self.marked = max(count for end, count in offsets.items() if end <= durable)
         if self.end == "clean stop":
             left, self.marked = self.files.process_clone(), len(self.states) - 1
@@ -162,7 +164,7 @@ class Case:
         is_error = False
         for key in KEYS:
             try:
-                record = engine.get(key)
+                record = engine.store.get(key)
             except CorruptionError as error:
                 self.require_name(error)
                 is_error = True

@@ -69,13 +69,15 @@ class Case:
                 record = encode_string(self.version, b"%d" % self.version * self.rng.randrange(20))
                 batch.put(key, record)
                 self.expected[key] = record
-        self.engine.commit(batch)
+        self.engine.store.commit(batch)
 
     async def merge(self) -> None:
         """Flush what was written, and compact until nothing is due."""
-        if self.engine.log.spare is None:
-            self.engine.note_spare(self.engine.log.reserve(self.engine.log.spare_name()))
-        self.engine.seal()
+        if self.engine.store.log.spare is None:
+            self.engine.store.note_spare(
+                self.engine.store.log.reserve(self.engine.store.log.spare_name())
+            )
+        self.engine.store.seal()
         await self.engine.background_step()
         steps = 0
         while await self.engine._compactor.step():
@@ -111,7 +113,7 @@ class Case:
             return
         for key in KEYS:
             try:
-                found = self.engine.get(key)
+                found = self.engine.store.get(key)
             except CorruptionError as error:
                 assert error.name != table_name(number)
                 continue
@@ -123,7 +125,7 @@ class Case:
         """Read every key, and scan from some keys on."""
         for key in KEYS:
             try:
-                found = self.engine.get(key)
+                found = self.engine.store.get(key)
             except CorruptionError as error:
                 self.allow(error)
                 continue
@@ -134,7 +136,7 @@ class Case:
             wanted = [entry for entry in sorted(self.expected.items()) if entry[0] >= start]
             seen = []
             try:
-                for key, record in self.engine.scan(start, END):
+                for key, record in self.engine.store.scan(start, END):
                     if not is_tombstone(record):
                         seen.append((key, record))
             except CorruptionError as error:
@@ -149,7 +151,7 @@ class Case:
 
     def restart(self) -> None:
         """Open the directory again."""
-        self.engine.close()
+        self.engine.store.close()
         self.engine._table_set.close()
         assert self.engine._lock is not None
         self.engine._lock.release()

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from storage.durations import Durations
-from storage.statistics import COMPACTION_BUCKETS_S
+from storage.statistics import COMPACTION_BUCKETS_S, Durations
 
 
 def test_buckets_hold_what_is_at_most_their_bound() -> None:

@@ -52,7 +52,7 @@ def put(engine: Engine, number: int, version: int = 1, size: int = 100) -> int:
     """Commit one record under a key of its own."""
     batch = WriteBatch()
     batch.put(metadata_key(0, b"key:%d" % number), encode_string(version, b"v" * size))
-    return engine.commit(batch)
+    return engine.store.commit(batch)
 
 
 def refusal(engine: Engine) -> str:
@@ -62,7 +62,7 @@ def refusal(engine: Engine) -> str:
 
 def versions(engine: Engine) -> dict[bytes, int]:
     """Every key's version."""
-    return {key: version_of(record) for key, record in engine.scan(*EVERYTHING)}
+    return {key: version_of(record) for key, record in engine.store.scan(*EVERYTHING)}
 
 
 async def test_always_syncs_and_tells(autojump_clock: trio.testing.MockClock) -> None:
@@ -95,8 +95,8 @@ async def test_a_second_of_megabytes_was_kept_in_memory(
             put(engine, number, size=1000)
             await trio.testing.wait_all_tasks_blocked()
             waiting = engine.appended_offset - engine.synced_offset
-            assert waiting <= 2 * engine.options.segment_bytes
-            assert sum(map(len, engine.log.unsynced_payloads())) <= waiting
+            assert waiting <= 2 * engine.store.options.segment_bytes
+            assert sum(map(len, engine.store.log.unsynced_payloads())) <= waiting
         assert trio.current_time() < 1
 
 
@@ -128,7 +128,7 @@ async def test_segments_become_tables(autojump_clock: trio.testing.MockClock) ->
         assert statistics.flushes > 2
         assert sum(level.tables for level in statistics.levels) > 0
         assert {number % 150: number for number in range(300)} == {
-            number: version_of(engine.get(metadata_key(0, b"key:%d" % number)) or b"")
+            number: version_of(engine.store.get(metadata_key(0, b"key:%d" % number)) or b"")
             for number in range(150)
         }
         await engine.flush()
@@ -243,14 +243,14 @@ async def test_back_pressure_grows_with_waiting_flushes(
         fault = FailWhile(errno.EIO, lambda operation, name: name.startswith("table_"))
         files.on_call = fault
         number = 0
-        while len(engine.seals) < 6:
+        while len(engine.store.seals) < 6:
             put(engine, number, size=1000)
             number += 1
             await trio.testing.wait_all_tasks_blocked()
-        assert 0.0 < engine.delay_s() <= engine.options.background_delay_s_max
+        assert 0.0 < engine.delay_s() <= engine.store.options.background_delay_s_max
         fault.active = False
         await trio.sleep(30)
-        assert engine.seals == [] and engine.delay_s() == 0.0
+        assert engine.store.seals == [] and engine.delay_s() == 0.0
         assert number == len(versions(engine))
 
 

@@ -218,7 +218,7 @@ def check(engine: Engine, workload: Workload, where: str) -> Logs:
             if entry[4] == EntryKind.EFFECTS:
                 expected.update(decode_effects(entry))
                 assert log.counts[0].keys >= decode_counts(entry)[0].keys
-    assert dict(engine.scan(b"", b"\xff")) == expected, f"{where}: other records"
+    assert dict(engine.store.scan(b"", b"\xff")) == expected, f"{where}: other records"
     return state
 
 

@@ -48,9 +48,9 @@ def append(engine: Engine, group: int, value: bytes, key: bytes = KEYS[0], term:
 
 async def seal(engine: Engine) -> None:
     """Begin the next segment; the sealed memtable is not flushed yet."""
-    if engine.log.spare is None:
-        engine.note_spare(engine.log.reserve(engine.log.spare_name()))
-    assert engine.seal()
+    if engine.store.log.spare is None:
+        engine.store.note_spare(engine.store.log.reserve(engine.store.log.spare_name()))
+    assert engine.store.seal()
 
 
 async def test_an_entry_is_visible_when_it_is_applied() -> None:
@@ -61,17 +61,17 @@ async def test_an_entry_is_visible_when_it_is_applied() -> None:
     append(engine, 5, b"one")
     append(engine, 5, b"two")
     engine.groups.apply(log, 1)
-    assert engine.get(KEYS[0]) == encode_string(1, b"one")
+    assert engine.store.get(KEYS[0]) == encode_string(1, b"one")
     await seal(engine)
     await engine.background_step()
-    assert not engine.seals
-    assert dict(engine.scan(b"", b"\xff")) == {KEYS[0]: encode_string(1, b"one")}
+    assert not engine.store.seals
+    assert dict(engine.store.scan(b"", b"\xff")) == {KEYS[0]: encode_string(1, b"one")}
     engine = open_engine(files.process_clone())
     log = engine.groups.logs[5]
     assert (log.applied, log.last, log.counts) == (1, 2, {0: KeyCounts(0, 1, 0)})
-    assert engine.get(KEYS[0]) == encode_string(1, b"one")
+    assert engine.store.get(KEYS[0]) == encode_string(1, b"one")
     engine.groups.apply(log, 2)
-    assert engine.get(KEYS[0]) == encode_string(2, b"two")
+    assert engine.store.get(KEYS[0]) == encode_string(2, b"two")
 
 
 async def test_batches_and_entries_share_a_log() -> None:
@@ -83,12 +83,12 @@ async def test_batches_and_entries_share_a_log() -> None:
     engine.groups.apply(log, 1)
     batch = WriteBatch()
     batch.put(KEYS[1], encode_string(1, b""))
-    engine.commit(batch)
+    engine.store.commit(batch)
     for _ in range(2):
-        assert [key for key, _ in engine.scan(b"", b"\xff")] == [KEYS[0], KEYS[1]]
+        assert [key for key, _ in engine.store.scan(b"", b"\xff")] == [KEYS[0], KEYS[1]]
         await seal(engine)
         await engine.background_step()
-        assert [key for key, _ in engine.scan(b"", b"\xff")] == [KEYS[0], KEYS[1]]
+        assert [key for key, _ in engine.store.scan(b"", b"\xff")] == [KEYS[0], KEYS[1]]
         engine.groups.write_positions()
         engine = open_engine(files.process_clone())
 
@@ -166,7 +166,7 @@ async def test_log_tails_of_several_groups(
         engine.groups.write_positions()
         engine = open_engine(files.process_clone())
         logs = list(engine.groups.logs.values())
-    assert engine.log.last_number > 2
+    assert engine.store.log.last_number > 2
     wanted = dict.fromkeys(logs, 1)
     found: dict[int, list[int]] = {log.group: [] for log in logs}
     while wanted:
@@ -228,7 +228,7 @@ async def test_a_replaced_keyspace_is_dropped_when_that_is_in_the_manifest() -> 
     files = CrashableFileSystem()
     engine = open_engine(files)
     engine.live_keyspaces = lambda: frozenset((100,))
-    live = engine.live_keyspaces
+    live = engine._live_keyspaces
     log = engine.groups.create(5)
     append(engine, 5, b"one")
     engine.groups.apply(log, 1)

@@ -50,7 +50,7 @@ def live(engine: Engine, group: int) -> dict[bytes, bytes]:
     return {
         key: record
         for part in GROUPS[group]
-        for key, record in engine.scan(part.start, part.end)
+        for key, record in engine.store.scan(part.start, part.end)
         if not is_tombstone(record)
     }
 
@@ -81,11 +81,11 @@ async def install(engine: Engine, snapshot: PartitionSnapshot, contents: list[by
     """Write the files of a snapshot and exchange the old copy of group 2 for them."""
     received = await engine.snapshots.receive(snapshot)
     for table, content in zip(received.tables, contents, strict=True):
-        file = engine.files.create(table_name(table.number))
+        file = engine.store.files.create(table_name(table.number))
         file.append(content)
         file.sync()
         file.close()
-    engine.files.sync_dir()
+    engine.store.files.sync_dir()
     await engine.snapshots.install(engine.groups.logs[2], GROUPS[2], received)
 
 
@@ -101,7 +101,7 @@ def catch_up(source: Engine, target: Engine) -> None:
 async def make(engine: Engine) -> tuple[PartitionSnapshot, list[bytes]]:
     """Return a snapshot of group 2 and its files, which are removed."""
     snapshot = await engine.snapshots.make(2, GROUPS[2])
-    contents = [engine.files.read(table_name(table.number)) for table in snapshot.tables]
+    contents = [engine.store.files.read(table_name(table.number)) for table in snapshot.tables]
     await engine.snapshots.remove(snapshot)
     return snapshot, contents
 

@@ -164,7 +164,7 @@ def test_memory_was_estimated_without_the_event_loop() -> None:
         nonlocal rung
         rung += 1
 
-    store.on_attention = ring
+    store._on_change = ring
     with patch.object(
         Memtable, "reestimate", autospec=True, side_effect=Memtable.reestimate
     ) as new:

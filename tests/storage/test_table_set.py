@@ -7,7 +7,7 @@ import pytest
 from storage.errors import CorruptionError
 from storage.filenames import table_name
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
-from storage.manifest.state import ManifestState
+from storage.manifest.log import ManifestState
 from storage.options import TableOptions
 from storage.records import encode_string
 from storage.sstable.builder import TableBuilder

@@ -39,7 +39,7 @@ async def test_keys_go_without_being_asked_for(autojump_clock: object) -> None:
         assert keys_left(server) == 3
         await trio.sleep(0.4)
         assert keys_left(server) == 2
-        record = server.engine.get(
+        record = server.engine.store.get(
             metadata_key(server.node.keyspace.databases[0].keyspace_id, b"a")
         )
         assert record is not None

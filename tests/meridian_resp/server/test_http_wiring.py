@@ -127,7 +127,7 @@ async def test_a_node_whose_tables_cannot_be_read_called_itself_healthy(
             raise CorruptionError("table_0000000003.sst", 0, "a block's checksum does not match")
 
         client = LiveClient(server.io.connect())
-        monkeypatch.setattr(server.engine, "get", damaged)
+        monkeypatch.setattr(server.engine.store, "get", damaged)
         assert (await client.ask("GET a")).startswith(b"-ERR storage can't be read")
         assert b"meridian_read_failures:1\r\n" in await client.ask("INFO persistence")
         async with trio.open_nursery() as nursery:

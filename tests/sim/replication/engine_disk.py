@@ -78,13 +78,13 @@ class Values(Mapping[bytes, bytes]):
         self._group = group
 
     def __getitem__(self, key: bytes) -> bytes:
-        record = self._engine.get(_storage_key(self._group, key))
+        record = self._engine.store.get(_storage_key(self._group, key))
         if record is None:
             raise KeyError(key)
         return record[9:]
 
     def __iter__(self) -> Iterator[bytes]:
-        for key, _ in self._engine.scan(*slot_range(self._group)):
+        for key, _ in self._engine.store.scan(*slot_range(self._group)):
             yield key[_KEY.size : -2]
 
     def __len__(self) -> int:

@@ -42,14 +42,14 @@ def put(engine: Engine, *entries: tuple[bytes, bytes]) -> None:
     """Commit records without a sync."""
     batch = WriteBatch()
     batch.entries.extend(entries)
-    engine.commit(batch)
+    engine.store.commit(batch)
 
 
 def seal(engine: Engine) -> None:
     """Continue in a new segment."""
-    if engine.log.spare is None:
-        engine.note_spare(engine.log.reserve(engine.log.spare_name()))
-    assert engine.seal()
+    if engine.store.log.spare is None:
+        engine.store.note_spare(engine.store.log.reserve(engine.store.log.spare_name()))
+    assert engine.store.seal()
 
 
 async def test_two_tables_become_one() -> None:
@@ -61,7 +61,7 @@ async def test_two_tables_become_one() -> None:
     statistics = engine.statistics()
     assert [level.tables for level in statistics.levels] == [0, 1]
     assert (statistics.compactions, statistics.levels[1].entries) == (1, 1)
-    assert encode_string(2, b"") == engine.get(b"\x00\x01key")
+    assert encode_string(2, b"") == engine.store.get(b"\x00\x01key")
     assert sum(name.endswith(".sst") for name in files.names()) == 1
 
 
@@ -77,8 +77,8 @@ async def test_dead_keyspaces_go_and_expired_keys_are_reported() -> None:
     await flush(engine, (alive, encode_record(expired)), (dead, encode_string(8, b"")))
     await flush(engine, (alive, encode_record(expired)), (dead, encode_string(9, b"")))
     assert [(alive, 7)] == told
-    assert encode_record(expired) == engine.get(alive)
-    assert engine.get(dead) is None
+    assert encode_record(expired) == engine.store.get(alive)
+    assert engine.store.get(dead) is None
 
 
 async def test_keys_of_a_deleted_database_go_only_after_its_deletion_is_durable() -> None:
@@ -93,9 +93,9 @@ async def test_keys_of_a_deleted_database_go_only_after_its_deletion_is_durable(
     put(engine, deletion)
     engine.live_keyspaces = lambda: frozenset({1})
     await engine.background_step()
-    assert engine.get(keys[0][0]) is None
+    assert engine.store.get(keys[0][0]) is None
     found = open_engine(files.crash_clone(Random(1), "dropped"))
-    assert list(found.scan(b"", b"\xff" * 8)) == [deletion]
+    assert list(found.store.scan(b"", b"\xff" * 8)) == [deletion]
 
 
 async def test_failed_compaction_changes_nothing() -> None:
@@ -113,4 +113,4 @@ async def test_failed_compaction_changes_nothing() -> None:
     assert fault.failures > 0
     statistics = engine.statistics()
     assert (statistics.compaction_failures, statistics.levels[0].tables) == (1, 2)
-    assert len(list(engine.scan(b"", b"\xff"))) == 2
+    assert len(list(engine.store.scan(b"", b"\xff"))) == 2

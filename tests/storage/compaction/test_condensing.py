@@ -78,9 +78,9 @@ def overwrite(engine: Engine, version: int, *, puts: int = PUTS) -> None:
         batch = WriteBatch()
         for index in range(first, first + 100):
             batch.put(key_of(index % KEYS), encode_string(version + index, b"%d" % index))
-        engine.commit(batch)
-    engine.note_spare(engine.log.reserve(engine.log.spare_name()))
-    engine.seal()
+        engine.store.commit(batch)
+    engine.store.note_spare(engine.store.log.reserve(engine.store.log.spare_name()))
+    engine.store.seal()
 
 
 @asynccontextmanager
@@ -99,8 +99,8 @@ def assert_newest(engine: Engine, version: int, *, puts: int = PUTS) -> None:
     """Every key has its last record."""
     newest = {index % KEYS: index for index in range(puts)}
     for number, index in newest.items():
-        assert engine.get(key_of(number)) == encode_string(version + index, b"%d" % index)
-    assert len(list(engine.scan(b"", b"\xff"))) == KEYS
+        assert engine.store.get(key_of(number)) == encode_string(version + index, b"%d" % index)
+    assert len(list(engine.store.scan(b"", b"\xff"))) == KEYS
 
 
 class CrashAt:
@@ -128,7 +128,7 @@ async def test_a_flush_decoded_what_later_effects_had_overwritten() -> None:
     (job,) = recorder.jobs
     assert [segment.is_condensed for segment in job.segments] == [True]
     assert (job.segments[0].limit_offset or 0) < SEGMENT // 10
-    assert engine.seals == []
+    assert engine.store.seals == []
     assert engine.statistics().levels[0].entries == KEYS
     assert_newest(engine, 1)
     assert leftovers(files) == []
@@ -213,7 +213,7 @@ async def test_a_crash_in_the_middle_leaves_the_log(mode: str) -> None:
             again, _ = open_engine(found)
             assert_newest(again, 1)
             assert leftovers(found) == []
-            again.close()
+            again.store.close()
         else:
             assert crash_at > 10
             return
@@ -238,7 +238,7 @@ async def test_small_seals_rest_until_there_are_a_few(autojump_clock: object) ->
         await trio.testing.wait_all_tasks_blocked()
         assert len(recorder.jobs) == 2
         engine._flusher._resting_since -= REST_S_MAX  # type: ignore[operator] # it rests
-        engine._flusher.wakeup.ring()
+        engine.store.flush_wakeup.ring()
         await trio.testing.wait_all_tasks_blocked()
         assert len(recorder.jobs) == 3
     assert_newest(engine, 1 + (RESTING_MAX + 1) * PUTS)
@@ -248,7 +248,7 @@ async def test_on_a_full_disk_the_segments_that_could_go_rested(autojump_clock: 
     """What rests is flushed as soon as no segment can be reserved or writes are refused."""
     async with resting_engine() as (engine, recorder):
         assert recorder.jobs == []
-        engine.note_reserve_error(OSError(errno.ENOSPC, "no space"))
+        engine.store.note_reserve_error(OSError(errno.ENOSPC, "no space"))
         await trio.testing.wait_all_tasks_blocked()
         assert len(recorder.jobs) == 1
 
@@ -260,11 +260,11 @@ async def test_what_would_rest_hurried_the_flush_before_it() -> None:
     flusher = engine._flusher
     for number in range(2 * RESTING_MAX - 1):
         overwrite(engine, 1 + number * PUTS)
-    flusher._under_way = engine.seals[:RESTING_MAX]
+    flusher._under_way = engine.store.seals[:RESTING_MAX]
     flusher.count()
     assert flusher.waiting() == 1
     assert engine.delay_s() == 0.0
-    engine.seals[-1].memtable.puts = 0
+    engine.store.seals[-1].memtable.puts = 0
     flusher.count()
     assert flusher.waiting() == RESTING_MAX
     flusher._under_way = []
@@ -274,7 +274,7 @@ async def test_refused_writes_waited_for_a_gentle_flush() -> None:
     """With so much piled up that writes are refused the flush takes all of a core."""
     files = CrashableFileSystem()
     engine, recorder = open_engine(files)
-    for number in range(2 * engine.options.sealed_memtables_max + 1):
+    for number in range(2 * engine.store.options.sealed_memtables_max + 1):
         overwrite(engine, 1 + number * PUTS)
     assert engine.refusal is not None
     recorder.flush_shares.flush.clear()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from storage.compaction.execution import slices
 from storage.compaction.job import CompactionJob, FlushJob, InputTable, SegmentInput
+from storage.compaction.worker import slices
 from storage.records import WriteBatch, encode_string
 from tests.harness.segments import write_segment
 from tests.harness.tables import SMALL_BLOCKS, MemoryFiles

@@ -33,10 +33,10 @@ async def seal(engine: Engine, *entries: bytes | tuple[bytes, bytes]) -> None:
     for entry in entries:
         key, record = (entry, encode_string(1, b"")) if isinstance(entry, bytes) else entry
         batch.put(key, record)
-    engine.commit(batch)
-    if engine.log.spare is None:
-        engine.note_spare(engine.log.reserve(engine.log.spare_name()))
-    engine.seal()
+    engine.store.commit(batch)
+    if engine.store.log.spare is None:
+        engine.store.note_spare(engine.store.log.reserve(engine.store.log.spare_name()))
+    engine.store.seal()
 
 
 async def test_small_seals_are_flushed_together() -> None:
@@ -46,11 +46,11 @@ async def test_small_seals_are_flushed_together() -> None:
     await seal(engine, b"\x01a")
     await seal(engine, b"\x01b")
     await engine.background_step()
-    assert engine.seals == []
+    assert engine.store.seals == []
     level0 = engine.statistics().levels[0]
     assert (level0.tables, level0.entries) == (1, 2)
     assert {"segment_0000000001.wal", "segment_0000000002.wal"}.isdisjoint(files.names())
-    assert [key for key, _ in engine.scan(b"", b"\xff")] == [b"\x01a", b"\x01b"]
+    assert [key for key, _ in engine.store.scan(b"", b"\xff")] == [b"\x01a", b"\x01b"]
 
 
 async def test_system_records_do_not_depend_on_tables() -> None:
@@ -60,15 +60,15 @@ async def test_system_records_do_not_depend_on_tables() -> None:
     clock, counts = system_key("clock"), system_key("counts")
     for version in (1, 2):
         await seal(engine, (clock, encode_string(version, b"")))
-        assert engine.get(clock) == encode_string(version, b"")
+        assert engine.store.get(clock) == encode_string(version, b"")
         await engine.background_step()
-        assert engine.get(clock) == encode_string(version, b"")
+        assert engine.store.get(clock) == encode_string(version, b"")
     assert not [name for name in files.names() if name.startswith("table_")]
     await seal(engine, (counts, encode_string(3, b"")))
     for _ in range(2):
-        assert engine.get(clock) == encode_string(2, b"")
-        assert engine.get(counts) == encode_string(3, b"")
-        assert engine.get(system_key("keyspaces")) is None
+        assert engine.store.get(clock) == encode_string(2, b"")
+        assert engine.store.get(counts) == encode_string(3, b"")
+        assert engine.store.get(system_key("keyspaces")) is None
         engine = open_engine(files.process_clone())
 
 
@@ -80,12 +80,12 @@ async def test_failed_flush_keeps_everything() -> None:
     fault = FailWhile(errno.EIO, lambda operation, name: name.startswith("table_"))
     files.on_call = fault
     await engine.background_step()
-    assert 1 == engine.statistics().flush_failures == len(engine.seals)
+    assert 1 == engine.statistics().flush_failures == len(engine.store.seals)
     fault.active = False
     await engine.background_step()
     assert engine.statistics().flushes == 1
-    assert engine.seals == []
-    assert encode_string(1, b"") == engine.get(b"\x01a")
+    assert engine.store.seals == []
+    assert encode_string(1, b"") == engine.store.get(b"\x01a")
 
 
 async def test_the_more_seals_wait_the_more_of_a_core_a_flush_takes() -> None:
@@ -104,7 +104,7 @@ async def test_the_more_seals_wait_the_more_of_a_core_a_flush_takes() -> None:
         # Each as large as a segment, so that no two are flushed together.
         await seal(engine, bytes((1, number)) * 2000)
     assert told == [GENTLE_FLUSH_PERCENT, 40, WHOLE_PERCENT]
-    while engine.seals:
+    while engine.store.seals:
         await engine._flusher.flush_oldest()
     assert 15 <= told[3] <= 40
     assert told[-1] <= GENTLE_FLUSH_PERCENT
@@ -155,11 +155,11 @@ async def test_who_waited_for_a_seal_that_a_failed_sync_took_back(autojump_clock
         await trio.sleep(0.05)
         batch = WriteBatch()
         batch.put(b"\x01a", encode_string(1, b""))
-        engine.commit(batch)
+        engine.store.commit(batch)
         is_broken = True
         with trio.fail_after(60):
             await engine.flush()
         assert engine.statistics().sync_failures == 1
-        assert engine.seals == []
+        assert engine.store.seals == []
         assert engine.statistics().levels[0].entries == 1
         nursery.cancel_scope.cancel()

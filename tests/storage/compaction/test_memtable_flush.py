@@ -6,8 +6,8 @@ import errno
 
 import pytest
 
+from storage.compaction.flush import flush_memtables
 from storage.compaction.job import FlushJob, JobResult
-from storage.compaction.memtable_flush import flush_memtables
 from storage.filenames import table_name
 from storage.memtable import Memtable
 from storage.options import TableOptions

@@ -12,7 +12,7 @@ from storage.compaction.job import CompactionJob, JobResult
 from storage.compaction.picker import pick, scores
 from storage.keys import KeyRange
 from storage.manifest.edit import AddedTable, VersionEdit
-from storage.manifest.state import ManifestState
+from storage.manifest.log import ManifestState
 from storage.manifest.version import Version
 from storage.options import CompactionStrategy, StorageOptions
 from storage.sstable.metadata import TableMetadata

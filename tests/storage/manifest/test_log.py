@@ -15,6 +15,7 @@ from storage.filenames import CURRENT, manifest_name, segment_name, table_name
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
 from storage.manifest.log import (
     HEADER_BYTES,
+    ManifestState,
     decode_current,
     decode_header,
     encode_current,
@@ -22,7 +23,6 @@ from storage.manifest.log import (
     encode_record,
     open_manifest,
 )
-from storage.manifest.state import ManifestState
 from storage.os_files import OsFileSystem
 from storage.sstable.metadata import TableMetadata
 from storage.wal.durable_mark import encode_mark
@@ -334,7 +334,6 @@ def test_documented_example():
         size=300,
         smallest=b"a",
         largest=b"b",
-        end=b"b\x00",
         entries=2,
         oldest_version=7,
         newest_version=9,

@@ -12,7 +12,7 @@ from storage.manifest.edit import (
     decode_edit,
     encode_edit,
 )
-from storage.manifest.state import ManifestState
+from storage.manifest.log import ManifestState
 from storage.sstable.metadata import TableMetadata
 
 numbers = st.integers(0, 20)

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from storage.damage import KnownDamage
 from storage.errors import ClosedError, CorruptionError, FormatVersionError, StorageError
 from storage.filenames import table_name
 from storage.options import TableOptions
@@ -15,7 +14,7 @@ from storage.records import encode_string
 from storage.sstable.builder import TableBuilder
 from storage.sstable.cache import BlockCache
 from storage.sstable.format import decode_footer
-from storage.sstable.reader import Table
+from storage.sstable.reader import KnownDamage, Table
 from tests.harness.tables import MemoryFiles, build_table, entries_of_tables, short_keys
 
 table_options = st.builds(

@@ -127,7 +127,7 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
                 f"--accept-loss {DELETE_OLDER} or --accept-loss {KEEP_OLDER}"
             )
         await tables.accept_loss(number, keep_doubtful=options.accept_loss == KEEP_OLDER)
-        keys = recount(engine)
+        keys = recount(engine.store)
         return [
             Line(text, {"file": name, "lost": loss.records, "doubtful": doubtful}),
             Line(f"the loss was accepted; {keys} keys are left", {"keys": keys}),

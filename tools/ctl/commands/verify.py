@@ -17,8 +17,7 @@ from storage.entry_format import EntryKind, decode_effects, decode_header, decod
 from storage.errors import StorageError
 from storage.filenames import LOCK, FileKind, parse_name, table_name
 from storage.group_logs import has_entries
-from storage.manifest.log import open_manifest
-from storage.manifest.state import ManifestState
+from storage.manifest.log import ManifestState, open_manifest
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 from storage.wal.log_state import log_state

@@ -81,7 +81,7 @@ async def fill(directory: Path) -> None:
                 batch.put(KEYS[number], encode_string(version, b"v%d" % version))
             if version == 2:
                 batch.put(KEYS[0], encode_tombstone(version))
-            engine.commit(batch)
+            engine.store.commit(batch)
             await engine.flush()
         nursery.cancel_scope.cancel()
 
@@ -90,7 +90,7 @@ async def values(directory: Path) -> list[bytes | None]:
     """The payload of each key, None for those that do not exist."""
     engine = Engine(StorageOptions(str(directory), workers=0))
     async with engine.maintenance():
-        records = [engine.get(key) for key in KEYS]
+        records = [engine.store.get(key) for key in KEYS]
     return [None if record is None or is_tombstone(record) else record[9:] for record in records]
 
 
