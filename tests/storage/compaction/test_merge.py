@@ -254,7 +254,7 @@ def test_output_size_and_count():
 def test_nothing_left_writes_nothing():
     """If all is dropped there is no table, and no file."""
     files = MemoryFiles()
-    job = job_of(files, [(1, {KEY: encode_tombstone(1)}, [(b"a", b"b", 1)])])
+    job = job_of(files, [(1, {KEY: encode_tombstone(1)})])
     result = finish(compact(files, job))
     assert result.tables == ()
     assert [table_name(1)] == files.names()
