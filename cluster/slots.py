@@ -16,7 +16,7 @@ from msgspec import Meta
 from cluster.encoding import Value
 from storage.keys import SLOT_COUNT, hash_tag, slot_of
 
-__all__ = ["SLOT_COUNT", "SlotSet", "hash_tag", "slot_of"]
+__all__ = ["ALL_SLOTS", "SLOT_COUNT", "SlotSet", "hash_tag", "slot_of"]
 
 
 Slot = Annotated[int, Meta(ge=0, lt=SLOT_COUNT)]
@@ -57,6 +57,17 @@ class SlotSet(Value, frozen=True):
         return SlotSet(tuple(ranges))
 
     @staticmethod
+    def union(sets: Iterable[SlotSet]) -> SlotSet:
+        """Return the slots that are in any of the sets."""
+        ranges: list[tuple[int, int]] = []
+        for first, last in sorted(span for slots in sets for span in slots.ranges):
+            if ranges and first <= ranges[-1][1] + 1:
+                ranges[-1] = (ranges[-1][0], max(last, ranges[-1][1]))
+            else:
+                ranges.append((first, last))
+        return SlotSet(tuple(ranges))
+
+    @staticmethod
     def span(first: int, last: int) -> SlotSet:
         """Return the slots from `first` to `last`, both included."""
         assert 0 <= first <= last < SLOT_COUNT, (first, last)
@@ -86,7 +97,7 @@ class SlotSet(Value, frozen=True):
         return any(first <= slot <= last for first, last in self.ranges)
 
     def __or__(self, other: SlotSet) -> SlotSet:
-        return SlotSet.of((*self, *other))
+        return SlotSet.union((self, other))
 
     def __and__(self, other: SlotSet) -> SlotSet:
         # Ranges against ranges: most pairs of partitions have nothing in common.
@@ -101,16 +112,24 @@ class SlotSet(Value, frozen=True):
         return SlotSet(tuple(common))
 
     def __sub__(self, other: SlotSet) -> SlotSet:
-        gone = set(other)
-        return SlotSet.of(slot for slot in self if slot not in gone)
+        starts = [0, *(last + 1 for _, last in other.ranges)]
+        ends = [*(first - 1 for first, _ in other.ranges), SLOT_COUNT - 1]
+        gaps = zip(starts, ends, strict=True)
+        return self & SlotSet(tuple((first, last) for first, last in gaps if first <= last))
 
     def __str__(self) -> str:
         return " ".join(
             str(first) if first == last else f"{first}-{last}" for first, last in self.ranges
         )
 
-    def halves(self) -> tuple[SlotSet, SlotSet]:
-        """Return the lower and the upper half; the lower one is greater by one when odd."""
+    def pieces(self, count: int) -> list[SlotSet]:
+        """Divide the slots, in order, into `count` nearly equal sets; never into empty ones."""
         slots = list(self)
-        middle = (len(slots) + 1) // 2
-        return SlotSet.of(slots[:middle]), SlotSet.of(slots[middle:])
+        count = min(count, len(slots))
+        return [
+            SlotSet.of(slots[piece * len(slots) // count : (piece + 1) * len(slots) // count])
+            for piece in range(count)
+        ]
+
+
+ALL_SLOTS = SlotSet.span(0, SLOT_COUNT - 1)

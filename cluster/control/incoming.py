@@ -8,8 +8,8 @@ from cluster.bootstrap.events import BirthMessage
 from cluster.control.inputs import DatagramReceived, MessageReceived
 from cluster.control.other_clusters import OtherClusters
 from cluster.control.parts import Parts
-from cluster.control.proposals import Proposals
 from cluster.control.recovery import Recovery
+from cluster.control.reporting import Reporting
 from cluster.control.starts import Starts
 from cluster.encoding import EncodingError, decode
 from cluster.identity import Endpoint, NodeId
@@ -34,7 +34,7 @@ from cluster.transport import messages as wire
 _OF_MEMBERS = (
     wire.RaftMessage,
     wire.ProposalRequest,
-    wire.SlotKeysRequest,
+    wire.ReportRequest,
 )
 
 
@@ -50,14 +50,14 @@ class Incoming:
         self,
         parts: Parts,
         starts: Starts,
-        proposals: Proposals,
+        reporting: Reporting,
         *,
         others: OtherClusters,
         recovery: Recovery,
     ) -> None:
         self._parts = parts
         self._starts = starts
-        self._proposals = proposals
+        self._reporting = reporting
         self._others = others
         self._recovery = recovery
 
@@ -91,8 +91,8 @@ class Incoming:
                 | wire.ProposalReply()
             ):
                 parts.log.handle(log_events.MessageReceived(node, endpoint, message), parts.now)
-            case wire.SlotKeysRequest() | wire.SlotKeysReply():
-                self._proposals.receive(node, endpoint, message)
+            case wire.ReportRequest() | wire.ReportReply():
+                self._reporting.receive(node, endpoint, message)
             case wire.NodeStateRequest():
                 self._others.state_requested(endpoint, message)
             case wire.NodeStateReply():

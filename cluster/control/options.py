@@ -26,10 +26,9 @@ class ControlOptions:
             (yes or no) comes first.
         rebalance_settle_s: members and map must not have changed for so long before that.
         rebalance_interval_s: how often a leader looks whether something can be moved on.
-        transitions_max: moves of partitions that are open at once in the whole cluster.
-        inquiry_timeout_s: a question for keys that is not answered by then has failed.
-        write_hold_s: leaders that were found empty, and hear nothing more about it for so long,
-            have the matter settled.
+        moves_max: moves of partitions that are open at once in the whole cluster.
+        inquiry_timeout_s: how long a recovery waits for the replies of other members.
+        partition_bytes_max: larger partitions are split.
         removal_quarantine_s: the id of a removed node is refused by gossip for so long.
         journal_rewrite_bytes: the journal is written anew when it has grown by so much.
         dispute_s: a node serves nothing for so long while it may be the second one with its id.
@@ -49,9 +48,9 @@ class ControlOptions:
     is_auto_rebalance: bool = True
     rebalance_settle_s: float = 5.0
     rebalance_interval_s: float = 1.0
-    transitions_max: int = 32
+    moves_max: int = 32
     inquiry_timeout_s: float = 3.0
-    write_hold_s: float = 10.0
+    partition_bytes_max: int = 4 << 30
     removal_quarantine_s: float = 24 * 3600.0
     journal_rewrite_bytes: int = 4 << 20
     dispute_s: float = 10.0
@@ -69,13 +68,12 @@ class ControlOptions:
         self.swim.validate()
         self.bootstrap.validate()
         self.metadata.validate()
-        hold_s = self.metadata.proposal_deadline_s + self.inquiry_timeout_s
         for name, is_right, allowed in (
             ("rebalance_settle_s", self.rebalance_settle_s >= 0, "at least 0"),
             ("rebalance_interval_s", self.rebalance_interval_s > 0, "more than 0"),
-            ("transitions_max", self.transitions_max >= 1, "at least 1"),
+            ("moves_max", self.moves_max >= 1, "at least 1"),
             ("inquiry_timeout_s", self.inquiry_timeout_s > 0, "more than 0"),
-            ("write_hold_s", self.write_hold_s > hold_s, f"more than {hold_s}"),
+            ("partition_bytes_max", self.partition_bytes_max >= 1, "at least 1"),
             ("removal_quarantine_s", self.removal_quarantine_s > 0, "more than 0"),
             ("journal_rewrite_bytes", self.journal_rewrite_bytes >= 1000, "at least 1000"),
             ("confirm_s", self.confirm_s > 0, "more than 0"),

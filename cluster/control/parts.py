@@ -72,6 +72,8 @@ class Parts:
     is_retired: bool = False
     #: Another process may have this node's id: it serves nothing (see `duplicates`).
     is_disputed: bool = False
+    #: CLUSTER RESET found no keys, and none may be added until it has finished.
+    is_resetting: bool = False
     #: When this start looks again whether the cluster knows it; it serves nothing until then.
     confirm_at: float | None = None
     #: The node that was here was removed or reset: make no contact until it is invited.
@@ -84,7 +86,7 @@ class Parts:
     @property
     def is_withheld(self) -> bool:
         """Whether this process must not serve now, although it has a map."""
-        return self.is_disputed or self.confirm_at is not None
+        return self.is_disputed or self.is_resetting or self.confirm_at is not None
 
     def show_map(self) -> None:
         """Let the server route by the map, unless this process must not serve now."""

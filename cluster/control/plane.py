@@ -29,7 +29,6 @@ from cluster.control.belonging import Belonging
 from cluster.control.data_port import DataPort
 from cluster.control.duplicates import Duplicates
 from cluster.control.heartbeats import HEARTBEAT, PhiReading
-from cluster.control.holds import Holds
 from cluster.control.incoming import Incoming
 from cluster.control.options import ControlOptions
 from cluster.control.other_clusters import OtherClusters
@@ -37,6 +36,7 @@ from cluster.control.parts import make_parts
 from cluster.control.proposals import Proposals
 from cluster.control.rebalancing import Rebalancing
 from cluster.control.recovery import Recovery
+from cluster.control.reporting import Reporting
 from cluster.control.starts import Starts
 from cluster.control.statistics import ControlStatistics
 from cluster.control.unformed import ask_unformed
@@ -91,12 +91,12 @@ class ControlPlane:
         self._starts = Starts(parts, identity.generation, recovered)
         self._belonging = Belonging(parts, self._starts)
         self._others = OtherClusters(parts)
-        self._holds = Holds(parts, recovered, now)
-        self._proposals = Proposals(parts, self._holds)
-        self._rebalancing = Rebalancing(parts, self._proposals, now)
+        self._reporting = Reporting(parts)
+        self._proposals = Proposals(parts)
+        self._rebalancing = Rebalancing(parts, self._proposals, self._reporting, now)
         self._recovery = Recovery(parts, self._belonging, self._proposals)
         self._incoming = Incoming(
-            parts, self._starts, self._proposals, others=self._others, recovery=self._recovery
+            parts, self._starts, self._reporting, others=self._others, recovery=self._recovery
         )
         self._leave_tokens: list[int] = []
         self._is_spread_wanted = True
@@ -164,11 +164,10 @@ class ControlPlane:
             parts.bootstrap.deadline(),
             parts.log.deadline(),
             parts.heartbeats.deadline(),
-            self._proposals.deadline(),
             self._rebalancing.deadline(),
             self._others.deadline(),
             self._recovery.deadline(),
-            self._holds.deadline(),
+            self._reporting.deadline(),
             self._duplicates.deadline(),
             self._starts.deadline(),
             self._check_data_at,
@@ -195,8 +194,7 @@ class ControlPlane:
         self._starts.on_deadline(now)
         self._others.on_deadline(now)
         self._recovery.on_deadline(now)
-        self._holds.on_deadline(now, self._proposals)
-        self._proposals.on_deadline(now)
+        self._reporting.on_deadline(now)
         self._rebalancing.on_deadline(now)
         self._drain()
 
@@ -281,8 +279,8 @@ class ControlPlane:
             cluster=parts.bootstrap.cluster,
             map_epoch=0 if parts.map is None else parts.map.epoch,
             swim=parts.swim.statistics(),
-            open_transitions=self._rebalancing.open_transitions(),
-            waiting_for=dict(self._rebalancing.waiting_for),
+            open_moves=0 if parts.map is None else len(parts.map.moves()),
+            reports=self._reporting.reports,
             counts={**parts.counts, **parts.refusals.counts()},
         )
 
@@ -318,8 +316,10 @@ class ControlPlane:
                 self._recovery.reset(token)
             case requests.ShowLoss() | requests.AcceptLoss() if parts.map is not None:
                 self._recovery.ask(token, request)
-            case requests.CommitPlan(at_epoch) if parts.map is not None:
-                self._rebalancing.commit(token, at_epoch)
+            case requests.CollectReports():
+                self._reporting.collect(token)
+            case requests.CommitPlan() if parts.map is not None:
+                self._rebalancing.commit(token, request)
             case _ if parts.map is not None:
                 self._proposals.ask(token, request)
             case _:
@@ -362,7 +362,7 @@ class ControlPlane:
             if self._is_spread_wanted:
                 self._spread_members()
         if not parts.is_retired and parts.saves.is_rewrite_wanted:
-            own = (*self._starts.records(), *self._belonging.records(), *self._holds.records())
+            own = (*self._starts.records(), *self._belonging.records())
             records = (
                 *parts.bootstrap.compacted(),
                 *parts.log.records(),
@@ -377,7 +377,6 @@ class ControlPlane:
         members = tuple(parts.swim.members())
         parts.bootstrap.handle(birth_events.MembersChanged(members), parts.now)
         parts.log.handle(log_events.Members(members), parts.now)
-        self._rebalancing.members_changed(parts.now)
         peers: set[NodeId] = set()
         if parts.map is not None:
             for partition in parts.map.partitions_with(parts.own_id):
@@ -424,9 +423,6 @@ class ControlPlane:
             text = "is back"
         else:
             text = "has left" if member.status is MemberStatus.LEFT else "is dead"
-            led = 0 if parts.map is None else len(parts.map.partitions_led_by(member.node))
-            if led:
-                text += f"; the {led} partitions that it leads are not served"
         parts.notice(logging.WARNING, f"Node {member.node} at {member.endpoint} {text}")
 
     def _act_on_birth(self, duty: birth_events.Output) -> None:
@@ -445,7 +441,6 @@ class ControlPlane:
             case birth_events.Adopt(cluster):
                 self._is_spread_wanted = True
                 self._belonging.adopt(cluster)
-                self._holds.map_changed()
             case birth_events.Contact(endpoints):
                 parts.swim.handle(swim_events.Join(endpoints), parts.now)
             case birth_events.Notice(level, text):
@@ -462,7 +457,6 @@ class ControlPlane:
                 if newer is not None:
                     self._is_spread_wanted = True
                     self._belonging.take_map(newer)
-                    self._holds.map_changed()
                     self._rebalancing.map_changed(parts.now)
             case log_events.Formed():
                 pass  # the map that comes with it says it too

@@ -1,195 +1,171 @@
-"""Plans into proposals: moves that stand in the map are carried on, and plans are committed.
+"""Proposes the changes of placement that need no operator.
 
-The leader of the metadata log does it, once in a while; what it needs to know is the map and the
-answers of those who were asked for keys, so the next leader goes on where this one stopped. With
-`auto-rebalance` a plan is committed by itself, when members and map have not changed for a while:
-a node that comes back within that time costs nothing.
-
-A committed plan is a row of commands that were planned for the map of one epoch. They are proposed
-one after the other, and the first that is rejected ends the row: the map has moved on, and the
-next plan starts from there.
+The leader of the metadata log starts queued moves, applies wanted owners and removes
+decommissioned members. With `auto-rebalance` it also commits plans, after the members have been
+stable for a while. Every node proposes to split the oversized partitions that it leads.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 
 from cluster.control import requests as r
-from cluster.control.asking import Counted
 from cluster.control.parts import Parts
-from cluster.control.proposals import NOT_LED, UNKNOWN_TEXT, Proposals
+from cluster.control.proposals import Proposals
+from cluster.control.reporting import Reporting
 from cluster.identity import NodeId
-from cluster.metadata.commands import AdvanceTransition, AdvanceTransitions, MapCommand
-from cluster.metadata.values import ClusterMap, CommandResult
-from cluster.placement.cluster_plan import ClusterPlan
-from cluster.placement.planning import live_members, make_cluster_plan
-from cluster.placement.steps import CountWanted, KeyReport, StepLimits, next_steps
+from cluster.metadata import commands
+from cluster.metadata.partition_changes import apply_wanted_owners, splittable
+from cluster.metadata.values import ClusterMap, CommandResult, MemberState
+from cluster.placement.planning import live_members, make_cluster_plan, moves_to_start, replacement
 
-#: Setting of the whole cluster, `yes` or `no`; without it each leader's own option counts.
+#: Cluster-wide setting, `yes` or `no`; overrides the option of the node.
 AUTO_REBALANCE = "auto-rebalance"
-
-OnEnd = Callable[[CommandResult | None, str], None]
+#: `redis-cli --cluster reshard` moves one slot per command. Waiting for a pause of this length
+#: gives one split per partition instead of one per slot.
+OWNERS_SETTLE_S = 1.0
+SIZE_CHECK_S = 10.0
 
 
 class Rebalancing:
-    """Carries moves on while this node leads the metadata log, and commits plans."""
+    """Has at most one proposal in flight, so that each decision sees the result of the last."""
 
-    def __init__(self, parts: Parts, proposals: Proposals, now: float) -> None:
+    def __init__(
+        self, parts: Parts, proposals: Proposals, reporting: Reporting, now: float
+    ) -> None:
         self._parts = parts
         self._proposals = proposals
-        self._look_at = now + parts.options.rebalance_interval_s
-        self._changed_at = now
-        self._reports: dict[int, KeyReport] = {}
-        self._asked: set[int] = set()
-        #: Commands that were proposed and not answered yet; nothing more is decided meanwhile.
-        self._under_way = 0
-        self._planned_for: tuple[int, frozenset[NodeId]] | None = None
-        self.waiting_for: dict[int, str] = {}
-
-    def open_transitions(self) -> int:
-        """Return how many moves stand in the map."""
-        held = self._parts.map
-        if held is None:
-            return 0
-        return sum(partition.transition is not None for partition in held.partitions.values())
-
-    def members_changed(self, now: float) -> None:
-        """Somebody came, went or changed."""
-        self._changed_at = now
+        self._reporting = reporting
+        self._check_at = now + parts.options.rebalance_interval_s
+        self._size_check_at = now + SIZE_CHECK_S
+        self._members = _Stability()
+        self._owners = _Stability()
+        self._is_proposing = False
+        #: Epoch and live members for which there was nothing to do.
+        self._idle_for: tuple[int, frozenset[NodeId]] | None = None
+        #: `_members.since` at the last plan.
+        self._planned_for: float | None = None
 
     def map_changed(self, now: float) -> None:
-        """There is a newer map: look at it soon."""
-        self._changed_at = now
-        self._look_at = now
+        self._check_at = now
 
-    def deadline(self) -> float | None:
-        """When `on_deadline` wants to be called."""
-        return self._look_at if self._parts.log.is_leader else None
+    def deadline(self) -> float:
+        if self._parts.log.is_leader:
+            return min(self._check_at, self._size_check_at)
+        return self._size_check_at
 
     def on_deadline(self, now: float) -> None:
-        """Look whether something can be moved on, if this node leads."""
         parts = self._parts
-        if not parts.log.is_leader or now < self._look_at:
-            return
-        self._look_at = now + parts.options.rebalance_interval_s
-        if parts.map is None or self._under_way:
-            return
-        is_still = not self._carry_on(parts.map)
-        if is_still and self._is_plan_due(parts.map, now):
-            self._plan_unasked(parts.map)
+        if now >= self._size_check_at:
+            self._size_check_at = now + SIZE_CHECK_S
+            if parts.map is not None and not self._is_proposing:
+                self._propose(self._size_split(parts.map))
+        if parts.log.is_leader and now >= self._check_at:
+            self._check_at = now + parts.options.rebalance_interval_s
+            if parts.map is not None and not self._is_proposing:
+                self._propose(self._next_command(parts.map, now))
 
-    def commit(self, token: int, at_epoch: int) -> None:
-        """Commit the plan for the map of this epoch, because somebody wants it."""
-        parts, held = self._parts, self._parts.map
-        assert held is not None
-        if held.epoch != at_epoch:
+    def commit(self, token: int, request: r.CommitPlan) -> None:
+        """Commit the plan that an operator has seen."""
+        parts, current = self._parts, self._parts.map
+        assert current is not None
+        if current.epoch != request.at_epoch:
             text = (
-                f"ERR the map has moved on from epoch {at_epoch} to {held.epoch}; "
+                f"ERR the map has moved on from epoch {request.at_epoch} to {current.epoch}; "
                 "look at the plan again (meridian-ctl plan)"
             )
             parts.answer(token, r.RequestRefused(text))
             return
-        plan = make_cluster_plan(held, self._live())
+        live = live_members(current, parts.swim.members())
+        plan = make_cluster_plan(current, live, away_from=request.away_from)
         if plan.is_empty:
-            parts.answer(token, r.Done("there is nothing to do", held.epoch))
-            return
+            parts.answer(token, r.Done("there is nothing to do", current.epoch))
+        else:
+            self._proposals.propose_for(token, plan.command)
 
-        def on_end(result: CommandResult | None, reason: str) -> None:
-            parts.answer(token, _answer(plan, result, reason))
-
-        self._propose_row(plan.commands, on_end)
-
-    def _carry_on(self, held: ClusterMap) -> bool:
-        """Propose the next steps of moves, if any, and ask for the keys that others wait for."""
-        self._reports = {n: found for n, found in self._reports.items() if n in held.partitions}
-        limits = StepLimits(self._parts.options.transitions_max)
-        steps = next_steps(held, self._reports, limits)
-        self.waiting_for = dict(steps.waits)
-        for command in _together(steps.commands):
-            self._under_way += 1
-            self._proposals.propose(command, self._proposed)
-        for wanted in steps.counts:
-            self._count(wanted)
-        return bool(steps.commands)
-
-    def _proposed(self, result: CommandResult | None, reason: str) -> None:
-        self._under_way -= 1
-
-    def _count(self, wanted: CountWanted) -> None:
-        held = self._parts.map
-        if wanted.partition in self._asked or held is None:
-            return
-        self._asked.add(wanted.partition)
-        on_keys = partial(self._counted, wanted)
-        self._proposals.count_keys(wanted.slots, on_keys)
-
-    def _counted(self, wanted: CountWanted, counted: Mapping[NodeId, Counted] | None) -> None:
-        self._asked.discard(wanted.partition)
-        if counted is None or wanted.node not in counted:
-            return
-        found = counted[wanted.node]
-        if found.keys == NOT_LED:
-            return
-        # The epoch of who counted, not ours: a leader that lags behind may still take new keys.
-        self._reports[wanted.partition] = KeyReport(found.keys, found.epoch, wanted.node)
-        if not found.keys:
-            self._look_at = self._parts.now
-
-    def _is_plan_due(self, held: ClusterMap, now: float) -> bool:
-        """Whether a plan is to be made unasked: nothing has changed for the settling time."""
+    def _next_command(self, current: ClusterMap, now: float) -> commands.MapCommand | None:
         options = self._parts.options
-        chosen = held.settings.get(AUTO_REBALANCE)
-        is_wanted = options.is_auto_rebalance if chosen is None else chosen == "yes"
-        is_calm = now - self._changed_at >= options.rebalance_settle_s
-        return is_wanted and is_calm and self._planned_for != (held.epoch, self._live())
+        live = live_members(current, self._parts.swim.members())
+        members_stable_s = self._members.observe((current.members, live), now)
+        owners_stable_s = self._owners.observe(current.wanted_owners, now)
+        if removal := self._removal(current, live):
+            return removal
+        if self._idle_for == (current.epoch, live):
+            return None
+        if numbers := moves_to_start(current, live, options.moves_max):
+            return commands.StartMoves(numbers)
+        if current.wanted_owners:
+            if owners_stable_s < OWNERS_SETTLE_S:
+                return None
+            if apply_wanted_owners(current, commands.ApplyWantedOwners()) != current:
+                return commands.ApplyWantedOwners()
+        if members_stable_s < options.rebalance_settle_s:
+            return None
+        self._idle_for = (current.epoch, live)
+        chosen = current.settings.get(AUTO_REBALANCE)
+        is_automatic = options.is_auto_rebalance if chosen is None else chosen == "yes"
+        return self._plan(current, live) if is_automatic else None
 
-    def _plan_unasked(self, held: ClusterMap) -> None:
-        plan = make_cluster_plan(held, self._live())
-        self._planned_for = (held.epoch, self._live())
+    def _plan(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
+        if swap := replacement(current, live):
+            text = f"Node {swap.new} replaces the dead node {swap.old}, whose address it has"
+            self._parts.notice(logging.WARNING, text)
+            return swap
+        # Each finished move makes a new map, and planning for all of them would be wasted.
+        if current.moves() and self._planned_for == self._members.since:
+            return None
+        self._planned_for = self._members.since
+        plan = make_cluster_plan(current, live)
         if plan.is_empty:
-            return
-        self._parts.notice(
-            logging.INFO,
-            f"Committing a plan: {len(plan.changes)} partitions change, "
-            f"{plan.moved_replicas} replicas move, {len(plan.splits)} partitions split",
-        )
-        self._propose_row(plan.commands, lambda result, reason: None)
+            return None
+        self._parts.notice(logging.INFO, f"Rebalancing: {plan}")
+        return plan.command
 
-    def _propose_row(self, commands: Sequence[MapCommand], on_end: OnEnd) -> None:
-        """Propose these commands one after the other; the first that fails ends the row."""
-        rest = deque(commands)
-        self._under_way += 1
+    def _removal(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
+        """Find a decommissioned member without replicas.
 
-        def go_on(result: CommandResult | None, reason: str) -> None:
-            if rest and result is not None and result.is_applied:
-                self._proposals.propose(rest.popleft(), go_on)
-                return
-            self._under_way -= 1
-            on_end(result, reason)
+        A live one must confirm that. After a cancelled move it may be a voter that its group has
+        not reported yet.
+        """
+        for node, member in current.members.items():
+            if member.state is not MemberState.LEAVING or current.partitions_with(node):
+                continue
+            is_recent = self._reporting.epoch == current.epoch
+            report = self._reporting.reports.get(node) if is_recent else None
+            if node in live and (report is None or report.copies):
+                self._reporting.collect()
+            elif len(current.members) > 1:
+                return commands.RemoveMember(node)
+        return None
 
-        self._proposals.propose(rest.popleft(), go_on)
+    def _size_split(self, current: ClusterMap) -> commands.MapCommand | None:
+        limit = self._parts.options.partition_bytes_max
+        large = {p.number for p in self._parts.data.report().partitions if p.size_bytes > limit}
+        numbers = sorted(large & splittable(current)) if large else []
+        if not numbers:
+            return None
+        self._parts.notice(logging.INFO, f"Splitting partitions {numbers}: over {limit} bytes")
+        return commands.SplitPartitions(tuple(numbers), current.epoch)
 
-    def _live(self) -> frozenset[NodeId]:
-        held = self._parts.map
-        return frozenset() if held is None else live_members(held, self._parts.swim.members())
+    def _propose(self, command: commands.MapCommand | None) -> None:
+        if command is not None:
+            self._is_proposing = True
+            self._proposals.propose(command, self._on_result)
+
+    def _on_result(self, result: CommandResult | None, reason: str) -> None:
+        self._is_proposing = False
+        if result is None or not result.is_applied:
+            self._idle_for = self._planned_for = None
 
 
-def _together(commands: Sequence[MapCommand]) -> list[MapCommand]:
-    """Put all steps forward into one command: one commit, and one new map for everybody."""
-    moves = tuple(c for c in commands if isinstance(c, AdvanceTransition))
-    if len(moves) < 2:
-        return list(commands)
-    rest = [command for command in commands if not isinstance(command, AdvanceTransition)]
-    return [AdvanceTransitions(moves), *rest]
+class _Stability:
+    """Measures how long a value has been the same."""
 
+    def __init__(self) -> None:
+        self._value: object = None
+        self.since = 0.0
 
-def _answer(plan: ClusterPlan, result: CommandResult | None, reason: str) -> r.Answer:
-    if result is None:
-        return r.RequestRefused(UNKNOWN_TEXT.format(reason=reason), is_unknown=True)
-    if not result.is_applied:
-        return r.RequestRefused(f"ERR {result.text}")
-    text = f"{len(plan.changes)} partitions change, {plan.moved_replicas} replicas move"
-    return r.Done(text, result.epoch)
+    def observe(self, value: object, now: float) -> float:
+        if value != self._value:
+            self._value, self.since = value, now
+        return now - self.since

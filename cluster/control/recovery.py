@@ -25,27 +25,23 @@ on too, with the same cluster id, terms and epochs.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
-from functools import partial
 
 from attrs import define, evolve, field
 from msgspec.structs import replace
 
 from cluster.bootstrap.records import cluster_record
 from cluster.control import requests as r
-from cluster.control.asking import Counted
 from cluster.control.belonging import Belonging
 from cluster.control.parts import Parts
-from cluster.control.proposals import Proposals, refusal_of
+from cluster.control.proposals import Proposals
 from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.journal.records import Record, RecordKind
 from cluster.metadata import commands
 from cluster.metadata.group import first_durable
-from cluster.metadata.loss import partitions_lost_with
+from cluster.metadata.loss import describe_loss
 from cluster.metadata.records import RecoveredMetadata, compacted
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import ClusterMap, CommandResult, Predecessor
-from cluster.slots import SLOT_COUNT
 from cluster.transport.messages import ClusterRecovered, NodeStateReply, NodeStateRequest
 
 _REPEAT_S = 0.5
@@ -96,8 +92,8 @@ class Recovery:
     def reset(self, token: int) -> None:
         """Leave the cluster without a loss, and start again as another node.
 
-        The others take the places of this node, which takes no new keys from now on. A node that
-        cannot tell them leaves too: an empty one is as good as lost to them.
+        The node has no keys, and serves no requests from now on. So it also leaves
+        if it cannot reach them.
         """
         parts = self._parts
         if parts.data.key_count():
@@ -106,17 +102,12 @@ class Recovery:
             self._belonging.resets.add(token)
             self._belonging.retire("it was reset")
         else:
-            assert parts.view is not None
-            counted = partial(self._leave, token)
-            self._proposals.count_keys(parts.view.ranges_of(parts.own_id), counted, is_hold=True)
+            self._leave(token, parts.map.epoch)
 
-    def _leave(self, token: int, counted: Mapping[NodeId, Counted] | None) -> None:
-        parts, held = self._parts, self._parts.map
-        refusal = refusal_of(counted)
-        if refusal is not None or counted is None or held is None:
-            parts.answer(token, r.RequestRefused(refusal or RESET_WITH_KEYS_TEXT))
-            return
-        at_epoch = min((found.epoch for found in counted.values()), default=held.epoch)
+    def _leave(self, token: int, at_epoch: int) -> None:
+        parts = self._parts
+        parts.is_resetting = True
+        parts.show_map()
 
         def on_result(result: CommandResult | None, reason: str) -> None:
             refusal = None if result is None or result.is_applied else f"ERR {result.text}"
@@ -126,6 +117,8 @@ class Recovery:
                 self._belonging.retire("it was reset")
             else:
                 self._belonging.resets.discard(token)
+                parts.is_resetting = bool(self._belonging.resets)
+                parts.show_map()
                 parts.answer(token, r.RequestRefused(refusal))
 
         self._belonging.resets.add(token)
@@ -240,19 +233,8 @@ class Recovery:
     def _describe(self, survey: Survey, held: ClusterMap, *, has_leader: bool) -> str:
         """Say what an operator must know before accepting the loss."""
         nodes = survey.request.nodes
-        lost = partitions_lost_with(held, nodes)
-        slots = sum(len(partition.slots) for partition in lost)
         lines = [f"{node} at {held.members[node].endpoint} is given up." for node in nodes]
-        keys = self._parts.data.key_count() + sum(r.keys for r in survey.replies.values())
-        others = sum(len(partition.slots) for partition in held.partitions.values()) - slots
-        if not lost:
-            lines.append("No partition is led there, so no key is lost.")
-        else:
-            estimate = f"about {round(keys * slots / others)}" if others else "an unknown number"
-            lines.append(
-                f"All keys in {len(lost)} of {len(held.partitions)} partitions are lost "
-                f"({slots} of {SLOT_COUNT} slots). By the keys in the others that is {estimate}."
-            )
+        lines += describe_loss(held, nodes)
         if not has_leader:
             count = len(held.members) - len(nodes)
             left = "member that is" if count == 1 else f"{count} members that are"

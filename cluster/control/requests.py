@@ -66,7 +66,7 @@ class AddSlots:
 
 @frozen
 class DelSlots:
-    """Unformed: give up claims. Formed: take slots from whoever has them."""
+    """Unformed: give up claims. Formed: refused."""
 
     slots: SlotSet
 
@@ -127,6 +127,13 @@ class CommitPlan:
     """Commit the plan that was shown for this epoch; refused when the map has moved on."""
 
     at_epoch: int
+    #: Commit only the moves of the partitions on this node.
+    away_from: NodeId | None = None
+
+
+@frozen
+class CollectReports:
+    """Ask all live members about their data; the result is in `ControlStatistics.reports`."""
 
 
 @frozen
@@ -207,8 +214,8 @@ class Unpin:
 
 
 @frozen
-class AbortTransition:
-    """Give up the move of a partition, while reads are still at the old place."""
+class CancelMove:
+    """Leave a partition on its current voters."""
 
     partition: int
 
@@ -253,6 +260,7 @@ Request = Union[
     Reset,
     Form,
     CommitPlan,
+    CollectReports,
     Drain,
     Activate,
     Decommission,
@@ -263,7 +271,7 @@ Request = Union[
     SetWeight,
     SetSetting,
     Unpin,
-    AbortTransition,
+    CancelMove,
     ReportVoters,
     ForceSync,
     Leave,

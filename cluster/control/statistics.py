@@ -6,8 +6,9 @@ from collections.abc import Mapping
 
 from attrs import frozen
 
-from cluster.identity import ClusterId
+from cluster.identity import ClusterId, NodeId
 from cluster.membership.swim import SwimStatistics
+from cluster.reports import NodeReport
 
 
 @frozen
@@ -19,8 +20,8 @@ class ControlStatistics:
         cluster: the cluster it belongs to.
         map_epoch: of the map that it routes by, 0 without one.
         swim: figures of membership.
-        open_transitions: moves of partitions that are under way in this map.
-        waiting_for: why moves wait, in words, by partition; known to the leader only.
+        open_moves: moves of partitions that are under way in this map.
+        reports: by member, as of the last `CollectReports`.
         counts: what was refused or could not be read, by reason, since the start.
     """
 
@@ -28,6 +29,6 @@ class ControlStatistics:
     cluster: ClusterId | None
     map_epoch: int
     swim: SwimStatistics
-    open_transitions: int
-    waiting_for: Mapping[int, str]
+    open_moves: int
+    reports: Mapping[NodeId, NodeReport]
     counts: Mapping[str, int]

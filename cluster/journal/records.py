@@ -26,7 +26,6 @@ class RecordKind(enum.IntEnum):
     RAFT_SNAPSHOT = 9
     RAFT_DROPPED = 10
     SENT_AWAY = 12
-    SLOTS_HELD = 14
     STARTED = 15
     GROUPS = 16
 

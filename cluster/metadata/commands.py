@@ -1,9 +1,7 @@
-"""Commands: every way in which the cluster map can change.
+"""The commands that change the cluster map.
 
-The metadata log carries them, numbered by a random id of their proposer, and `state_machine`
-applies them. A command is a request and not a fact: whether it can be carried out is seen when its
-turn comes, on the map of that moment. What was decided on an earlier map says so (`at_epoch`,
-`from_step`) and is rejected when the map has moved on.
+The metadata log orders them, and `state_machine` applies each to the map of that moment, or
+rejects it. A command that depends on what its proposer saw names that map with `at_epoch`.
 """
 
 from __future__ import annotations
@@ -21,51 +19,49 @@ from cluster.metadata.values import (
     MemberState,
     Placements,
     Replicas,
-    TransitionStep,
 )
 from cluster.raft.entries import Entry, EntryKind
 from cluster.slots import SlotSet
 
-#: Replicas and what follows them by hand, in one datacenter.
 VOTERS_MAX = 64
 
 
 class AddMember(Value, frozen=True, tag=1):
-    """Take a node into the cluster. One that is a member already stays as it is."""
+    """Add a node to the cluster, unless it is a member already."""
 
     member: MapMember
 
 
 class UpdateMember(Value, frozen=True, tag=2):
-    """Take over where a member is and what it says of itself; the rest of `member` is ignored."""
+    """Update the fields that a member announces; the rest of `member` is ignored."""
 
     member: MapMember
 
 
 class SetMemberState(Value, frozen=True, tag=3):
-    """Drain a member, let it leave, or take that back."""
+    """Drain, decommission or activate a member."""
 
     node: NodeId
     state: MemberState
 
 
 class SetWeight(Value, frozen=True, tag=4):
-    """Let a member take so much of the data, whatever it says itself; 0 takes that back."""
+    """Override the weight of a member; 0 restores its own."""
 
     node: NodeId
     weight: Annotated[float, Meta(ge=0.0, le=WEIGHT_MAX)]
 
 
 class RemoveMember(Value, frozen=True, tag=5):
-    """Remove a member that holds nothing, for good."""
+    """Remove a member that has no replicas."""
 
     node: NodeId
 
 
 class AcceptLoss(Value, frozen=True, tag=19):
-    """Remove members that are lost for good, with the keys that only they hold.
+    """Remove members that are permanently lost, with the partitions that only they had.
 
-    `at_epoch`: the map that showed what would be lost; refused if they lead other partitions now.
+    Rejected if such a partition has changed since `at_epoch`.
     """
 
     nodes: tuple[NodeId, ...]
@@ -79,49 +75,32 @@ class AcceptOldCopy(Value, frozen=True, tag=25):
 
 
 class ReplaceMember(Value, frozen=True, tag=6):
-    """Move all places of one member to another; the first one leaves after that."""
+    """Move all replicas of one member to another, and decommission the first."""
 
     old: NodeId
     new: NodeId
 
 
 class AssignSlots(Value, frozen=True, tag=7):
-    """Give slots that nobody owns to a member, pinned."""
+    """Give unassigned slots to a member (CLUSTER ADDSLOTS)."""
 
     node: NodeId
     slots: SlotSet
-
-
-class UnassignSlots(Value, frozen=True, tag=8):
-    """Take slots from whoever owns them; nobody serves them after that.
-
-    `at_epoch`: the map under which their leaders had no keys in them; a partition that has changed
-    since then refuses it. None asks nothing.
-    """
-
-    slots: SlotSet
-    at_epoch: Number | None = None
 
 
 class MoveSlots(Value, frozen=True, tag=9):
-    """Let a member lead these slots, pinned. The old leaders must hold no keys in them.
-
-    `at_epoch`: as in `UnassignSlots`.
-    """
+    """Record a member as the wanted owner of slots (CLUSTER SETSLOT NODE)."""
 
     slots: SlotSet
     node: NodeId
-    at_epoch: Number | None = None
 
 
-class Fence(Value, frozen=True, tag=24):
-    """Give partitions a new epoch: what was decided about them before is void."""
-
-    partitions: tuple[Number, ...]
+class ApplyWantedOwners(Value, frozen=True, tag=8):
+    """Split partitions at the slots that have wanted owners, and plan their moves."""
 
 
 class SetReplicates(Value, frozen=True, tag=10):
-    """Let a member that leads nothing hold replicas of all that `master` leads; None: end that."""
+    """Give a member replicas but no leaderships (CLUSTER REPLICATE); None ends that."""
 
     node: NodeId
     master: NodeId | None
@@ -147,28 +126,22 @@ class PlannedChange(Value, frozen=True):
     new: Placements
 
 
-class BeginTransitions(Value, frozen=True, tag=13):
-    """Begin to move partitions, as planned on the map of `at_epoch`; all of them or none."""
+class PlanMoves(Value, frozen=True, tag=13):
+    """Commit a plan: halve the partitions in `splits`, then queue the moves."""
 
     changes: tuple[PlannedChange, ...]
     at_epoch: Number
+    splits: tuple[Number, ...] = ()
 
 
-class AdvanceTransition(Value, frozen=True, tag=14):
-    """Take a transition one step on from `from_step`; from CLEAN_UP it is done."""
+class StartMoves(Value, frozen=True, tag=14):
+    """Start the queued moves of these partitions."""
 
-    partition: Number
-    from_step: TransitionStep
-
-
-class AdvanceTransitions(Value, frozen=True, tag=23):
-    """Take several transitions on in one commit; those that do not fit any more stay."""
-
-    moves: tuple[AdvanceTransition, ...]
+    partitions: tuple[Number, ...]
 
 
-class AbortTransition(Value, frozen=True, tag=15):
-    """Give a move up while reads are still at the old place."""
+class CancelMove(Value, frozen=True, tag=15):
+    """Leave a partition on its current voters."""
 
     partition: Number
 
@@ -182,7 +155,7 @@ class VoterReport(Value, frozen=True):
 
 
 class ReportVoters(Value, frozen=True, tag=26):
-    """Enter who votes in groups, as their leaders say; reports that are out of date are ignored.
+    """Record the voters that leaders of groups report; outdated reports are ignored.
 
     Only committed configurations count, and none that is joint.
     """
@@ -190,17 +163,14 @@ class ReportVoters(Value, frozen=True, tag=26):
     reports: tuple[VoterReport, ...]
 
 
-class SplitPair(Value, frozen=True):
-    """The partition whose upper half of slots goes to a new number."""
-
-    number: Number
-    new_number: Number
-
-
 class SplitPartitions(Value, frozen=True, tag=16):
-    """Split partitions in two, with the same replicas; all of them or none."""
+    """Give the upper half of each partition's slots to a new partition on the same nodes.
 
-    pairs: tuple[SplitPair, ...]
+    Rejected if one of them has changed since `at_epoch`.
+    """
+
+    partitions: tuple[Number, ...]
+    at_epoch: Number
 
 
 class Unpin(Value, frozen=True, tag=17):
@@ -226,20 +196,18 @@ MapCommand = Union[
     AcceptOldCopy,
     ReplaceMember,
     AssignSlots,
-    UnassignSlots,
+    ApplyWantedOwners,
     MoveSlots,
     SetReplicates,
     SetConfigEpoch,
     BumpEpoch,
-    BeginTransitions,
-    AdvanceTransition,
-    AdvanceTransitions,
-    AbortTransition,
+    PlanMoves,
+    StartMoves,
+    CancelMove,
     ReportVoters,
     SplitPartitions,
     Unpin,
     SetSetting,
-    Fence,
 ]
 
 ID_BITS = 62

@@ -1,11 +1,7 @@
-"""Deltas: what a follower is sent so that it need not fetch the whole map.
+"""Deltas: the commands between two epochs, sent instead of the whole map.
 
-Followers do not run the log. They hear of a newer epoch by gossip, ask whoever told them, and get
-the commands that led there. The state machine makes the same map of them, and the digest shows
-that it did: a follower that comes to another one (it had another map of its epoch, or another
-version of the program) says so and fetches the whole map instead.
-
-Only commands that changed the map are in a delta, each adding 1 to the epoch.
+A node outside the metadata log learns of a newer epoch by gossip and requests a delta. It applies
+the commands and compares the digest. If that differs, it requests the whole map.
 """
 
 from __future__ import annotations
@@ -25,11 +21,7 @@ DELTA_COMMANDS_MAX = 1024
 
 
 class DeltaMismatch(ClusterError):
-    """A delta does not lead from the held map to where it says; fetch the whole map.
-
-    Args:
-        reason: text for people.
-    """
+    """A delta does not produce the map that it names."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -80,7 +72,7 @@ class DeltaLog:
         self._epoch = 0
 
     def note(self, before: ClusterMap, after: ClusterMap, proposal: Proposal) -> None:
-        """Remember what made `after` of `before`; a command that changed nothing is skipped."""
+        """Record a command, if it changed the map."""
         if after.epoch == before.epoch:
             return
         assert after.epoch == before.epoch + 1, (before.epoch, after.epoch)
@@ -98,7 +90,7 @@ class DeltaLog:
         self._epoch = max(held_epoch, delta.to_epoch)
 
     def delta_since(self, known_epoch: int, current: ClusterMap) -> Delta | None:
-        """Return what leads from an epoch to the map; None when that is not remembered.
+        """Return the delta from an epoch to the map; None if its commands were dropped.
 
         Costs a digest of the map.
         """

@@ -1,25 +1,22 @@
-"""InitialCluster: the first map of a cluster, made of its founding members and what they claim.
+"""Computes the first map of a cluster. Every founder computes the same one.
 
-Every voter makes the same map of the same genesis, so nothing here depends on anything else.
-Without claims the planner spreads all slots over the members that store data: 128 partitions at
-first, more where a member would lead fewer than 16.
+Without claims, the planner spreads all slots over the members that store data. A node that has
+keys founds its cluster alone, so it is the only first voter of all partitions.
 
-With claims (CLUSTER ADDSLOTS on unformed nodes, as redis-cli --cluster create sends them) each
-claimed slot goes to its claimant: the higher config epoch wins, of equal ones the lower node id.
-A claimant's slots are cut into pinned partitions, in all at least as many as without claims where
-there are as many slots; the planner adds replicas. What nobody claimed stays nobody's.
-
-The home datacenter is that with the most members that store data, of equal ones the first by name.
+With claims (CLUSTER ADDSLOTS, as `redis-cli --cluster create` sends it), each claimant is the
+pinned leader of its slots. The higher config epoch wins a conflict, then the lower node id.
+Unclaimed slots stay unassigned.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from itertools import pairwise
+
+from msgspec.structs import replace
 
 from cluster.identity import NodeId
-from cluster.metadata.spreading import Spread, spread_partitions
+from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
     ClusterMap,
     InitialCluster,
@@ -27,8 +24,8 @@ from cluster.metadata.values import (
     MapPartition,
     voters_wanted,
 )
-from cluster.placement.partitions import first_partitions, partitions_wanted
-from cluster.slots import SLOT_COUNT, SlotSet
+from cluster.placement.planner import partitions_wanted
+from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
 
 FIRST_EPOCH = 1
 
@@ -45,21 +42,16 @@ def initial_map(initial: InitialCluster) -> ClusterMap:
     if owned:
         pieces = list(_cut(owned, wanted))
     else:
-        pieces = [(p.slots, None) for p in first_partitions(wanted)] if wanted else []
-    spread = Spread(
-        members=[member for member in members.values() if member.is_storage],
-        home_datacenter=home,
-        replicas=initial.replicas,
+        pieces = [(slots, None) for slots in ALL_SLOTS.pieces(wanted)]
+    first = ClusterMap(initial.identifier, FIRST_EPOCH, home, initial.replicas, members)
+    placements = spread_partitions(
+        first,
+        [member for member in members.values() if member.is_storage],
         old=dict.fromkeys(range(len(pieces)), ()),
         pinned={n: owner for n, (_, owner) in enumerate(pieces) if owner is not None},
     )
-    placements = spread_partitions(spread)
-    first = ClusterMap(
-        initial.identifier,
-        FIRST_EPOCH,
-        home,
-        replicas=initial.replicas,
-        members=members,
+    first = replace(
+        first,
         partitions={
             number: MapPartition(
                 number,
@@ -79,7 +71,7 @@ def initial_map(initial: InitialCluster) -> ClusterMap:
 
 
 def home_datacenter(members: tuple[MapMember, ...]) -> str:
-    """Return where partitions are led: most members that store data, then the first by name."""
+    """Return the datacenter with the most members that store data, then the first by name."""
     counts = Counter({member.datacenter: 0 for member in members})
     counts.update(member.datacenter for member in members if member.is_storage)
     return min(counts, key=lambda name: (-counts[name], name))
@@ -92,7 +84,7 @@ def claimed_slots(initial: InitialCluster) -> dict[NodeId, SlotSet]:
     """
     storing = {member.node for member in initial.members if member.is_storage}
     owner: list[NodeId | None] = [None] * SLOT_COUNT
-    # The strongest claim is laid down last.
+    # The strongest claim is written last.
     for claim in sorted(initial.claims, key=lambda c: (-c.config_epoch, c.node), reverse=True):
         if claim.node in storing:
             for first, last in claim.slots.ranges:
@@ -116,8 +108,5 @@ def _cut(owned: dict[NodeId, SlotSet], wanted: int) -> Iterator[tuple[SlotSet, N
     """Cut what each member owns into pieces, as equal as can be, in order of nodes and slots."""
     total = sum(len(slots) for slots in owned.values())
     for node, slots in owned.items():
-        ordered = list(slots)
-        count = min(len(ordered), -(-wanted * len(ordered) // total))
-        bounds = [piece * len(ordered) // count for piece in range(count + 1)]
-        for start, end in pairwise(bounds):
-            yield SlotSet.of(ordered[start:end]), node
+        for piece in slots.pieces(-(-wanted * len(slots) // total)):
+            yield piece, node

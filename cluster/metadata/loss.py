@@ -1,8 +1,8 @@
-"""What the map becomes when nodes are lost for good, with the keys that only they held.
+"""Removes permanently lost members from the map.
 
-The members that are left keep every partition that they lead. Of a partition whose leader is lost,
-the next replica takes the lead; where no replica is left, the partition starts empty on another
-member. Moves that involve a lost node are given up, and planned again.
+A partition with a surviving voter continues: its group counts majorities without the removed
+nodes, and the next plan restores the number of replicas. A partition without one is replaced by an
+empty partition with a new number.
 """
 
 from __future__ import annotations
@@ -13,105 +13,70 @@ from msgspec.structs import replace
 
 from cluster.identity import NodeId
 from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.member_changes import without_members
+from cluster.metadata.partition_changes import (
+    placed_on_voters,
+    with_empty_partitions,
+    with_partitions,
+)
 from cluster.metadata.rejection import known_member, require
-from cluster.metadata.spreading import Spread, spread_partitions
-from cluster.metadata.values import ClusterMap, MapPartition, MemberState, Placements, leader_in
+from cluster.metadata.values import ClusterMap, MapPartition, leader_in, without_nodes
+from cluster.slots import SlotSet
 
 
-def partitions_lost_with(
-    current: ClusterMap, nodes: Collection[NodeId]
-) -> tuple[MapPartition, ...]:
-    """Return the partitions that these nodes lead, by number."""
-    return tuple(
-        partition
-        for _, partition in sorted(current.partitions.items())
-        if partition.leader(current.home_datacenter) in nodes
-    )
+def partitions_lost_with(current: ClusterMap, nodes: Collection[NodeId]) -> list[MapPartition]:
+    """Return the partitions that have no voter besides these nodes."""
+    lost = set(nodes)
+    return [p for p in current.partitions.values() if lost.issuperset(current.voters_of(p))]
+
+
+def describe_loss(current: ClusterMap, nodes: Collection[NodeId]) -> list[str]:
+    """Return what happens to the data if these nodes are given up, in sentences."""
+    lost, total = partitions_lost_with(current, nodes), len(current.partitions)
+    all_voters = [set(current.voters_of(partition)) for partition in current.partitions.values()]
+    # An acknowledged write is on a majority, so it survives if at least half of the voters do.
+    at_risk = sum(0 < 2 * len(voters.difference(nodes)) < len(voters) for voters in all_voters)
+    lines = []
+    if lost:
+        lines.append(
+            f"All keys in {len(lost)} of {total} partitions are lost, because no copy is left. "
+            f"These partitions are replaced by empty ones: "
+            f"{', '.join(str(p.number) for p in lost)} "
+            f"(slots {SlotSet.union(p.slots for p in lost)})."
+        )
+    if at_risk:
+        lines.append(
+            f"{at_risk} of {total} partitions continue from a minority of their copies. Writes "
+            "that had not reached these copies are lost."
+        )
+    return lines or ["Every partition has enough copies on other nodes, so no key is lost."]
 
 
 def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
-    """Remove lost members, and let others take their places."""
-    lost, home = frozenset(command.nodes), current.home_datacenter
-    for node in command.nodes:
-        known_member(current, node)
-    require(bool(lost), "no node is named")
-    require(len(lost) < len(current.members), "no member would be left")
-    for partition in partitions_lost_with(current, lost):
+    nodes = {known_member(current, node).node for node in command.nodes}
+    require(bool(nodes), "no node is named")
+    left = without_members(current, nodes)
+    lost = {partition.number: partition for partition in partitions_lost_with(current, nodes)}
+    for number, partition in lost.items():
         require(
             partition.epoch <= command.at_epoch,
-            f"partition {partition.number} has changed since epoch {command.at_epoch}: look again "
-            "at what would be lost",
+            f"the last copy of partition {number} would be lost, too: look again at what would "
+            "be lost",
         )
-    partitions = {
-        number: _without(partition, lost, home, epoch=current.epoch + 1)
-        for number, partition in current.partitions.items()
-    }
-    left = replace(
-        current,
-        members={node: m for node, m in current.members.items() if node not in lost},
-        partitions=_placed_anew(current, partitions, lost),
-        removed=tuple(sorted({*current.removed, *lost})),
-    )
-    leaders = {partition.leader(home) for partition in left.partitions.values()}
-    members = {
-        node: replace(member, replicates=None)
-        if member.replicates in lost or node in leaders
-        else member
-        for node, member in left.members.items()
-    }
-    return replace(left, members=members)
+    left = replace(left, partitions={n: p for n, p in left.partitions.items() if n not in lost})
+    affected = [p for p in left.partitions.values() if p.nodes() & nodes]
+    left = with_partitions(left, *(_without(left, partition, nodes) for partition in affected))
+    # Cancel their moves: what is left of a target may have fewer replicas than there are now.
+    moving = [left.partitions[partition.number] for partition in affected]
+    left = with_partitions(left, *(placed_on_voters(left, p) for p in moving if left.is_moving(p)))
+    return with_empty_partitions(left, [partition.slots for partition in lost.values()])
 
 
-def _without(
-    partition: MapPartition, lost: frozenset[NodeId], home: str, *, epoch: int
-) -> MapPartition:
-    """Return a partition without its lost replicas, perhaps without any."""
-    if not partition.nodes() & lost:
-        return partition
-    kept = _kept(partition.placements, lost)
-    if not kept and partition.transition is not None:
-        kept = _kept(partition.transition.new, lost) or _kept(partition.transition.old, lost)
+def _without(current: ClusterMap, partition: MapPartition, nodes: set[NodeId]) -> MapPartition:
+    owner = leader_in(partition.target, current.home_datacenter)
     return replace(
         partition,
-        placements=kept,
-        epoch=epoch,
-        is_pinned=partition.is_pinned and partition.leader(home) not in lost,
-        transition=None,
+        placements=without_nodes(partition.placements, nodes),
+        planned=(),
+        is_pinned=partition.is_pinned and owner not in nodes,
     )
-
-
-def _kept(placements: Placements, lost: frozenset[NodeId]) -> Placements:
-    left = (
-        (name, tuple(node for node in replicas if node not in lost))
-        for name, replicas in placements
-    )
-    return tuple((name, replicas) for name, replicas in left if replicas)
-
-
-def _placed_anew(
-    current: ClusterMap, partitions: dict[int, MapPartition], lost: frozenset[NodeId]
-) -> dict[int, MapPartition]:
-    """Return the partitions with a place for each that has lost all replicas.
-
-    Where no member that is left stores data they are dropped, and their slots have no owner.
-    """
-    if all(partition.placements for partition in partitions.values()):
-        return partitions
-    storing = [m for n, m in current.members.items() if n not in lost and m.is_storage]
-    active = [m for m in storing if m.state is MemberState.ACTIVE and m.replicates is None]
-    spread = Spread(
-        members=active or storing,
-        home_datacenter=current.home_datacenter,
-        replicas=current.replicas,
-        old={number: partition.target for number, partition in partitions.items()},
-        pinned={},
-    )
-    places = spread_partitions(spread)
-    placed = {
-        number: partition
-        if partition.placements
-        else replace(partition, placements=places[number])
-        for number, partition in partitions.items()
-    }
-    home = current.home_datacenter
-    return {n: p for n, p in placed.items() if leader_in(p.placements, home) is not None}

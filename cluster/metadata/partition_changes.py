@@ -1,31 +1,289 @@
-"""What commands about partitions do to the map."""
+"""Applies the commands about slots and partitions to the map.
+
+Slots never move between existing partitions, because each partition has its own log. To give slots
+to another node, the map splits them off and moves the new partition.
+
+A split and a move of the same partition exclude each other. So the nodes that have the data of an
+unreported child are always the voters of its parent.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
-from cluster.metadata.commands import ReportVoters
-from cluster.metadata.member_changes import with_partitions
-from cluster.metadata.values import ClusterMap
+from cluster.identity import NodeId
+from cluster.metadata import commands
+from cluster.metadata.rejection import (
+    known_member,
+    known_partition,
+    require,
+    some_slots,
+    taking_member,
+)
+from cluster.metadata.spreading import spread_partitions, would_lead
+from cluster.metadata.values import (
+    ClusterMap,
+    MapMember,
+    MapPartition,
+    MemberState,
+    Placements,
+    leader_in,
+    nodes_in,
+    voters_wanted,
+    without_nodes,
+)
+from cluster.placement.planner import PARTITIONS_MIN
+from cluster.slots import SLOT_COUNT, SlotSet
+
+_SLOTS_PER_PARTITION = SLOT_COUNT // PARTITIONS_MIN
 
 
-def report_voters(current: ClusterMap, command: ReportVoters) -> ClusterMap:
-    """Take over who votes in groups; reports that are not newer than the map are ignored."""
-    changed = []
-    for report in command.reports:
-        partition = current.partitions.get(report.partition)
-        # A group that has not heard yet of the removal of a member may still count it.
-        voters = tuple(node for node in report.voters if node in current.members)
-        if partition is None or not voters:
-            continue
-        if partition.voters and report.configuration <= partition.configuration:
-            continue
-        changed.append(
-            replace(
-                partition,
-                voters=voters,
-                configuration=report.configuration,
-                epoch=current.epoch + 1,
-            )
+def with_partitions(current: ClusterMap, *changed: MapPartition) -> ClusterMap:
+    """Add or replace partitions. Those that differ from the map get the next epoch."""
+    partitions = dict(current.partitions)
+    for partition in changed:
+        if partitions.get(partition.number) != partition:
+            partitions[partition.number] = replace(partition, epoch=current.epoch + 1)
+    next_partition = max([current.next_partition, *(p.number + 1 for p in changed)])
+    return replace(current, partitions=partitions, next_partition=next_partition)
+
+
+def with_empty_partitions(
+    current: ClusterMap, pieces: Sequence[SlotSet], owner: NodeId | None = None
+) -> ClusterMap:
+    """Create a partition for each set of unassigned slots, if any member stores data."""
+    storing = [member for member in current.members.values() if member.is_storage]
+    if not storing or not pieces:
+        return current
+    slots = dict(enumerate(pieces, current.next_partition))
+    placements = spread_partitions(
+        current,
+        [member for member in storing if member.state is MemberState.ACTIVE] or storing,
+        old=dict.fromkeys(slots, ()),
+        pinned={} if owner is None else dict.fromkeys(slots, owner),
+    )
+    created = [
+        MapPartition(
+            number,
+            slots[number],
+            placed,
+            current.epoch,
+            voters=voters_wanted(placed, current.home_datacenter),
+            is_pinned=owner is not None,
         )
+        for number, placed in placements.items()
+    ]
+    return with_partitions(current, *created)
+
+
+# Moves.
+
+
+def with_target(partition: MapPartition, target: Placements) -> MapPartition:
+    """Queue a move of the partition, in place of any other queued move."""
+    return replace(partition, planned=() if target == partition.placements else target)
+
+
+def plan_moves(current: ClusterMap, command: commands.PlanMoves) -> ClusterMap:
+    require(
+        command.at_epoch == current.epoch,
+        f"the map has moved on from epoch {command.at_epoch} to {current.epoch}",
+    )
+    current = halve(current, command.splits)
+    home, changed = current.home_datacenter, []
+    for change in command.changes:
+        partition = known_partition(current, change.partition)
+        _check_placements(current, change.new)
+        if leader_in(change.new, home) != leader_in(partition.target, home):
+            partition = replace(partition, is_pinned=False)
+        changed.append(with_target(partition, change.new))
     return with_partitions(current, *changed)
+
+
+def start_moves(current: ClusterMap, command: commands.StartMoves) -> ClusterMap:
+    numbers = set(command.partitions) - current.splitting()
+    queued = [p for number, p in current.partitions.items() if number in numbers]
+    return with_partitions(current, *(replace(p, placements=p.target, planned=()) for p in queued))
+
+
+def cancel_move(current: ClusterMap, command: commands.CancelMove) -> ClusterMap:
+    partition = known_partition(current, command.partition)
+    if current.is_moving(partition):
+        partition = placed_on_voters(current, partition)
+    else:
+        require(bool(partition.planned), f"partition {partition.number} is not moving")
+    return with_partitions(current, replace(partition, planned=()))
+
+
+def placed_on_voters(current: ClusterMap, partition: MapPartition) -> MapPartition:
+    """Return the partition with placements that ask for no change of its voters."""
+    voters = current.voters_of(partition)
+    datacenter = current.members[voters[0]].datacenter
+    placements = _with_voters(current, partition.placements, datacenter, voters)
+    return replace(partition, placements=placements)
+
+
+def report_voters(current: ClusterMap, command: commands.ReportVoters) -> ClusterMap:
+    changed = []
+    for report in sorted(command.reports, key=lambda report: report.configuration):
+        partition = current.partitions.get(report.partition)
+        voters = tuple(dict.fromkeys(report.voters))
+        if partition is None or current.members.keys().isdisjoint(voters):
+            continue
+        if not partition.voters or report.configuration > partition.configuration:
+            changed.append(replace(partition, voters=voters, configuration=report.configuration))
+    return with_partitions(current, *changed)
+
+
+def _check_placements(current: ClusterMap, placements: Placements) -> None:
+    names = [datacenter for datacenter, _ in placements]
+    nodes = nodes_in(placements)
+    require(bool(nodes), "a partition needs at least one replica")
+    require(names == sorted(set(names)), "datacenters are not in order")
+    require(len(nodes) == len(set(nodes)), "a node is named twice")
+    for datacenter, replicas in placements:
+        require(bool(replicas), f"datacenter {datacenter} has no replicas")
+        for node in replicas:
+            is_there = known_member(current, node).datacenter == datacenter
+            require(is_there, f"{node} is not in datacenter {datacenter}")
+
+
+def _with_voters(
+    current: ClusterMap, placements: Placements, datacenter: str, voters: Sequence[NodeId]
+) -> Placements:
+    """Change placements so that `voters_wanted` returns these voters."""
+    others = {
+        name: replicas
+        for name, replicas in without_nodes(placements, voters)
+        if not would_lead(name, datacenter, current.home_datacenter)
+    }
+    return tuple(sorted({**others, datacenter: tuple(voters)}.items()))
+
+
+# Splits.
+
+
+def splittable(current: ClusterMap) -> set[int]:
+    """Return the partitions that can be split now."""
+    return {
+        number
+        for number, partition in current.partitions.items()
+        if len(partition.slots) > 1 and not current.is_moving(partition)
+    } - current.splitting()
+
+
+def split_partitions(current: ClusterMap, command: commands.SplitPartitions) -> ClusterMap:
+    for number in command.partitions:
+        is_unchanged = known_partition(current, number).epoch <= command.at_epoch
+        require(is_unchanged, f"partition {number} has changed since epoch {command.at_epoch}")
+    return halve(current, command.partitions)
+
+
+def halve(current: ClusterMap, numbers: Sequence[int]) -> ClusterMap:
+    """Split the upper half off each partition. The children are numbered in this order."""
+    allowed, changed = splittable(current), []
+    for child, number in enumerate(numbers, current.next_partition):
+        partition = known_partition(current, number)
+        require(number in allowed, f"partition {number} is moving, splitting, or has one slot")
+        allowed.remove(number)
+        changed += _split(partition, partition.slots.pieces(2), child)
+    return with_partitions(current, *changed)
+
+
+def _split(
+    parent: MapPartition, pieces: Sequence[SlotSet], first_child: int
+) -> list[MapPartition]:
+    """Return one partition per piece; the parent keeps the first."""
+    child = replace(parent, parent=parent.number, is_split=False, voters=(), configuration=0)
+    return [
+        replace(parent, slots=pieces[0], is_split=parent.is_split or len(pieces) > 1),
+        *(replace(child, number=n, slots=s) for n, s in enumerate(pieces[1:], first_child)),
+    ]
+
+
+# Slots that operators place by hand.
+
+
+def assign_slots(current: ClusterMap, command: commands.AssignSlots) -> ClusterMap:
+    slots = some_slots(command.slots)
+    free = current.unassigned_slots() - SlotSet.union(current.wanted_owners.values())
+    require(not slots - free, f"slots are assigned already: {slots - free}")
+    _check_owner(current, command.node)
+    if len(slots) >= _SLOTS_PER_PARTITION:
+        return _with_assigned(current, slots, command.node)
+    # Some scripts send one command per slot, which must not create 16384 partitions.
+    return _with_wanted_owner(current, slots, command.node)
+
+
+def move_slots(current: ClusterMap, command: commands.MoveSlots) -> ClusterMap:
+    _check_owner(current, command.node)
+    # Pin all partitions. Otherwise the next plan would restore the former balance with other
+    # slots, and a node that was emptied for `redis-cli --cluster del-node` would fill up again.
+    pinned = [replace(p, is_pinned=True) for p in current.partitions.values() if not p.is_pinned]
+    current = with_partitions(current, *pinned)
+    return _with_wanted_owner(current, some_slots(command.slots), command.node)
+
+
+def apply_wanted_owners(current: ClusterMap, command: commands.ApplyWantedOwners) -> ClusterMap:
+    """Slots of partitions that cannot be split now keep their wanted owner for a later attempt."""
+    wanted = {
+        node: slots
+        for node, slots in current.wanted_owners.items()
+        if current.members[node].is_storage and current.members[node].state is MemberState.ACTIVE
+    }
+    allowed, unassigned, postponed = splittable(current), current.unassigned_slots(), SlotSet()
+    for partition in list(current.partitions.values()):
+        owner = leader_in(partition.target, current.home_datacenter)
+        parts = {
+            node: common
+            for node, slots in wanted.items()
+            if node != owner and (common := slots & partition.slots)
+        }
+        if not parts:
+            continue
+        rest = partition.slots - SlotSet.union(parts.values())
+        pieces = [slots for slots in (rest, *parts.values()) if slots]
+        if len(pieces) > 1 and partition.number not in allowed:
+            postponed |= partition.slots
+            continue
+        changed = _split(partition, pieces, current.next_partition)
+        for place, node in enumerate(parts, 1 if rest else 0):
+            changed[place] = _led_by(current, changed[place], current.members[node])
+        current = with_partitions(current, *changed)
+    for node, slots in wanted.items():
+        current = _with_assigned(current, slots & unassigned, node)
+    left = {node: rest for node, slots in wanted.items() if (rest := slots & postponed)}
+    return replace(current, wanted_owners=left)
+
+
+def unpin(current: ClusterMap, command: commands.Unpin) -> ClusterMap:
+    slots = some_slots(command.slots)
+    touched = [p for p in current.partitions.values() if p.slots & slots]
+    return with_partitions(current, *(replace(p, is_pinned=False) for p in touched))
+
+
+def _check_owner(current: ClusterMap, node: NodeId) -> None:
+    require(taking_member(current, node).replicates is None, "Target node is not a master")
+
+
+def _with_wanted_owner(current: ClusterMap, slots: SlotSet, node: NodeId) -> ClusterMap:
+    wanted = {other: rest for other, own in current.wanted_owners.items() if (rest := own - slots)}
+    wanted[node] = wanted.get(node, SlotSet()) | slots
+    return replace(current, wanted_owners=wanted)
+
+
+def _with_assigned(current: ClusterMap, slots: SlotSet, owner: NodeId) -> ClusterMap:
+    count = -(-len(slots) // _SLOTS_PER_PARTITION)
+    return with_empty_partitions(current, slots.pieces(count), owner)
+
+
+def _led_by(current: ClusterMap, partition: MapPartition, owner: MapMember) -> MapPartition:
+    """Queue a move to a new preferred leader. If it has no replica, it replaces the old leader."""
+    replicas = dict(partition.target).get(owner.datacenter, ())
+    others = [node for node in replicas if node != owner.node]
+    if len(others) >= current.replicas:
+        del others[0]
+    target = _with_voters(current, partition.target, owner.datacenter, (owner.node, *others))
+    return with_target(replace(partition, is_pinned=True), target)

@@ -1,13 +1,8 @@
-"""The state machine of the metadata log: the next map, and what became of the command.
+"""The state machine of the metadata log.
 
-`apply_command` is a function of its arguments alone, and total: each command on each map gives a
-map and a result, never an exception. So all replicas of the log have the same map, which is what
-makes an epoch mean one map.
-
-* Every change adds exactly 1 to the epoch. A command that finds things as it wants them is applied
-  without one; a rejected one changes nothing.
-* The newest 256 results are remembered by command id, rejections too: a proposal that is sent
-  again because its answer was lost is carried out once and answered the same.
+`apply_command` is deterministic and never raises, so all replicas of the log have the same map.
+Each change adds 1 to the epoch; a command that is rejected or changes nothing does not. The newest
+results are cached by command id, so that a retried command is applied only once.
 """
 
 from __future__ import annotations
@@ -22,8 +17,6 @@ from cluster.metadata import (
     loss,
     member_changes,
     partition_changes,
-    slot_changes,
-    transition_changes,
 )
 from cluster.metadata.commands import (
     BumpEpoch,
@@ -47,18 +40,17 @@ def apply_command(
     for remembered in current.results:
         if remembered.command_id == command_id:
             return current, remembered.result
-    changed, result = _carried_out(current, command)
+    changed, result = _apply(current, command)
     results = (*current.results, RememberedResult(command_id, result))[-RESULTS_MAX:]
     return replace(changed, results=results), result
 
 
-def _carried_out(current: ClusterMap, command: MapCommand) -> tuple[ClusterMap, CommandResult]:
+def _apply(current: ClusterMap, command: MapCommand) -> tuple[ClusterMap, CommandResult]:
     try:
         changed = _HANDLERS[type(command)](current, command)
     except CommandRejected as rejected:
         return current, CommandResult(False, rejected.text, current.epoch)
-    if changed is not current:
-        changed = replace(changed, epoch=current.epoch + 1)
+    changed = current if changed == current else replace(changed, epoch=current.epoch + 1)
     text = _bump_text(current, changed, command) if isinstance(command, BumpEpoch) else ""
     return changed, CommandResult(True, text, changed.epoch)
 
@@ -76,8 +68,6 @@ def _set_setting(current: ClusterMap, command: SetSetting) -> ClusterMap:
         require(length <= VALUE_CHARACTERS_MAX, f"a value has {length} characters")
         require(len(settings) < NAMES_MAX, f"there are {NAMES_MAX} settings already")
         settings[command.name] = command.value
-    if settings == current.settings:
-        return current
     return replace(current, settings=settings)
 
 
@@ -86,7 +76,7 @@ def _check_name(name: str) -> None:
     require(is_name, f"a name has 1 to {NAME_CHARACTERS_MAX} characters and no spaces")
 
 
-# Each handler takes the command class it is entered for; the type of that table cannot be said.
+# Each handler takes the class of its key, which the type system cannot express.
 _HANDLERS: dict[type[MapCommand], Callable[[ClusterMap, Any], ClusterMap]] = {
     commands.AddMember: member_changes.add_member,
     commands.UpdateMember: member_changes.update_member,
@@ -99,16 +89,14 @@ _HANDLERS: dict[type[MapCommand], Callable[[ClusterMap, Any], ClusterMap]] = {
     commands.SetConfigEpoch: member_changes.set_config_epoch,
     commands.BumpEpoch: member_changes.bump_epoch,
     commands.SetReplicates: member_changes.set_replicates,
-    commands.AssignSlots: slot_changes.assign_slots,
-    commands.UnassignSlots: slot_changes.unassign_slots,
-    commands.MoveSlots: slot_changes.move_slots,
-    commands.SplitPartitions: slot_changes.split_partitions,
-    commands.Fence: slot_changes.fence,
-    commands.Unpin: slot_changes.unpin,
-    commands.BeginTransitions: transition_changes.begin_transitions,
-    commands.AdvanceTransition: transition_changes.advance_transition,
-    commands.AdvanceTransitions: transition_changes.advance_transitions,
-    commands.AbortTransition: transition_changes.abort_transition,
+    commands.AssignSlots: partition_changes.assign_slots,
+    commands.MoveSlots: partition_changes.move_slots,
+    commands.ApplyWantedOwners: partition_changes.apply_wanted_owners,
+    commands.Unpin: partition_changes.unpin,
+    commands.SplitPartitions: partition_changes.split_partitions,
+    commands.PlanMoves: partition_changes.plan_moves,
+    commands.StartMoves: partition_changes.start_moves,
+    commands.CancelMove: partition_changes.cancel_move,
     commands.ReportVoters: partition_changes.report_voters,
     commands.SetSetting: _set_setting,
 }

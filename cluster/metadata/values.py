@@ -1,34 +1,20 @@
-"""The cluster map: the one agreed statement of who belongs to the cluster and who owns what.
+"""The cluster map: the members of the cluster, its partitions, and where their replicas are.
 
-The map is a value. The metadata log orders commands, `state_machine` makes the next map of a map
-and a command, and every node that has the same epoch has the same map. All 16384 slots are either
-in exactly one partition or nobody's. A partition has per datacenter an ordered list of replicas;
-its *leader* is the first of the home datacenter, or, where that has none, of the first
-datacenter by name that has some. The leader alone serves the partition.
+The map is immutable. The metadata log orders commands and `state_machine` applies them, so all
+nodes with the same epoch have the same map. Each slot is in at most one partition.
 
-A change of placement is a *transition*: ALLOW_BOTH -> WRITE_BOTH -> STREAM -> READ_NEW ->
-CLEAN_UP -> done, each step a commit. Up to STREAM the old list holds (`placements` is `old`),
-from READ_NEW on the new one. Until then there is a way back. Moving the lead needs an empty
-partition as long as nothing copies keys: the old leader's keys are counted, and so that the count
-stays what it was, the old leader refuses writes that add keys (TRYAGAIN) to these slots while the
-step is STREAM and the leader is about to change. `is_write_held` tells the server so.
+A partition has two lists of nodes. `placements` says where its replicas should be, and `voters`
+where they are. The partition is moving while the two differ: the leader of its Raft group copies
+the data, changes the voters and reports them. The map records no other progress.
 
-Invariants are in `ClusterMap.flaws`. A partition's `epoch` is that of the map in which
-its slots, its lists or its step changed last; requests of an earlier epoch may be out of date.
-
-`results` remembers the newest answers, so that a proposal that is sent twice is carried out once.
-It belongs to the log's replicas alone: followers hold maps without it (`published`), and the
-digest of a map does not cover it.
-
-Rejected: ownership in gossip (two nodes could both be right), and one replica set for all
-slots of a node (a node that leaves would give all of its load to one other).
+`ClusterMap.flaws` has the invariants, and docs/formats/cluster-map.md the encoding.
 """
 
 from __future__ import annotations
 
 import enum
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from itertools import pairwise
 from typing import Annotated
 
@@ -44,7 +30,7 @@ from cluster.membership.node_metadata import (
     Role,
     Weight,
 )
-from cluster.slots import SlotSet
+from cluster.slots import ALL_SLOTS, SlotSet
 
 RESULTS_MAX = 256
 REPLICAS_DEFAULT = 3
@@ -54,44 +40,31 @@ DIGEST_BYTES = 16
 
 ConfigEpoch = Annotated[int, Meta(ge=0, le=COUNTER_MAX)]
 Replicas = tuple[NodeId, ...]
-#: (datacenter, replicas with the one to lead first), sorted by datacenter; no empty list.
+#: (datacenter, replicas with the preferred leader first), sorted by datacenter; no empty list.
 Placements = tuple[tuple[str, Replicas], ...]
 
 
 class MemberState(enum.IntEnum):
-    """What the plan does with a member. The numbers are in the encoded map.
-
-    DRAINING members are given nothing and are emptied; LEAVING ones are removed after that.
-    """
+    """Plans move all replicas off DRAINING and LEAVING members. The latter are then removed."""
 
     ACTIVE = 0
     DRAINING = 1
     LEAVING = 2
 
 
-class TransitionStep(enum.IntEnum):
-    """How far a change of placement has come. The numbers are in the encoded map."""
-
-    ALLOW_BOTH = 1
-    WRITE_BOTH = 2
-    STREAM = 3
-    READ_NEW = 4
-    CLEAN_UP = 5
-
-
 class MapMember(Value, frozen=True):
-    """A member of the cluster, with what the map needs to know of it.
+    """A member of the cluster. Its addresses, location, roles and name come from the node itself.
 
     Attributes:
-        endpoint: where it gossips; client_port: where it serves Redis clients, 0 for nowhere.
-        datacenter, rack, machine, capacity_weight, roles: as the node itself says.
-        state: what the plan does with it.
-        config_epoch: Redis Cluster's; it decides between claims, and is shown to its clients.
-        replicates: whose partitions it holds as a replica, by hand; the planner leaves it alone.
-        chosen_weight: a weight that an operator set, which holds instead of the node's own.
-        start: its newest start that the cluster knows, by the nonce of its boot; 0 for none.
-        is_set_back: an operator accepted an older copy of its data directory. It has forgotten
-            votes, so it leaves the metadata log before its next start counts.
+        endpoint: its address for other nodes.
+        client_port: 0 if it serves no clients.
+        config_epoch: as in Redis Cluster; decides between claims to the same slot.
+        replicates: the argument of CLUSTER REPLICATE. Such a member stores replicas like any
+            other, but is not a preferred leader.
+        chosen_weight: set by an operator; overrides `capacity_weight`.
+        start: the nonce of its newest known generation; 0 for none.
+        is_set_back: an operator accepted an older copy of its data directory. It has lost votes,
+            so it must leave the metadata log before it is accepted again.
     """
 
     node: NodeId
@@ -108,10 +81,11 @@ class MapMember(Value, frozen=True):
     chosen_weight: Weight | None = None
     start: Nonce = 0
     is_set_back: bool = False
+    name: Name = ""
 
     @property
     def weight(self) -> float:
-        """How much of the data it should take: the operator's choice, else its own word."""
+        """Its share of the data, relative to other members."""
         return self.capacity_weight if self.chosen_weight is None else self.chosen_weight
 
     @property
@@ -120,10 +94,7 @@ class MapMember(Value, frozen=True):
         return Role.STORAGE in self.roles
 
     def with_metadata_of(self, other: MapMember) -> MapMember:
-        """Return this member with the endpoint and the facts of another value of the same node.
-
-        State, epoch, chosen weight and whom it replicates are the map's and stay.
-        """
+        """Return this member with the fields that the node announces taken from `other`."""
         assert self.node == other.node, (self.node, other.node)
         return replace(
             self,
@@ -134,13 +105,14 @@ class MapMember(Value, frozen=True):
             machine=other.machine,
             capacity_weight=other.capacity_weight,
             roles=other.roles,
+            name=other.name,
             start=other.start,
             is_set_back=self.is_set_back and not other.start,
         )
 
 
 def replicas_in(placements: Placements, datacenter: str) -> Replicas:
-    """Return the replicas in one datacenter, the one to lead first."""
+    """Return the replicas in one datacenter, the preferred leader first."""
     for name, replicas in placements:
         if name == datacenter:
             return replicas
@@ -148,15 +120,12 @@ def replicas_in(placements: Placements, datacenter: str) -> Replicas:
 
 
 def leader_in(placements: Placements, home_datacenter: str) -> NodeId | None:
-    """Return who leads: the first at home, else the first anywhere, by name of datacenter."""
-    at_home = replicas_in(placements, home_datacenter)
-    if at_home:
-        return at_home[0]
-    return placements[0][1][0] if placements else None
+    """Return the preferred leader."""
+    return voters_wanted(placements, home_datacenter)[0] if placements else None
 
 
 def voters_wanted(placements: Placements, home_datacenter: str) -> Replicas:
-    """Return who should vote in a partition's group: the replicas of its leader's datacenter."""
+    """Return the replicas of the home datacenter or, if it has none, of the first by name."""
     return replicas_in(placements, home_datacenter) or (placements[0][1] if placements else ())
 
 
@@ -165,22 +134,10 @@ def nodes_in(placements: Placements) -> Replicas:
     return tuple(node for _, replicas in placements for node in replicas)
 
 
-class Transition(Value, frozen=True):
-    """A change of placement under way. `started_epoch` is the map in which it began."""
-
-    step: TransitionStep
-    old: Placements
-    new: Placements
-    started_epoch: Number
-
-    @property
-    def is_abortable(self) -> bool:
-        """Whether there is a way back: reads are still at the old place."""
-        return self.step < TransitionStep.READ_NEW
-
-    def is_leader_change(self, home_datacenter: str) -> bool:
-        """Whether another node is to lead, so that keys would have to move."""
-        return leader_in(self.old, home_datacenter) != leader_in(self.new, home_datacenter)
+def without_nodes(placements: Placements, nodes: Collection[NodeId]) -> Placements:
+    """Remove nodes, and the datacenters that become empty."""
+    lists = ((name, tuple(n for n in replicas if n not in nodes)) for name, replicas in placements)
+    return tuple((name, replicas) for name, replicas in lists if replicas)
 
 
 class MapPartition(Value, frozen=True):
@@ -189,8 +146,11 @@ class MapPartition(Value, frozen=True):
     Attributes:
         number: also that of the group; never used twice in a cluster.
         placements: where replicas should be.
-        voters: members of the group, as its leader last reported them.
-        configuration: index of that configuration in the group's log; 0 for the first one.
+        voters: members of the group, as its leader last reported them. May name removed nodes.
+        configuration: rises with each change of the voters; 0 for the first ones.
+        epoch: of the map in which the partition last changed.
+        is_pinned: an operator chose the preferred leader, and plans keep it.
+        planned: the next `placements`, while the move waits for its turn.
         parent: the partition that this one was split from. `voters` is empty until the leader
             of the new group first reports.
         is_split: whether slots were ever split off this partition.
@@ -203,33 +163,30 @@ class MapPartition(Value, frozen=True):
     voters: Replicas = ()
     configuration: Number = 0
     is_pinned: bool = False
-    transition: Transition | None = None
+    planned: Placements = ()
     parent: Number | None = None
     is_split: bool = False
 
     def replicas(self, datacenter: str) -> Replicas:
-        """Return the replicas in one datacenter, the one to lead first."""
+        """Return the replicas in one datacenter, the preferred leader first."""
         return replicas_in(self.placements, datacenter)
 
     def leader(self, home_datacenter: str) -> NodeId | None:
-        """Return who serves it now."""
+        """Return the preferred leader."""
         return leader_in(self.placements, home_datacenter)
 
     @property
     def target(self) -> Placements:
-        """Where it is going to be: the new placement of a transition, else the present one."""
-        return self.placements if self.transition is None else self.transition.new
+        """Where the replicas will be after all committed moves."""
+        return self.planned or self.placements
 
     def nodes(self) -> frozenset[NodeId]:
-        """Return all nodes that hold a place in it, before or after its transition."""
-        held = set(nodes_in(self.placements))
-        if self.transition is not None:
-            held.update(nodes_in(self.transition.old), nodes_in(self.transition.new))
-        return frozenset(held)
+        """Return all nodes that have a replica, or are going to get one."""
+        return frozenset((*self.voters, *nodes_in(self.placements), *nodes_in(self.planned)))
 
 
 class CommandResult(Value, frozen=True):
-    """What became of a command: `text` for people, `epoch` of the map after it."""
+    """The outcome of a command, with a text for operators and the epoch of the resulting map."""
 
     is_applied: bool
     text: str
@@ -237,7 +194,7 @@ class CommandResult(Value, frozen=True):
 
 
 class RememberedResult(Value, frozen=True):
-    """The answer to a command id, for the case that it comes again."""
+    """Cached result, so that a retried command is applied only once."""
 
     command_id: Number
     result: CommandResult
@@ -258,10 +215,12 @@ class ClusterMap(Value, frozen=True):
     Attributes:
         replicas: how many per datacenter a partition should have.
         next_partition: the number that the next new partition gets.
-        settings: what holds for the whole cluster, by name.
-        removed: ids that were members once and never will be again.
+        settings: cluster-wide settings by name.
+        removed: former members; their ids are never accepted again.
         continues: clusters that this one was recovered from, the last one last.
-        results: answers to the newest commands, oldest first.
+        results: of the newest commands, oldest first. Only members of the metadata log have them.
+        wanted_owners: slots that were given to a member by hand, until partitions have been
+            split or created for them.
     """
 
     cluster: ClusterId
@@ -275,9 +234,10 @@ class ClusterMap(Value, frozen=True):
     removed: tuple[NodeId, ...] = ()
     continues: tuple[Predecessor, ...] = ()
     results: tuple[RememberedResult, ...] = ()
+    wanted_owners: Mapping[NodeId, SlotSet] = {}
 
     def __post_init__(self) -> None:
-        for name in ("members", "partitions", "settings"):
+        for name in ("members", "partitions", "settings", "wanted_owners"):
             mapping = getattr(self, name)
             order = sorted(mapping)
             if order != list(mapping):
@@ -289,12 +249,12 @@ class ClusterMap(Value, frozen=True):
         return tuple(remembered.command_id for remembered in self.results)
 
     def leader_of(self, partition_number: int) -> NodeId | None:
-        """Return who serves a partition; None when there is no such partition."""
+        """Return the preferred leader of a partition; None if there is no such partition."""
         partition = self.partitions.get(partition_number)
         return None if partition is None else partition.leader(self.home_datacenter)
 
     def partitions_led_by(self, node: NodeId) -> tuple[MapPartition, ...]:
-        """Return what a node serves, by number."""
+        """Return the partitions whose preferred leader is this node."""
         return tuple(
             partition
             for _, partition in self.partitions.items()
@@ -302,10 +262,38 @@ class ClusterMap(Value, frozen=True):
         )
 
     def partitions_with(self, node: NodeId) -> tuple[MapPartition, ...]:
-        """Return where a node has a place, in the lists of a transition too, by number."""
+        """Return the partitions of which a node has a replica, or is going to get one."""
         return tuple(
             partition for _, partition in self.partitions.items() if node in partition.nodes()
         )
+
+    def voters_of(self, partition: MapPartition) -> Replicas:
+        """Return the members that have the data; during a split, the voters of the parent."""
+        if not partition.voters and partition.parent is not None:
+            partition = self.partitions.get(partition.parent, partition)
+        return tuple(node for node in partition.voters if node in self.members)
+
+    def is_moving(self, partition: MapPartition) -> bool:
+        """Whether the partition's group is changing its voters."""
+        wanted = voters_wanted(partition.placements, self.home_datacenter)
+        return set(self.voters_of(partition)) != set(wanted)
+
+    def moves(self) -> list[MapPartition]:
+        """Return the partitions whose move is queued or running."""
+        return [p for p in self.partitions.values() if p.planned or self.is_moving(p)]
+
+    def splitting(self) -> set[int]:
+        """Return the parents and children of splits that have not been reported yet."""
+        return {
+            number
+            for child in self.partitions.values()
+            if child.parent is not None and not child.voters
+            for number in (child.number, child.parent)
+        }
+
+    def unassigned_slots(self) -> SlotSet:
+        """Return the slots that are in no partition."""
+        return ALL_SLOTS - SlotSet.union(p.slots for p in self.partitions.values())
 
     def published(self) -> ClusterMap:
         """Return the map as followers hold it, without remembered results."""
@@ -316,12 +304,12 @@ class ClusterMap(Value, frozen=True):
         return hashlib.sha256(encode(self.published())).digest()[:DIGEST_BYTES]
 
     def check_invariants(self) -> None:
-        """Assert what holds for every map that genesis and commands can make."""
+        """Assert that the map has no flaws."""
         flaw = next(self.flaws(), None)
         assert flaw is None, flaw
 
     def flaws(self) -> Iterator[str]:
-        """Yield what is wrong with the map: nothing, if genesis and commands made it."""
+        """Yield the violated invariants. Maps from other nodes are checked with this."""
         if self.epoch < 1 or not self.members:
             yield "it has no epoch or no members"
         if not 1 <= self.replicas <= REPLICAS_MAX:
@@ -339,7 +327,11 @@ class ClusterMap(Value, frozen=True):
             yield from self._flaws_of_member(node)
 
     def _flaws_of_slots(self) -> Iterator[str]:
-        # By ranges, not slot by slot: every map that comes from another node is looked at.
+        wanted = self.wanted_owners.values()
+        if sum(map(len, wanted)) != len(SlotSet.union(wanted)):
+            yield "a slot has two wanted owners"
+        if not self.wanted_owners.keys() <= self.members.keys():
+            yield "a wanted owner is not a member"
         ranges = sorted(
             (first, last, number)
             for number, partition in self.partitions.items()
@@ -356,11 +348,8 @@ class ClusterMap(Value, frozen=True):
         master = self.members[node].replicates
         if node in self.removed:
             yield f"{node} was removed"
-        if master is not None:
-            if master not in self.members or self.members[master].replicates is not None:
-                yield f"{node} follows {master}, who is no member or follows another one"
-            if self.partitions_led_by(node):
-                yield f"{node} follows {master} and leads"
+        if master is not None and (master not in self.members or self.members[master].replicates):
+            yield f"{node} replicates {master}, which is not a member or is a replica itself"
 
     def _flaws_of_partition(self, partition: MapPartition) -> Iterator[str]:
         what = f"partition {partition.number}"
@@ -370,41 +359,19 @@ class ClusterMap(Value, frozen=True):
             yield f"{what} has a wrong epoch"
         if len(partition.voters) != len(set(partition.voters)):
             yield f"{what} has a voter twice"
-        for placements in _all_placements(partition):
+        if not self.voters_of(partition):
+            yield f"{what} has no voter that is a member"
+        for placements in (partition.placements, partition.target):
             names = [name for name, _ in placements]
             nodes = nodes_in(placements)
             if not names or names != sorted(set(names)) or not all(r for _, r in placements):
                 yield f"{what} has datacenters out of order, or empty ones"
             if len(nodes) != len(set(nodes)) or not all(node in self.members for node in nodes):
                 yield f"{what} has a node twice, or one that is no member"
-        transition = partition.transition
-        if transition is not None:
-            now = transition.old if transition.is_abortable else transition.new
-            if transition.old == transition.new or partition.placements != now:
-                yield f"{what} is not where its transition says"
-            if transition.started_epoch > partition.epoch:
-                yield f"{what} began to move after its epoch"
-
-
-def _all_placements(partition: MapPartition) -> Iterator[Placements]:
-    yield partition.placements
-    if partition.transition is not None:
-        yield partition.transition.old
-        yield partition.transition.new
-
-
-def is_write_held(partition: MapPartition, home_datacenter: str) -> bool:
-    """Whether its leader must refuse writes that add keys (TRYAGAIN), since it hands over."""
-    transition = partition.transition
-    return (
-        transition is not None
-        and transition.step == TransitionStep.STREAM
-        and transition.is_leader_change(home_datacenter)
-    )
 
 
 class Claim(Value, frozen=True):
-    """What an unformed node was told to own; the higher config epoch wins a slot."""
+    """Slots that were assigned to a node without a cluster. The higher config epoch wins."""
 
     node: NodeId
     slots: SlotSet
@@ -416,8 +383,8 @@ class InitialCluster(Value, frozen=True):
 
     Attributes:
         identifier: the id that the cluster will have.
-        proposer: who proposes it; voters: who must accept, and then run the metadata log.
-        members: all nodes of it; claims: at most one per member.
+        voters: must accept the proposal, and then run the metadata log.
+        claims: at most one per member.
         replicas: how many per datacenter a partition should have.
     """
 

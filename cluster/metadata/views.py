@@ -1,8 +1,4 @@
-"""Views of a map for those who route: a slot's leader by one look-up, and ranges for clients.
-
-A view is built once per map (about 1 ms) and never changes. The arrays are what the hot path
-reads; the entries are what CLUSTER SLOTS, SHARDS and NODES print.
-"""
+"""The cluster map indexed by slot. A view is immutable and takes about 1 ms to build."""
 
 from __future__ import annotations
 
@@ -11,13 +7,13 @@ from collections.abc import Iterable, Mapping
 from attrs import frozen
 
 from cluster.identity import NodeId
-from cluster.metadata.values import ClusterMap, Replicas
+from cluster.metadata.values import ClusterMap, MapPartition, Replicas
 from cluster.slots import SLOT_COUNT, SlotSet
 
 
 @frozen
 class RangeEntry:
-    """Slots in a row that are served alike: the leader, and the other replicas behind it."""
+    """Consecutive slots with their leader and the other voters."""
 
     first: int
     last: int
@@ -26,21 +22,21 @@ class RangeEntry:
 
 
 class SlotView:
-    """Who serves which slot in one map.
+    """The leader and the partition of each slot.
 
     Attributes:
         epoch: of the map.
-        leaders: for each slot who leads it, None for nobody.
-        partition_of: for each slot the number of its partition, None for none.
-        ranges: the entries in order of slots, merged where neighbours are served alike.
-        is_covered: whether every slot is somebody's.
+        leaders: by slot; None if it is unassigned.
+        partition_of: by slot; None if it is unassigned.
+        ranges: in the order of slots; neighbours with the same nodes are merged.
+        is_covered: whether all slots are assigned.
     """
 
     def __init__(self, current: ClusterMap, actual: Mapping[int, NodeId] | None = None) -> None:
         """Makes the view of a map.
 
         Args:
-            actual: leaders by partition; others are led by the first replica in the map.
+            actual: the known leaders by partition.
         """
         self.epoch = current.epoch
         self.leaders: list[NodeId | None] = [None] * SLOT_COUNT
@@ -48,11 +44,9 @@ class SlotView:
         spans: list[RangeEntry] = []
         covered = 0
         for number, partition in current.partitions.items():
-            leader = partition.leader(current.home_datacenter)
-            if actual is not None and actual.get(number) in current.members:
-                leader = actual[number]
-            assert leader is not None, partition
-            others = tuple(node for node in _replicas(current, number) if node != leader)
+            voters = current.voters_of(partition)
+            leader = _leader(current, partition, actual or {})
+            others = tuple(sorted(node for node in voters if node != leader))
             for first, last in partition.slots.ranges:
                 count = last - first + 1
                 self.leaders[first : last + 1] = [leader] * count
@@ -69,17 +63,17 @@ class SlotView:
         return self._slots_of.get(node, SlotSet())
 
 
-def replicas_behind(current: ClusterMap, number: int) -> Replicas:
-    """Return the replicas of a partition behind its leader: those at home first."""
-    leader = current.leader_of(number)
-    return tuple(node for node in _replicas(current, number) if node != leader)
-
-
-def _replicas(current: ClusterMap, number: int) -> Replicas:
-    partition = current.partitions[number]
-    home = current.home_datacenter
-    away = (nodes for name, nodes in partition.placements if name != home)
-    return (*partition.replicas(home), *(node for nodes in away for node in nodes))
+def _leader(current: ClusterMap, partition: MapPartition, actual: Mapping[int, NodeId]) -> NodeId:
+    """Return the actual leader if it is known, or else the most likely one."""
+    leader = actual.get(partition.number)
+    if leader is None and partition.parent is not None and not partition.voters:
+        leader = actual.get(partition.parent)
+    if leader is not None and leader in current.members:
+        return leader
+    voters, preferred = current.voters_of(partition), partition.leader(current.home_datacenter)
+    return (
+        preferred if preferred is not None and (preferred in voters or not voters) else voters[0]
+    )
 
 
 def _merged(spans: Iterable[RangeEntry]) -> list[RangeEntry]:

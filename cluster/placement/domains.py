@@ -13,7 +13,7 @@ shared by the others (water filling, from the widest domain down).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from fractions import Fraction
 from typing import TypeVar
 
@@ -72,13 +72,15 @@ class Domains:
                 shares.update(fill(of_machine, there, dict.fromkeys(there, partitions)))
         return shares
 
-    def lead_shares(self, partitions: int) -> dict[NodeId, Fraction]:
-        """Return how many partitions each node should lead, exactly; they sum up to all of them.
+    def lead_shares(self, partitions: int, leaders: Collection[NodeId]) -> dict[NodeId, Fraction]:
+        """Return how many partitions each of the nodes that may lead should lead.
 
-        A node leads only what it holds, so this follows weight further than `shares` does: where
-        every node holds everything, a heavy one still leads more.
+        Where every node has a replica of everything, a heavier node still leads more.
         """
-        return fill(Fraction(partitions), self._weights(), self.shares(partitions))
+        weights = {node: weight for node, weight in self._weights().items() if node in leaders}
+        if len(weights) < len(self.nodes):
+            return fill(Fraction(partitions), weights, dict.fromkeys(weights, partitions))
+        return fill(Fraction(partitions), weights, self.shares(partitions))
 
     def _weights(self) -> dict[NodeId, Fraction]:
         return {n.node: Fraction(n.weight).limit_denominator(1000) for n in self.nodes.values()}
@@ -107,7 +109,7 @@ def summed(
 def fill(
     total: Fraction, weights: Mapping[_Domain, Fraction], rooms: Mapping[_Domain, int | Fraction]
 ) -> dict[_Domain, Fraction]:
-    """Share `total` by weight; who would get more than its room gets its room, the others more."""
+    """Divide `total` by weight. What exceeds the room of a domain goes to the others."""
     assert total <= sum(rooms[key] for key in weights), (total, dict(rooms))
     shares: dict[_Domain, Fraction] = {}
     open_keys = dict(weights)

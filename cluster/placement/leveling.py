@@ -23,7 +23,7 @@ SLACK = Fraction(1, 20)
 
 @frozen
 class Bounds:
-    """Between which counts a node is left alone: 5 % around its share, or the whole next to it."""
+    """The acceptable counts of a node: within 5 % of its share, or the nearest integers."""
 
     share: Fraction
     least: int
@@ -38,7 +38,7 @@ class Bounds:
 
 
 class Holdings(Protocol):
-    """Who holds how many items, and which hand-overs are allowed."""
+    """The items of each node, and the allowed transfers."""
 
     def count(self, node: NodeId) -> int:
         """Return how many items a node holds."""
@@ -112,7 +112,7 @@ def _walk_back(
     *,
     is_giver: bool,
 ) -> bool:
-    """Hand items over along a path, from its far end; whether the whole path could be gone.
+    """Hand items over along a path, from its far end; return whether all transfers were made.
 
     A hand-over may use up the item that a later one needed; then the path ends early, one node
     within it is off by one, and a later search deals with that node.

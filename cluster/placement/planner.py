@@ -1,82 +1,61 @@
-"""The planner: where the replicas of all partitions should be, given where they are.
+"""Places the replicas of all partitions on the nodes of one datacenter.
 
-It starts from the old plan and changes as little as it can, in four steps per datacenter:
+The planner starts from the current placement and changes as little as possible:
 
-1. keep: replicas whose node is still there and whose machine and rack are not overfull;
-2. fill: missing replicas go to the first node on the ring from the partition's place that has
-   room in its machine and rack and has not reached its share (consistent hashing with bounded
-   loads: Mirrokni, Thorup, Zadimoghaddam, SODA 2018);
-3. level: nodes more than 5 % off their share give or take replicas (`leveling`), so the bound of
-   1.1 holds with whole replicas, and weights are met within 10 %;
-4. lead: the first of the list is the one to lead; leads are levelled the same way, which moves no
-   data.
+1. Keep replicas whose node still exists, within the limits per machine and rack.
+2. Put each missing replica on the first node of the ring that is below its share (consistent
+   hashing with bounded loads: Mirrokni, Thorup, Zadimoghaddam, SODA 2018).
+3. Level nodes that are more than 5 % off their share (`leveling`). Step 2 has only an upper bound.
+4. Level the preferred leaders in the same way, which copies no data.
 
-Bounded load alone holds the upper side only: with 128 virtual nodes a node's natural share varies
-by 9 %, and the light ones would stay light. Rejected: planning from nothing each time (a ring with
-bounds moves replicas that need not move when bounds change), and random search (the answer would
-depend on how long it ran).
-
-What is promised is held by property tests: never two replicas on a machine when that can be
-avoided, racks likewise; loads within bounds where caps allow; a node added to n takes about
-1/(n+1) and nothing moves between the others unless a path needs it; an unchanged input changes
-nothing; the order of the input does not matter.
+The result does not depend on the order of the input. docs/placement.md lists the guarantees.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
-from fractions import Fraction
-
-from attrs import field, frozen
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from cluster.identity import NodeId
 from cluster.placement.domains import Domains
 from cluster.placement.leveling import Bounds, level
-from cluster.placement.plan import Plan, Replicas
 from cluster.ring import Ring, RingNode, place_of
+from cluster.slots import SLOT_COUNT
 
-LOAD_MAX = Fraction(11, 10)
+PARTITIONS_MIN = 128
+#: Enough to balance the leaders within a few percent.
+LED_PER_NODE = 16
 
 
-@frozen
-class Request:
-    """What to plan for.
+def partitions_wanted(node_count: int) -> int:
+    """Return how many partitions a cluster of this size should have: a power of two."""
+    wanted = max(PARTITIONS_MIN, LED_PER_NODE * node_count)
+    return min(SLOT_COUNT, 1 << (wanted - 1).bit_length())
 
-    Attributes:
-        nodes: nodes that may hold data; one that is drained or dead for good is left out.
-        partitions: numbers of all partitions.
-        replicas: copies per datacenter; a datacenter without nodes is left out, and one with
-            fewer nodes gets as many copies as it has nodes.
-        pinned: partitions whose leader was chosen by hand; a node that is not there is ignored.
+
+def place_replicas(
+    nodes: Iterable[RingNode],
+    old: Mapping[int, Sequence[NodeId]],
+    replicas: int,
+    *,
+    pinned: Mapping[int, NodeId] | None = None,
+    followers: Collection[NodeId] = (),
+) -> dict[int, tuple[NodeId, ...]]:
+    """Return the nodes of each partition of `old`, the preferred leader first.
+
+    Args:
+        replicas: per partition; fewer if there are not enough nodes.
+        pinned: preferred leaders that must stay; ignored if the node is not in `nodes`.
+        followers: nodes that should not lead; ignored if there are no others.
     """
-
-    nodes: tuple[RingNode, ...]
-    partitions: tuple[int, ...]
-    replicas: Mapping[str, int]
-    pinned: Mapping[int, NodeId] = field(factory=dict)
-
-
-def make_plan(request: Request, old: Plan | None = None) -> Plan:
-    """Return the plan that follows from the old one with the fewest copies made."""
-    old = old or Plan()
-    partitions = sorted(set(request.partitions))
-    placements: dict[int, dict[str, Replicas]] = {number: {} for number in partitions}
-    for datacenter, replicas in sorted(request.replicas.items()):
-        nodes = sorted(
-            (n for n in request.nodes if n.datacenter == datacenter), key=lambda n: n.node
-        )
-        if not nodes or replicas < 1:
-            continue
-        layout = _Layout(nodes, partitions, replicas, request.pinned)
-        layout.keep({number: old.replicas(number, datacenter) for number in partitions})
-        layout.fill()
-        level(layout, layout.bounds)
-        leads = _Leads(layout)
-        level(leads, leads.bounds)
-        for number in partitions:
-            placements[number][datacenter] = layout.replicas_of(number)
-    return Plan(placements)
+    ordered = sorted(nodes, key=lambda node: node.node)
+    layout = _Layout(ordered, sorted(old), replicas, pinned or {}, followers)
+    layout.keep(old)
+    layout.fill()
+    level(layout, layout.bounds)
+    leads = _Leads(layout)
+    level(leads, leads.bounds)
+    return {number: tuple(held) for number, held in layout.held.items()}
 
 
 class _Layout:
@@ -88,11 +67,13 @@ class _Layout:
         partitions: Sequence[int],
         replicas: int,
         pinned: Mapping[int, NodeId],
+        followers: Collection[NodeId],
     ) -> None:
         self.domains = Domains(nodes, replicas)
         self.held: dict[int, list[NodeId]] = {number: [] for number in partitions}
         self.of_node: dict[NodeId, set[int]] = {node.node: set() for node in nodes}
         self.pinned = {p: node for p, node in pinned.items() if node in self.of_node}
+        self.leaders = set(self.of_node).difference(followers) or set(self.of_node)
         self.shares = self.domains.shares(len(partitions))
         self.bounds = {node: Bounds.around(share) for node, share in self.shares.items()}
         self._ring = Ring(nodes)
@@ -100,13 +81,16 @@ class _Layout:
         self._salts = {node.node: place_of(node.node) for node in nodes}
 
     def keep(self, old: Mapping[int, Iterable[NodeId]]) -> None:
-        """Take over what may stay; a pinned leader comes first."""
-        for number, replicas in old.items():
-            wanted = [*filter(None, [self.pinned.get(number)]), *replicas]
-            for node in wanted:
+        """Keep the replicas that may stay, after a node that may lead."""
+        for number, replicas in sorted(old.items()):
+            kept = [node for node in replicas if node in self.of_node]
+            first = self.pinned.get(number) or next((n for n in kept if n in self.leaders), None)
+            if first is None and not kept:
+                continue
+            for node in (first or self._best_for(number), *kept):
                 if len(self.held[number]) == self.domains.replicas:
                     break
-                if node in self.of_node and self.domains.has_room(self.held[number], node):
+                if self.domains.has_room(self.held[number], node):
                     self._give(number, node)
 
     def fill(self) -> None:
@@ -114,10 +98,6 @@ class _Layout:
         for number, held in self.held.items():
             while len(held) < self.domains.replicas:
                 self._give(number, self._best_for(number))
-
-    def replicas_of(self, number: int) -> Replicas:
-        """Return the ordered replicas of a partition."""
-        return tuple(self.held[number])
 
     def count(self, node: NodeId) -> int:
         """Return how many replicas a node holds."""
@@ -133,6 +113,8 @@ class _Layout:
         best: tuple[int, int, int] | None = None
         for number in self.of_node[giver]:
             if self.pinned.get(number) == giver:
+                continue
+            if taker not in self.leaders and self.held[number][0] == giver:
                 continue
             rank = (self._changes[number], (number * 0x9E3779B97F4A7C15 ^ salt) % 2**64, number)
             if best is not None and rank >= best:
@@ -158,23 +140,23 @@ class _Layout:
         held = self.held[number]
         possible = []
         for node in self._ring.walk(f"partition:{number}"):
-            if self.domains.has_room(held, node):
+            if self.domains.has_room(held, node) and (held or node in self.leaders):
                 if self.count(node) < math.ceil(self.shares[node]):
                     return node
                 possible.append(node)
-        # All that have room are full: the one least over its share, levelled afterwards.
+        # All candidates have their share. Levelling corrects the excess later.
         return min(possible, key=lambda node: (self.count(node) / self.shares[node], node))
 
 
 class _Leads:
-    """Who leads: a partition is handed from its first replica to another one of its replicas."""
+    """The preferred leaders while they are levelled; only a replica can take a leadership."""
 
     def __init__(self, layout: _Layout) -> None:
         self._layout = layout
         self._led: dict[NodeId, set[int]] = {node: set() for node in layout.of_node}
         for number, held in layout.held.items():
             self._led[held[0]].add(number)
-        shares = layout.domains.lead_shares(len(layout.held))
+        shares = layout.domains.lead_shares(len(layout.held), layout.leaders)
         self.bounds = {node: Bounds.around(share) for node, share in shares.items()}
 
     def count(self, node: NodeId) -> int:

@@ -1,253 +1,172 @@
-"""Planning: what should move, given a map and who is live.
+"""Decides which partitions to split and to move, and when the moves start.
 
-What may hold data are active members with the storage role that follow nobody by hand; draining
-and leaving ones are given nothing and lose what they have. A member that is not live keeps its
-places, since it may come back, and is given no new ones. Pinned partitions keep their leader as
-long as that one may hold data.
+All functions depend only on the map and on the set of live members, so a new leader of the
+metadata log continues where the last one stopped.
 
-The order is: first there are enough partitions (16 led per node), then they move. Splits are
-tried on a copy of the map, by the state machine itself, so the moves are planned for the numbers
-that there will be. A move under way counts as done: the plan is about where partitions are going
-to be. It is aborted only when it could not end well (its target may hold nothing any more), or
-when it has not done anything yet (ALLOW_BOTH) and the plan is another one.
-
-With nothing to do the plan is empty, and a plan that was carried out leaves nothing to do.
+A plan treats committed moves as finished. A member that is not live keeps its replicas, because it
+may return, but gets no new ones.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from itertools import count
 
-from attrs import field, frozen
+from attrs import frozen
 
 from cluster.identity import NodeId
 from cluster.membership.events import MemberView
-from cluster.metadata.commands import (
-    AbortTransition,
-    BeginTransitions,
-    MapCommand,
-    PlannedChange,
-    SplitPair,
-    SplitPartitions,
-)
-from cluster.metadata.spreading import Spread, spread_partitions
-from cluster.metadata.state_machine import apply_command
+from cluster.metadata.commands import PlanMoves, PlannedChange, ReplaceMember
+from cluster.metadata.partition_changes import halve, splittable
+from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
     ClusterMap,
     MapMember,
     MapPartition,
     MemberState,
-    Placements,
-    TransitionStep,
     leader_in,
     nodes_in,
+    voters_wanted,
 )
-from cluster.placement.cluster_plan import ClusterPlan, LeaderChange, loads_of
-from cluster.placement.partitions import Partition, partitions_wanted, split_wanted
+from cluster.placement.planner import partitions_wanted
 from cluster.slots import SLOT_COUNT
 
 
 @frozen
-class _Moves:
-    """What follows from where the planner wants partitions."""
+class ClusterPlan:
+    """The command that commits a plan, and remarks for the operator."""
 
-    aborts: list[int] = field(factory=list)
-    changes: list[PlannedChange] = field(factory=list)
-    notes: list[str] = field(factory=list)
+    command: PlanMoves
+    notes: tuple[str, ...] = ()
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.command.changes and not self.command.splits
+
+    def __str__(self) -> str:
+        splits = f", {len(self.command.splits)} are split" if self.command.splits else ""
+        return f"{len(self.command.changes)} partitions move{splits}"
 
 
 def live_members(current: ClusterMap, members: Iterable[MemberView]) -> frozenset[NodeId]:
-    """Return who can be given something: who lives and has become part of this cluster.
-
-    A node that the map names may never do so: it holds data of its own, or is lost.
-    """
+    """Return the live nodes that have confirmed that they belong to this cluster."""
     return frozenset(m.node for m in members if m.status.is_live and m.cluster == current.cluster)
 
 
-def make_cluster_plan(current: ClusterMap, live: Collection[NodeId]) -> ClusterPlan:
-    """Return what should be done; a function of its arguments alone. About 0.1 s for 16 nodes."""
-    before = loads_of(current, {n: p.placements for n, p in current.partitions.items()})
-    takers = taking_members(current, live)
-    commands: list[MapCommand] = []
-    splits = _splits(current, len(takers))
-    moves = _moves(_after(current, _split_commands(splits)), takers, live)
-    commands += [AbortTransition(number) for number in moves.aborts]
-    commands += _split_commands(splits)
-    ready = _after(current, commands)
-    if moves.changes:
-        commands.append(BeginTransitions(tuple(moves.changes), ready.epoch))
-    planned = _after(ready, commands[-1:] if moves.changes else [])
-    return ClusterPlan(
-        current.epoch,
-        commands=tuple(commands),
-        aborts=tuple(moves.aborts),
-        splits=tuple(pair for round_ in splits for pair in round_),
-        changes=tuple(moves.changes),
-        moved_replicas=sum(len(_added(ready, change)) for change in moves.changes),
-        leader_changes=tuple(_leader_changes(ready, moves.changes)),
-        loads_before=before,
-        loads_after=loads_of(planned, {n: p.target for n, p in planned.partitions.items()}),
-        notes=tuple(moves.notes + _notes(planned, live)),
-    )
+def make_cluster_plan(
+    current: ClusterMap, live: Collection[NodeId], *, away_from: NodeId | None = None
+) -> ClusterPlan:
+    """Return the splits and moves that balance the cluster. Takes about 0.1 s for 16 nodes.
 
-
-def taking_members(current: ClusterMap, live: Collection[NodeId]) -> tuple[MapMember, ...]:
-    """Return the members that partitions may be spread over, by id.
-
-    One that is not live counts only while it has places, so that it keeps them.
+    Args:
+        away_from: plan only for the partitions of this node.
     """
-    return tuple(
-        member
-        for node, member in sorted(current.members.items())
-        if member.state == MemberState.ACTIVE and member.is_storage and member.replicates is None
-        if node in live or current.partitions_with(node)
-    )
-
-
-def _splits(current: ClusterMap, node_count: int) -> list[tuple[SplitPair, ...]]:
-    """Return rounds of splits after which there are enough partitions for so many nodes.
-
-    Where slots are nobody's, fewer are enough: partitions get no smaller than in a whole map.
-    """
-    if not node_count:
-        return []
-    assigned = sum(len(partition.slots) for partition in current.partitions.values())
-    wanted = -(-partitions_wanted(node_count) * assigned // SLOT_COUNT)
-    rounds: list[tuple[SplitPair, ...]] = []
-    while len(current.partitions) < wanted:
-        still = {
-            number: Partition(number, partition.slots)
-            for number, partition in current.partitions.items()
-            if partition.transition is None
-        }
-        moving = len(current.partitions) - len(still)
-        numbers = split_wanted(still, wanted - moving)
-        if not numbers:
-            break
-        free = count(current.next_partition)
-        rounds.append(tuple(SplitPair(number, next(free)) for number in numbers))
-        current = _after(current, _split_commands(rounds[-1:]))
-    return rounds
-
-
-def _split_commands(rounds: Collection[tuple[SplitPair, ...]]) -> list[MapCommand]:
-    return [SplitPartitions(pairs) for pairs in rounds]
-
-
-def _after(current: ClusterMap, commands: Collection[MapCommand]) -> ClusterMap:
-    """Return the map that commands lead to, which must all be possible."""
-    for command in commands:
-        current = current.published()
-        current, result = apply_command(current, 0, command)
-        assert result.is_applied, (command, result.text)
-    return current.published()
-
-
-def _moves(current: ClusterMap, takers: Collection[MapMember], live: Collection[NodeId]) -> _Moves:
-    """Ask the planner where partitions should be, and find what has to change for that."""
-    moves = _Moves()
+    takers = _taking_members(current, live)
     if not takers:
-        moves.notes.append("No member may be given data: nothing is planned.")
-        return moves
-    wanted = spread_partitions(_spread(current, takers))
-    followers = {member.node for member in _followers(current)}
-    may_hold = {member.node for member in takers} | followers
-    unheard: set[NodeId] = set()
-    for number, placements in wanted.items():
-        partition = current.partitions[number]
-        is_moving = partition.transition is not None
-        if placements == partition.target or (
-            is_moving and not _is_to_be_aborted(partition, may_hold)
-        ):
+        return ClusterPlan(PlanMoves((), current.epoch), ("No active member can store data.",))
+    splits = () if away_from else _splits(current, len(takers))
+    partitions = halve(current, splits).partitions
+    owners = {member.node for member in takers if member.replicates is None}
+    pinned = {
+        number: leader
+        for number, partition in partitions.items()
+        if (leader := leader_in(partition.target, current.home_datacenter)) is not None
+        if partition.is_pinned and leader in owners
+    }
+    old = {number: partition.target for number, partition in partitions.items()}
+    changes = []
+    awaited: set[NodeId] = set()
+    for number, new in spread_partitions(current, takers, old=old, pinned=pinned).items():
+        if new == old[number] or (away_from and away_from not in nodes_in(old[number])):
             continue
-        asleep = set(nodes_in(placements)) - set(nodes_in(partition.target)) - set(live)
-        unheard |= asleep
-        if asleep and may_hold.issuperset(nodes_in(partition.target)):
-            continue
-        if is_moving:
-            moves.aborts.append(number)
-        if not asleep and placements != partition.placements:
-            moves.changes.append(PlannedChange(number, placements))
-    moves.notes.extend(f"{node} is not live and is given nothing." for node in sorted(unheard))
-    return moves
-
-
-def _spread(current: ClusterMap, takers: Collection[MapMember]) -> Spread:
-    nodes = {member.node for member in takers}
-    pinned: dict[int, NodeId] = {}
-    for number, partition in current.partitions.items():
-        leader = leader_in(partition.target, current.home_datacenter)
-        if partition.is_pinned and leader in nodes:
-            assert leader is not None
-            pinned[number] = leader
-    return Spread(
-        members=takers,
-        home_datacenter=current.home_datacenter,
-        replicas=current.replicas,
-        old={number: partition.target for number, partition in current.partitions.items()},
-        pinned=pinned,
-        followers=_followers(current),
-    )
-
-
-def _followers(current: ClusterMap) -> tuple[MapMember, ...]:
-    """Return the members that replicate another one by hand and may go on with it."""
-    return tuple(
-        member
-        for member in current.members.values()
-        if member.replicates is not None and member.state == MemberState.ACTIVE
-    )
-
-
-def _is_to_be_aborted(partition: MapPartition, may_hold: Collection[NodeId]) -> bool:
-    transition = partition.transition
-    assert transition is not None
-    if transition.step == TransitionStep.ALLOW_BOTH:
-        return True
-    return transition.is_abortable and any(
-        node not in may_hold for node in nodes_in(transition.new)
-    )
-
-
-def _added(current: ClusterMap, change: PlannedChange) -> set[NodeId]:
-    return set(nodes_in(change.new)) - set(nodes_in(_placements(current, change)))
-
-
-def _placements(current: ClusterMap, change: PlannedChange) -> Placements:
-    return current.partitions[change.partition].placements
-
-
-def _leader_changes(current: ClusterMap, changes: Collection[PlannedChange]) -> list[LeaderChange]:
-    found = []
-    for change in changes:
-        old = leader_in(_placements(current, change), current.home_datacenter)
-        new = leader_in(change.new, current.home_datacenter)
-        assert old is not None and new is not None, change
-        if old != new:
-            found.append(LeaderChange(change.partition, old, new))
-    return found
-
-
-def _notes(planned: ClusterMap, live: Collection[NodeId]) -> list[str]:
-    """Return what people should know of the map that the plan leads to."""
-    notes = []
-    assigned = sum(len(partition.slots) for partition in planned.partitions.values())
-    if assigned < SLOT_COUNT:
-        notes.append(f"{SLOT_COUNT - assigned} slots are nobody's; no plan assigns them.")
-    losing = sorted(
-        {
-            leader
-            for partition in planned.partitions.values()
-            if partition.transition is not None
-            and partition.transition.is_abortable
-            and partition.transition.is_leader_change(planned.home_datacenter)
-            and (leader := partition.leader(planned.home_datacenter)) is not None
-            and leader not in live
-        }
-    )
-    notes += [
-        f"{node} is not live: what it leads moves when it has told that it holds no keys."
-        for node in losing
+        down = set(nodes_in(new)).difference(partitions[number].nodes(), live)
+        awaited |= down
+        if not down:
+            changes.append(PlannedChange(number, new))
+    notes = [
+        f"Node {node} is down, so moves to it are left out. Start it, or decommission it."
+        for node in sorted(awaited)
     ]
-    return notes
+    notes += _notes(current, takers, len(pinned))
+    return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), tuple(notes))
+
+
+def moves_to_start(
+    current: ClusterMap, live: Collection[NodeId], moves_max: int
+) -> tuple[int, ...]:
+    """Return the queued moves that may start, those of partitions with the fewest copies first.
+
+    At most `moves_max` partitions are copied at a time. Moves that copy nothing do not count, nor
+    do moves that wait for a node that is down.
+    """
+    partitions, splitting = current.partitions.values(), current.splitting()
+    running = [p for p in partitions if current.is_moving(p)]
+    room = moves_max - sum(not awaited_nodes(current, p, live) for p in running)
+    queued = [p for p in partitions if p.planned and p.number not in splitting]
+    numbers = []
+    for partition in sorted(queued, key=lambda p: sum(node in live for node in p.voters)):
+        if current.is_moving(partition) or not new_voters(current, partition):
+            numbers.append(partition.number)
+        elif room > 0 and not awaited_nodes(current, partition, live):
+            numbers.append(partition.number)
+            room -= 1
+    return tuple(numbers)
+
+
+def new_voters(current: ClusterMap, partition: MapPartition) -> list[NodeId]:
+    """Return the nodes to which the partition has yet to be copied."""
+    wanted = voters_wanted(partition.target, current.home_datacenter)
+    return [node for node in wanted if node not in current.voters_of(partition)]
+
+
+def awaited_nodes(
+    current: ClusterMap, partition: MapPartition, live: Collection[NodeId]
+) -> list[NodeId]:
+    """Return the nodes that are down and keep the partition from reaching its target."""
+    awaited = {node for node in new_voters(current, partition) if node not in live}
+    wanted = voters_wanted(partition.target, current.home_datacenter)
+    for voters in (current.voters_of(partition), wanted):
+        down = [node for node in voters if node not in live]
+        if 2 * len(down) >= len(voters):
+            awaited.update(down)
+    return sorted(awaited)
+
+
+def replacement(current: ClusterMap, live: Collection[NodeId]) -> ReplaceMember | None:
+    """Find a node that has lost its disk: a new, empty member at the address of a dead one."""
+    takers = _taking_members(current, live)
+    dead = {(m.datacenter, m.endpoint): m.node for m in takers if m.node not in live}
+    for member in takers:
+        old = dead.get((member.datacenter, member.endpoint))
+        if old is not None and not current.partitions_with(member.node):
+            return ReplaceMember(old, member.node)
+    return None
+
+
+def _taking_members(current: ClusterMap, live: Collection[NodeId]) -> list[MapMember]:
+    return [
+        member
+        for node, member in current.members.items()
+        if member.state is MemberState.ACTIVE and member.is_storage
+        if node in live or current.partitions_with(node)
+    ]
+
+
+def _splits(current: ClusterMap, node_count: int) -> tuple[int, ...]:
+    """Return the partitions to halve, so that there are enough for this many nodes."""
+    assigned = SLOT_COUNT - len(current.unassigned_slots())
+    missing = partitions_wanted(node_count) * assigned // SLOT_COUNT - len(current.partitions)
+    largest = sorted(current.partitions, key=lambda n: -len(current.partitions[n].slots))
+    return tuple(sorted(splittable(current).intersection(largest[: max(0, missing)])))
+
+
+def _notes(current: ClusterMap, takers: Collection[MapMember], pinned: int) -> Iterable[str]:
+    at_home = sum(member.datacenter == current.home_datacenter for member in takers)
+    if 0 < at_home < current.replicas:
+        yield f"There are active members for only {at_home} of {current.replicas} copies."
+    if pinned:
+        yield (
+            f"{pinned} partitions keep the leader that was chosen by hand. To balance them: "
+            f"meridian-ctl settings unpin 0-{SLOT_COUNT - 1}"
+        )
+    if unassigned := current.unassigned_slots():
+        yield f"{len(unassigned)} slots are unassigned; CLUSTER ADDSLOTS assigns them."

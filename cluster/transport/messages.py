@@ -26,7 +26,7 @@ from cluster.metadata.commands import Proposal
 from cluster.metadata.deltas import Delta
 from cluster.metadata.values import Claim, ClusterMap, InitialCluster
 from cluster.raft import Message
-from cluster.slots import SlotSet
+from cluster.reports import NodeReport
 
 #: Nesting and sizes are bounded by the frame, which is bounded by `transport.options`.
 
@@ -75,23 +75,15 @@ class MapReply(msgspec.Struct, frozen=True, array_like=True, tag=3):
     token: int = 0
 
 
-class SlotKeysRequest(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Ask how many keys a node holds in these slots.
-
-    `is_hold`: if there are none, it is to take no new ones until its map settles the matter.
-    """
+class ReportRequest(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """Asks a member about its data."""
 
     token: int
-    slots: SlotSet
-    is_hold: bool = False
 
 
-class SlotKeysReply(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The answer; `epoch` is the map that it was counted under. -1: it does not lead them all."""
-
+class ReportReply(msgspec.Struct, frozen=True, array_like=True, tag=5):
     token: int
-    keys: int
-    epoch: int
+    report: NodeReport
 
 
 # The birth of a cluster: 10 to 19.
@@ -317,8 +309,8 @@ PeerMessage = Union[
     GossipStream,
     MapRequest,
     MapReply,
-    SlotKeysRequest,
-    SlotKeysReply,
+    ReportRequest,
+    ReportReply,
     ClaimsRequest,
     ClaimsReply,
     BootstrapPrepare,

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Union
 
 from attrs import frozen
 
-from cluster.metadata.values import ClusterMap, is_write_held
+from cluster.metadata.values import ClusterMap
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.errors import CommandError
 
@@ -119,7 +119,6 @@ class Routing:
         self.epoch = 0 if cluster_map is None else cluster_map.epoch
         self._keep_holds()
         self._elsewhere.clear()
-        self._held = frozenset() if cluster_map is None else _held_slots(cluster_map, own)
         self._derive()
 
     def require_coverage(self, needs_coverage: bool) -> None:
@@ -212,13 +211,3 @@ class Routing:
         if self._view is None or self._own is None:
             return SlotSet()
         return self._view.ranges_of(self._own)
-
-
-def _held_slots(cluster_map: ClusterMap, own: NodeId) -> frozenset[int]:
-    home = cluster_map.home_datacenter
-    return frozenset(
-        slot
-        for partition in cluster_map.partitions.values()
-        if partition.leader(home) == own and is_write_held(partition, home)
-        for slot in partition.slots
-    )

@@ -6,6 +6,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from cluster.errors import ClusterStopped
+from cluster.reports import NodeReport
 from meridian_resp.keyspace.scanning import count_keys
 from storage import StorageError
 
@@ -78,6 +79,6 @@ class SlotData:
         if others:
             raise ClusterStopped(other_databases_hold_keys(", ".join(others)))
 
-    def hold_writes(self, slots: SlotSet, epoch: int) -> None:
-        """See `DataPort.hold_writes`."""
-        self._routing.hold(slots, epoch)
+    def report(self) -> NodeReport:
+        """See `DataPort.report`."""
+        return NodeReport(copies=int(self.key_count() > 0))

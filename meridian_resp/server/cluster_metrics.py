@@ -35,7 +35,7 @@ CLUSTER_ROWS: Final[tuple[MetricRow[ClusterReport], ...]] = (
         "meridian_cluster_transitions_open",
         _GAUGE,
         "Partitions that are being moved.",
-        lambda report: report.statistics.control.open_transitions,
+        lambda report: report.statistics.control.open_moves,
     ),
     _Row(
         "meridian_cluster_troubles",

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from cluster.assembly import open_node
 from cluster.control.options import SEAL_BYTES, ControlOptions
@@ -25,31 +25,15 @@ from cluster.membership.options import SwimOptions
 from cluster.metadata.values import ClusterMap
 from cluster.node import ClusterNode
 from cluster.options import ClusterOptions, TlsFiles
-from cluster.slots import SlotSet
 from cluster.transport.datagrams import bind_datagrams
 from cluster.transport.network import listen
 from cluster.transport.peer_sockets import PeerSockets
 from meridian_resp.server.io import SystemIo
 from storage.errors import StorageError
+from tests.sim.cluster_world import SimulatedData
 
 HOST = "127.0.0.1"
 PATIENCE_S = 30.0
-
-
-@frozen
-class NoData:
-    """A node without a key."""
-
-    def count_keys(self, slots: SlotSet) -> int:
-        """None."""
-        return 0
-
-    def key_count(self) -> int:
-        """None."""
-        return 0
-
-    def hold_writes(self, slots: SlotSet, epoch: int) -> None:
-        """Nobody writes."""
 
 
 def options_for(directory: Path) -> ClusterOptions:
@@ -79,7 +63,7 @@ async def drive(io: SystemIo, peers: PeerSockets) -> None:
 async def running(options: ClusterOptions) -> AsyncIterator[ClusterNode]:
     """A node that runs."""
     with contextlib.closing(SystemIo()) as io:
-        node, peers = await open_node(options, io, NoData())
+        node, peers = await open_node(options, io, SimulatedData())
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
             nursery.start_soon(drive, io, peers)
@@ -220,7 +204,7 @@ async def test_a_port_in_use_is_told_before_anything_is_written(tmp_path: Path) 
     with contextlib.closing(listen(HOST, options.listening.port)):
         with contextlib.closing(SystemIo()) as io:
             with pytest.raises(OSError, match=f"on {HOST} port {options.listening.port}: "):
-                await open_node(options, io, NoData())
+                await open_node(options, io, SimulatedData())
     assert not await trio.Path(options.data_directory).exists()
 
 
@@ -229,7 +213,7 @@ async def test_missing_tls_files_are_told(tmp_path: Path) -> None:
     options = evolve(options_for(tmp_path), tls=TlsFiles("none", "none", "none"))
     with contextlib.closing(SystemIo()) as io:
         with pytest.raises(FileNotFoundError):
-            await open_node(options, io, NoData())
+            await open_node(options, io, SimulatedData())
     listen(HOST, options.listening.port).close()
 
 
@@ -242,6 +226,6 @@ async def test_a_journal_that_no_core_has_written_is_refused(tmp_path: Path) -> 
     state.journal.close()
     with contextlib.closing(SystemIo()) as io:
         with pytest.raises((ClusterError, StorageError)):
-            await open_node(options, io, NoData())
+            await open_node(options, io, SimulatedData())
     listen(HOST, options.listening.port).close()
     bind_datagrams(HOST, options.listening.port).close()

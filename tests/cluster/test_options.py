@@ -33,7 +33,7 @@ def test_the_secret_is_not_shown() -> None:
     ("options", "name"),
     [
         (evolve(OPTIONS, data_directory=""), "data_directory"),
-        (evolve(OPTIONS, control=ControlOptions(transitions_max=0)), "transitions_max"),
+        (evolve(OPTIONS, control=ControlOptions(moves_max=0)), "moves_max"),
         (evolve(OPTIONS, transport=TransportOptions(read_bytes=0)), "read_bytes"),
         (evolve(OPTIONS, journal=JournalOptions(retry_min_s=0)), "retry_min_s"),
         (evolve(OPTIONS, journal=JournalOptions(retry_min_s=9)), "retry_min_s"),

@@ -44,10 +44,10 @@ def test_slot_sets_are_read_as_written(numbers: set[int]) -> None:
 @given(slots)
 def test_halves_are_disjoint_and_equal(numbers: set[int]) -> None:
     """The two halves hold every slot once, and differ by at most one."""
-    found = SlotSet.of(numbers)
-    lower, upper = found.halves()
+    found = SlotSet.of({0, 9, *numbers})
+    lower, upper = found.pieces(2)
     assert found == lower | upper
-    assert len(lower) - len(upper) in (0, 1)
+    assert len(upper) - len(lower) in (0, 1)
     assert not set(lower) & set(upper)
 
 

@@ -71,8 +71,8 @@ CONTROL = ControlStatistics(
     cluster=CLUSTER,
     map_epoch=14,
     swim=SWIM,
-    open_transitions=6,
-    waiting_for={},
+    open_moves=6,
+    reports={},
     counts={"packet": 2},
 )
 STATISTICS = ClusterStatistics(

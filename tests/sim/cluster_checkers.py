@@ -15,7 +15,6 @@ from cluster.identity import ClusterId, NodeId
 from cluster.journal.records import Record
 from cluster.metadata.records import SavedEntries
 from cluster.metadata.values import ClusterMap
-from cluster.metadata.views import SlotView
 from cluster.raft import Entry
 
 
@@ -118,17 +117,6 @@ class LogsMatch:
     def entries(self) -> int:
         """How many different entries were written."""
         return len(self._entries)
-
-
-class NoOrphans:
-    """A node that holds keys in a slot leads it by every map that it gets."""
-
-    def map_changed(self, node: NodeId, keys: Mapping[int, int], view: SlotView) -> None:
-        """A node routes by this map from now on, and holds these keys by slot."""
-        for slot, count in keys.items():
-            if count and view.leaders[slot] != node:
-                leader = view.leaders[slot]
-                raise Violation(f"{node} holds {count} keys in slot {slot}, led by {leader}")
 
 
 def read_entries(record: Record) -> tuple[ClusterId, tuple[Entry, ...]]:

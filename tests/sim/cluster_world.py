@@ -24,15 +24,15 @@ from cluster.journal.journal import Journal
 from cluster.journal.records import RecordKind
 from cluster.journal.state_directory import OpenedState, open_state, renew_state
 from cluster.membership.node_metadata import NodeMetadata
-from cluster.metadata.values import ClusterMap, is_write_held
-from cluster.metadata.views import SlotView
-from cluster.slots import SlotSet
+from cluster.metadata.commands import ReportVoters
+from cluster.metadata.values import ClusterMap
+from cluster.reports import NodeReport
 from cluster.transport.messages import decode_message, encode_message
+from tests.cluster.metadata.maps import group_reports
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_checkers import (
     LogsMatch,
     MapsNeverGoBack,
-    NoOrphans,
     OneLeaderPerTerm,
     OneMapPerEpoch,
     Seen,
@@ -46,53 +46,17 @@ _CHECK_EVERY = 50
 
 
 class SimulatedData:
-    """The keys of one node by slot, and which slots it holds back; a `DataPort`.
-
-    Attributes:
-        keys: how many keys are in a slot; they are on disk and outlive crashes.
-        held: slots that take no new keys, and the epoch of the map at which that began.
-        is_lost: an operator has accepted that its keys are gone, so nobody looks for them.
-    """
+    """A `DataPort` with the keys by slot, and the report, that a test gives it."""
 
     def __init__(self) -> None:
         self.keys: dict[int, int] = {}
-        self.held: dict[int, int] = {}
-        self.is_lost = False
-
-    def count_keys(self, slots: SlotSet) -> int:
-        """See `DataPort.count_keys`."""
-        return sum(count for slot, count in self.keys.items() if slot in slots)
+        self.reported = NodeReport()
 
     def key_count(self) -> int:
-        """See `DataPort.key_count`."""
         return sum(self.keys.values())
 
-    def hold_writes(self, slots: SlotSet, epoch: int) -> None:
-        """See `DataPort.hold_writes`."""
-        for slot in slots:
-            self.held[slot] = max(epoch, self.held.get(slot, epoch))
-
-    def held_now(self, current: ClusterMap, own: NodeId | None) -> set[int]:
-        """Forget what a map has settled; the slots that are still held."""
-        view = SlotView(current)
-        for slot, epoch in list(self.held.items()):
-            number = view.partition_of[slot]
-            is_own = number is not None and view.leaders[slot] == own
-            if not is_own or number is None or current.partitions[number].epoch > epoch:
-                del self.held[slot]
-        return set(self.held)
-
-    def add_key(self, slot: int, current: ClusterMap, own: NodeId | None) -> bool:
-        """Add a key as a server would, by its own map; whether it was taken."""
-        view, home = SlotView(current), current.home_datacenter
-        number = view.partition_of[slot]
-        if number is None or view.leaders[slot] != own:
-            return False
-        is_moving = is_write_held(current.partitions[number], home)
-        if is_moving or slot in self.held_now(current, own):
-            return False
-        self.keys[slot] = self.keys.get(slot, 0) + 1
-        return True
+    def report(self) -> NodeReport:
+        return self.reported
 
 
 @define(eq=False)
@@ -143,7 +107,6 @@ class World:
         self.never_back = MapsNeverGoBack()
         self.one_leader = OneLeaderPerTerm()
         self.logs_match = LogsMatch()
-        self.no_orphans = NoOrphans()
         self._disk_s = disk_s
         #: Whether a test copies disks; otherwise no node may ever stop by itself.
         self.is_stop_expected = False
@@ -212,7 +175,6 @@ class World:
         machine.inbox.clear()
         machine.answers.clear()
         machine.map = None
-        machine.data.held.clear()
         machine.disk = machine.disk.crash_clone(machine.rng, mode)
 
     def pause(self, machine: SimulatedMachine, seconds: float) -> None:
@@ -344,9 +306,7 @@ class World:
             case outputs.MapChanged(cluster_map):
                 machine.map = cluster_map
                 self._map_changed(process, cluster_map)
-                if cluster_map is not None and not machine.data.is_lost:
-                    view = SlotView(cluster_map)
-                    self.no_orphans.map_changed(process.node, machine.data.keys, view)
+                network.after(0.3, partial(self._finish_moves, machine, cluster_map))
             case outputs.MemberNews(node, view, _):
                 status = "forgotten" if view is None else view.status.name
                 network.note(f"news {machine.name}: {node[:4]} {status}")
@@ -361,6 +321,15 @@ class World:
                 network.note(f"stop {machine.name}: {reason}")
                 self.crash(machine, "kept")
                 machine.stopped_for = reason
+
+    def _finish_moves(self, machine: SimulatedMachine, current: ClusterMap | None) -> None:
+        """Stand in for the groups: report their new voters until the map changes."""
+        if current is None or machine.map is not current or machine.process is None:
+            return
+        reports = tuple(it for it in group_reports(current) if it.voters[0] == machine.node)
+        if reports:
+            self.ask(machine, ReportVoters(reports))
+            self.network.after(5.0, partial(self._finish_moves, machine, current))
 
     def _send(
         self, machine: SimulatedMachine, process: Process, endpoint: Endpoint, data: bytes

@@ -19,6 +19,8 @@ from cluster.control import requests as r
 from cluster.control.options import ControlOptions
 from cluster.identity import NodeId
 from cluster.metadata.views import SlotView
+from cluster.placement.planner import PARTITIONS_MIN
+from cluster.slots import SLOT_COUNT
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_checkers import Violation
 from tests.sim.cluster_network import Network, NetworkOptions
@@ -113,7 +115,6 @@ class RecoverySimulation:
     def _return_the_lost(self) -> None:
         """Start the former disks again: each node learns that it was given up."""
         for machine in self.lost:
-            machine.data.is_lost = True
             self.world.start(machine)
 
         def are_sent_away() -> bool:
@@ -174,8 +175,8 @@ class RecoverySimulation:
             if None in view.leaders:
                 raise Violation("a slot has no owner")
             for slot in machine.data.keys:
-                if view.leaders[slot] != machine.node:
-                    raise Violation(f"keys of {machine.name} are not served")
+                if view.partition_of[slot] != slot * PARTITIONS_MIN // SLOT_COUNT:
+                    raise Violation(f"a partition with a copy on {machine.name} was replaced")
 
     def _introduce(self, first: SimulatedMachine, machine: SimulatedMachine) -> None:
         """Repeat CLUSTER MEET until the machine has a map."""

@@ -43,7 +43,7 @@ class Status(msgspec.Struct, kw_only=True):
     slots_owned: int = 0
     slots_unowned: int = 0
     pinned_partitions: int = 0
-    open_transitions: int = 0
+    open_moves: int = 0
     waiting_for: dict[str, str] = {}
     settings: dict[str, str] = {}
 

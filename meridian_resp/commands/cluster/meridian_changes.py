@@ -215,7 +215,7 @@ def meridian_unpin(context: Context, arguments: list[bytes]) -> Later:
 def meridian_abort(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN ABORT partition."""
     number = bounded_integer_argument(arguments[2], 0, SLOT_COUNT - 1, _NO_PARTITION)
-    return ask(context, requests.AbortTransition(number))
+    return ask(context, requests.CancelMove(number))
 
 
 @command(

@@ -69,14 +69,7 @@ def status_document(port: ClusterPort) -> JsonObject:
         "slots_owned": owned,
         "slots_unowned": SLOT_COUNT - owned,
         "pinned_partitions": sum(partition.is_pinned for partition in partitions),
-        "open_transitions": sum(partition.transition is not None for partition in partitions),
-        "waiting_for": plain(
-            {
-                number: why
-                for number, why in port.statistics().control.waiting_for.items()
-                if (moving := cluster_map.partitions.get(number)) and moving.transition
-            }
-        ),
+        "open_moves": len(cluster_map.moves()),
         "settings": plain(cluster_map.settings),
         "metadata": plain(port.metadata()),
     }
@@ -262,7 +255,6 @@ def map_document(cluster_map: ClusterMap) -> JsonObject:
 
 
 def _partition(cluster_map: ClusterMap, partition: MapPartition) -> JsonObject:
-    transition = partition.transition
     return {
         "partition": partition.number,
         "slots": str(partition.slots),
@@ -270,13 +262,8 @@ def _partition(cluster_map: ClusterMap, partition: MapPartition) -> JsonObject:
         "placements": _placements(partition.placements),
         "epoch": partition.epoch,
         "is_pinned": partition.is_pinned,
-        "transition": None if transition is None else {
-            "step": transition.step.name.lower(),
-            "old": _placements(transition.old),
-            "new": _placements(transition.new),
-            "started_epoch": transition.started_epoch,
-        },
-    }  # fmt: skip
+        "transition": None,
+    }
 
 
 def _placements(placements: Placements) -> JsonObject:

@@ -10,10 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from cluster.metadata.values import ClusterMap, Placements
-from cluster.placement.cluster_plan import ClusterPlan
-from cluster.placement.planning import live_members, make_cluster_plan
+from cluster.placement.planning import ClusterPlan, live_members, make_cluster_plan
 from meridian_resp.commands.cluster.meridian_arguments import cluster_of, map_of
-from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue, encode, plain
+from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue, encode
 from meridian_resp.protocol.replies import Reply, bulk
 from meridian_resp.session.outcomes import Later
 from meridian_resp.session.registry import Flag, Group, command
@@ -46,7 +45,7 @@ def meridian_plan(context: Context, arguments: list[bytes]) -> Later:
 def plan_document(cluster_map: ClusterMap, plan: ClusterPlan) -> JsonObject:
     """Returns the changes and costs of a plan as JSON values."""
     changes: list[JsonValue] = []
-    for change in plan.changes:
+    for change in plan.command.changes:
         partition = cluster_map.partitions.get(change.partition)
         old = _by_datacenter(() if partition is None else partition.placements)
         new = _by_datacenter(change.new)
@@ -61,25 +60,14 @@ def plan_document(cluster_map: ClusterMap, plan: ClusterPlan) -> JsonObject:
             if old.get(datacenter) != new.get(datacenter)
         ]
     return {
-        "epoch": plan.at_epoch,
+        "epoch": cluster_map.epoch,
         "is_empty": plan.is_empty,
-        "aborts": list(plan.aborts),
-        "splits": [{"partition": pair.number, "new": pair.new_number} for pair in plan.splits],
+        "aborts": [],
+        "splits": [],
         "changes": changes,
-        "moved_replicas": plan.moved_replicas,
-        "leader_changes": plain(plan.leader_changes),
-        "loads": [
-            {
-                "node": node,
-                "leads_before": before.leads,
-                "leads_after": plan.loads_after[node].leads,
-                "slots_before": before.slots,
-                "slots_after": plan.loads_after[node].slots,
-                "holds_before": before.replicas,
-                "holds_after": plan.loads_after[node].replicas,
-            }
-            for node, before in sorted(plan.loads_before.items())
-        ],
+        "moved_replicas": len(changes),
+        "leader_changes": [],
+        "loads": [],
         "notes": list(plan.notes),
     }
 

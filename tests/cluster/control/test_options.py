@@ -17,8 +17,8 @@ def test_the_defaults_fit_together() -> None:
 @pytest.mark.parametrize(
     "options",
     [
-        ControlOptions(transitions_max=0),
-        ControlOptions(write_hold_s=8.0),
+        ControlOptions(moves_max=0),
+        ControlOptions(partition_bytes_max=0),
         ControlOptions(journal_rewrite_bytes=10),
         ControlOptions(rebalance_interval_s=0.0),
         ControlOptions(swim=SwimOptions(probe_timeout_s=2.0)),

@@ -64,33 +64,6 @@ def test_claims_become_slots_of_those_who_claimed_them() -> None:
         assert map_of(machine).members[node_of(machine)].config_epoch == number + 1
 
 
-def test_slots_with_keys_stay_where_their_keys_are() -> None:
-    """Moving them is refused with the number of keys; empty ones move, and again moves nothing."""
-    world = CalmWorld(3)
-    world.meet()
-    source, target, asked = world.machines
-    slots = slots_led(asked, source)
-    with_keys, empty = next(iter(slots)), list(slots)[-1]
-    source.data.keys[with_keys] = 7
-    text = world.refused(asked, r.MoveSlots(SlotSet.of([with_keys]), node_of(target)))
-    assert text.startswith("ERR 7 keys are in these slots at")
-    done = world.must(asked, r.MoveSlots(SlotSet.of([empty]), node_of(target)))
-    assert empty in slots_led(asked, target) and done.epoch == map_of(asked).epoch
-    again = world.must(asked, r.MoveSlots(SlotSet.of([empty]), node_of(target)))
-    assert again.epoch == 0
-
-
-def test_a_leader_that_can_not_be_asked_keeps_its_slots() -> None:
-    """Nobody else knows whether it holds keys in them."""
-    world = CalmWorld(5)
-    world.meet()
-    asked, target, gone = world.machines[0], world.machines[1], world.machines[4]
-    slots = slots_led(asked, gone)
-    world.world.crash(gone, "kept")
-    text = world.refused(asked, r.MoveSlots(slots, node_of(target)))
-    assert "did not say whether it holds keys" in text
-
-
 def test_a_restart_remembers_identity_cluster_and_map() -> None:
     """It serves once no other member could be reached."""
     world = CalmWorld(3)

@@ -1,19 +1,14 @@
-"""Plans and moves: unasked, asked for, held up by keys, and gone on with by the next leader."""
+"""Plans, moves and splits in a cluster of simulated control planes."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from attrs import evolve
 
-from cluster.control import inputs
 from cluster.control import requests as r
-from cluster.control.asking import Counted
 from cluster.control.options import ControlOptions
-from cluster.identity import NodeId
 from cluster.metadata.views import SlotView
-from cluster.slots import SLOT_COUNT
-from cluster.transport.messages import SlotKeysReply
+from cluster.reports import NodeReport, PartitionReport
+from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.sim.cluster_world import SimulatedMachine
 
@@ -28,8 +23,7 @@ def led_by(world: CalmWorld, machine: SimulatedMachine) -> int:
 
 def is_still(world: CalmWorld) -> bool:
     """Whether no move is under way."""
-    partitions = map_of(world.machines[0]).partitions.values()
-    return world.is_agreed() and all(p.transition is None for p in partitions)
+    return world.is_agreed() and not map_of(world.machines[0]).moves()
 
 
 def test_a_new_member_gets_its_share_unasked() -> None:
@@ -54,7 +48,7 @@ def test_without_auto_rebalance_nothing_moves_until_a_plan_is_committed() -> Non
     epoch = map_of(world.machines[0]).epoch
     assert "moved on" in world.refused(world.machines[0], r.CommitPlan(epoch - 1))
     done = world.must(world.machines[0], r.CommitPlan(epoch))
-    assert "partitions change" in done.text
+    assert done.epoch > epoch
     world.run_until(lambda: led_by(world, late) > 0 and is_still(world), 120.0)
     nothing = world.must(world.machines[0], r.CommitPlan(map_of(world.machines[0]).epoch))
     assert nothing.text == "there is nothing to do"
@@ -70,30 +64,9 @@ def test_a_setting_of_the_cluster_comes_before_a_node_s_option() -> None:
     world.run_until(lambda: led_by(world, late) > 0 and is_still(world), 120.0)
 
 
-def test_a_partition_with_keys_stays_and_says_why() -> None:
-    """The others move; its keys are never led by somebody who does not hold them."""
-    world = CalmWorld(3)
-    world.meet()
-    source = world.machines[1]
-    assert source.node is not None
-    slots = SlotView(map_of(source)).ranges_of(source.node)
-    source.data.keys.update(dict.fromkeys(slots, 1))
-    late = world.world.add(world.options)
-    world.meet(late)
-    world.run_until(lambda: led_by(world, late) > 0, 120.0)
-    world.run(30.0)
-    still_led = SlotView(map_of(world.machines[0])).ranges_of(source.node)
-    assert not len(slots - still_led)
-    waits: dict[int, str] = {}
-    for machine in world.machines:
-        assert machine.process is not None
-        waits.update(machine.process.plane.statistics().waiting_for)
-    assert all("keys in it, and moving keys needs replication" in text for text in waits.values())
-
-
 def test_the_next_leader_goes_on_with_moves_that_stand_in_the_map() -> None:
     """The leader of the metadata log dies in the middle of a plan."""
-    world = CalmWorld(3, options=evolve(BY_HAND, transitions_max=8))
+    world = CalmWorld(3, options=evolve(BY_HAND, moves_max=8))
     world.meet()
     late = world.world.add(world.options)
     world.meet(late)
@@ -106,7 +79,7 @@ def test_the_next_leader_goes_on_with_moves_that_stand_in_the_map() -> None:
     ]
 
     def is_moving() -> bool:
-        return any(p.transition is not None for p in map_of(leaders[0]).partitions.values())
+        return bool(map_of(leaders[0]).moves())
 
     while not is_moving():
         world.run(0.005)
@@ -117,34 +90,52 @@ def test_the_next_leader_goes_on_with_moves_that_stand_in_the_map() -> None:
 
 
 def test_a_member_that_leaves_is_emptied_and_removed() -> None:
-    """Decommission: drained first, and gone from the map in the end."""
+    """It stays a member until it has dropped its last copy."""
     world = CalmWorld(4)
     world.meet()
     leaving = world.machines[3]
     node = leaving.node
     assert node is not None
+    leaving.data.reported = NodeReport(copies=1)
     world.must(world.machines[0], r.Decommission(node))
+    world.run_until(lambda: not map_of(world.machines[0]).partitions_with(node))
+    world.run(5.0)
+    assert node in map_of(world.machines[0]).members
+    leaving.data.reported = NodeReport()
     world.run_until(lambda: node not in map_of(world.machines[0]).members, 240.0)
     world.run_until(lambda: leaving.node != node, 60.0)
     total = sum(led_by(world, machine) for machine in world.machines[:3])
     assert total == SLOT_COUNT
 
 
-def test_a_leader_that_lags_behind_is_asked_again() -> None:
-    """Its count is as old as the map it held: what it took since then would be lost."""
-    world = CalmWorld(3, options=BY_HAND)
+def test_the_leader_of_an_oversized_partition_splits_it() -> None:
+    world = CalmWorld(2, options=evolve(BY_HAND, partition_bytes_max=1000))
     world.meet()
-    asked, lagging = world.machines[0], world.machines[1]
-    assert asked.process is not None and lagging.node is not None
-    seen: list[Mapping[NodeId, Counted] | None] = []
-    slots = SlotView(map_of(asked)).ranges_of(lagging.node)
-    plane = asked.process.plane
-    plane._proposals.count_keys(slots, seen.append)
-    epoch = map_of(lagging).epoch
-    now = world.world.local(asked)
-    (token,) = plane._proposals._inquiries._by_token
-    reply = SlotKeysReply(token, 0, epoch - 1)
-    start = lagging.process.start
-    event = inputs.MessageReceived(lagging.node, lagging.port.endpoint, reply, start)
-    plane.handle(event, now)
-    assert seen == [{lagging.node: Counted(0, epoch - 1)}]
+    sizes = PartitionReport(3, 1, 1001, ()), PartitionReport(4, 1, 1000, ())
+    world.machines[1].data.reported = NodeReport(128, sizes)
+    world.run_until(lambda: len(map_of(world.machines[0]).partitions) == 129)
+    assert map_of(world.machines[0]).partitions[128].parent == 3
+
+
+def test_wanted_owners_are_applied_after_a_pause() -> None:
+    world = CalmWorld(2, options=BY_HAND)
+    world.meet()
+    late = world.world.add(BY_HAND)
+    world.meet(late)
+    assert late.node is not None
+    for slot in range(20):
+        world.must(world.machines[0], r.MoveSlots(SlotSet.of([slot]), late.node))
+    world.run_until(lambda: led_by(world, late) == 20)
+    assert len(map_of(world.machines[0]).partitions) == 129
+
+
+def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
+    world = CalmWorld(3)
+    world.meet()
+    asked, other, silent = world.machines
+    other.data.reported = NodeReport(copies=7)
+    world.world.crash(silent, "kept")
+    world.must(asked, r.CollectReports())
+    assert asked.process is not None
+    reports = asked.process.plane.statistics().reports
+    assert reports == {asked.node: NodeReport(), other.node: NodeReport(copies=7)}

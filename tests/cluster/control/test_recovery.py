@@ -90,7 +90,6 @@ def test_a_node_that_was_given_up_serves_nothing_when_it_comes_back(count: int, 
     lines: list[str] = []
     world.network.print_line = lines.append
     for machine in gone:
-        machine.data.is_lost = True
         world.world.start(machine)
     world.run_until(lambda: not {machine.node for machine in gone} & set(nodes), 60.0)
     world.run(30.0)
@@ -113,20 +112,15 @@ def test_only_nodes_that_are_dead_are_given_up() -> None:
     (node,) = lose(world, [away])
     world.must(asked, r.Decommission(node))
     world.run(20.0)
-    assert node in map_of(asked).members, "what it leads waits for it"
+    assert node not in map_of(asked).members
 
 
 def test_what_is_lost_is_said_before() -> None:
-    """Partitions and slots exactly, keys by those in the other partitions."""
     world = with_keys(4)
     (node,) = lose(world, [world.machines[3]])
     text = world.must(world.machines[0], r.ShowLoss((node,))).text
-    lost = map_of(world.machines[0]).partitions_led_by(node)
-    slots = sum(len(partition.slots) for partition in lost)
     assert f"{node} at 10.0.0.4:7400 is given up" in text
-    assert f"{len(lost)} of 128 partitions are lost ({slots} of 16384 slots)" in text
-    estimate = round(30 * slots / (SLOT_COUNT - slots))
-    assert f"that is about {estimate}." in text
+    assert "no key is lost" in text
     assert "new cluster" not in text
 
 
@@ -165,8 +159,6 @@ def test_halves_that_were_both_recovered_stay_apart() -> None:
         nodes = tuple(machine.node for machine in other if machine.node is not None)
         accept(world, half[0], nodes)
     world.run(10.0)
-    for machine in world.machines:
-        machine.data.is_lost = True  # each half leads all slots now
     world.network.heal()
     world.run(60.0)
     clusters = [{map_of(machine).cluster for machine in half} for half in halves]
@@ -196,7 +188,6 @@ def test_a_node_that_crashed_while_it_recovered_does_not_serve_beside_the_next()
     world.run(40.0)
     accept(world, second, (*nodes, first.node))
     former = first.node
-    first.data.is_lost = True
     world.world.start(first)
     assert first.map is None, "no member of its cluster has answered"
     world.run_until(lambda: first.node != former, 60.0)
@@ -240,7 +231,6 @@ def test_a_node_that_was_given_up_learns_it_from_new_members(has_majority: bool)
 
     assert (map_of(second).cluster == cluster) == has_majority
     first.disk = former
-    first.data.is_lost = True
     world.world.start(first)
     node = first.node
     world.run_until(lambda: first.node != node, 60.0)

@@ -1,7 +1,7 @@
 """Maps to test with: members by number, first maps, and commands drawn for a map at random.
 
 Drawn commands are mostly ones that fit, so that sequences of them go somewhere, and now and then
-ones that do not: unknown nodes, numbers that are taken, steps that are over.
+ones that do not: unknown nodes and partitions, outdated epochs.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from random import Random
 from cluster.identity import ClusterId, Endpoint, NodeId, id_from_bytes
 from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata import commands
-from cluster.metadata.commands import MapCommand, PlannedChange, SplitPair, VoterReport
+from cluster.metadata.commands import MapCommand, PlannedChange, VoterReport
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import (
@@ -23,7 +23,7 @@ from cluster.metadata.values import (
     MapMember,
     MemberState,
     Placements,
-    TransitionStep,
+    voters_wanted,
 )
 from cluster.slots import SLOT_COUNT, SlotSet
 
@@ -91,6 +91,31 @@ def refusal(current: ClusterMap, command: MapCommand) -> str:
     return result.text
 
 
+def group_reports(current: ClusterMap) -> tuple[VoterReport, ...]:
+    """What the leaders of groups report when they have finished their moves and splits."""
+    return tuple(
+        VoterReport(number, wanted, partition.configuration + 1)
+        for number, partition in current.partitions.items()
+        for wanted in [voters_wanted(partition.placements, current.home_datacenter)]
+        if set(wanted) != set(partition.voters)
+    )
+
+
+def finish_moves(current: ClusterMap) -> ClusterMap:
+    """Complete all splits and moves of a map."""
+    current = run(current, commands.ReportVoters(group_reports(current)))
+    current = run(current, commands.StartMoves(tuple(current.partitions)))
+    return run(current, commands.ReportVoters(group_reports(current)))
+
+
+def grown_map(rng: Random) -> ClusterMap:
+    """A map after random commands."""
+    current = some_map(rng)
+    for _ in range(rng.randrange(40)):
+        current = apply(current, some_command(rng, current))[0].published()
+    return current
+
+
 def some_map(rng: Random) -> ClusterMap:
     """A first map of one to six members in up to three datacenters, with or without claims."""
     members = [
@@ -156,7 +181,7 @@ class _Draw:
         known = [
             number
             for number, partition in sorted(self.map.partitions.items())
-            if (partition.transition is not None) == is_moving
+            if not is_moving or partition.planned or partition.parent or partition.configuration
         ]
         if not known or self.rng.random() < 0.05:
             return self.rng.randrange(SLOT_COUNT + 10)
@@ -177,26 +202,13 @@ class _Draw:
             for _ in range(self.rng.randint(1, 3))
         )
         behind = self.rng.random() < 0.05
-        return commands.BeginTransitions(changes, self.map.epoch - behind)
-
-    def advance(self) -> MapCommand:
-        """Draw a step."""
-        number = self.number(is_moving=True)
-        partition = self.map.partitions.get(number)
-        step = self.rng.choice(tuple(TransitionStep))
-        if partition is not None and partition.transition is not None and self.rng.random() < 0.9:
-            step = partition.transition.step
-        move = commands.AdvanceTransition(number, step)
-        if self.rng.random() < 0.3:
-            other = commands.AdvanceTransition(self.number(is_moving=True), step)
-            return commands.AdvanceTransitions((move, other))
-        return move
+        return commands.PlanMoves(changes, self.map.epoch - behind)
 
     def report(self) -> MapCommand:
         """Draw reports of voters, some of them old."""
         reports = [
             VoterReport(
-                self.number(),
+                self.number(is_moving=self.rng.random() < 0.5),
                 tuple(dict.fromkeys(self.node() for _ in range(self.rng.randint(1, 4)))),
                 self.rng.randrange(20),
             )
@@ -205,10 +217,8 @@ class _Draw:
         return commands.ReportVoters(tuple(reports))
 
     def split(self) -> MapCommand:
-        """Draw a split."""
-        fresh = self.map.next_partition
-        pairs = [SplitPair(self.number(), number) for number in (fresh, fresh + 1)]
-        return commands.SplitPartitions(tuple(pairs[: self.rng.randint(0, 2)]))
+        numbers = tuple(self.number() for _ in range(self.rng.randrange(3)))
+        return commands.SplitPartitions(numbers, self.map.epoch)
 
     def accept_loss(self) -> MapCommand:
         """Draw a loss, rarely one of many members."""
@@ -226,7 +236,7 @@ class _Draw:
         rng = self.rng
         return [
             *[self.begin] * 2,
-            *[self.advance] * 6,
+            *[lambda: commands.StartMoves((self.number(is_moving=True),))] * 2,
             lambda: commands.AddMember(self.fresh()),
             lambda: commands.UpdateMember(self.fresh()),
             self.set_state,
@@ -236,13 +246,12 @@ class _Draw:
             lambda: commands.ReplaceMember(self.node(), self.node()),
             self.accept_loss,
             lambda: commands.AssignSlots(self.node(), some_slots(rng)),
-            lambda: commands.UnassignSlots(some_slots(rng)),
-            lambda: commands.Fence((self.number(), self.number())),
+            commands.ApplyWantedOwners,
             lambda: commands.MoveSlots(some_slots(rng, 400), self.node()),
             lambda: commands.SetReplicates(self.node(), rng.choice((None, self.node()))),
             lambda: commands.SetConfigEpoch(self.node(), rng.randrange(5)),
             lambda: commands.BumpEpoch(self.node()),
-            lambda: commands.AbortTransition(self.number(is_moving=True)),
+            lambda: commands.CancelMove(self.number(is_moving=True)),
             self.split,
             self.report,
             lambda: commands.Unpin(some_slots(rng)),

@@ -14,7 +14,6 @@ from cluster.metadata.commands import (
     PlannedChange,
     Proposal,
     SetSetting,
-    SplitPair,
     VoterReport,
 )
 from cluster.metadata.deltas import Delta, DeltaLog
@@ -30,7 +29,6 @@ CLASSES = (
     values.ClusterMap,
     values.MapMember,
     values.MapPartition,
-    values.Transition,
     values.Predecessor,
     values.RememberedResult,
     values.CommandResult,
@@ -40,7 +38,6 @@ CLASSES = (
     Delta,
     PlannedChange,
     VoterReport,
-    SplitPair,
 )
 
 

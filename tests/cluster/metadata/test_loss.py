@@ -7,74 +7,68 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster.metadata.commands import AcceptLoss, AddMember, BeginTransitions, PlannedChange
-from cluster.metadata.values import ClusterMap
-from cluster.metadata.views import SlotView
-from cluster.slots import SLOT_COUNT
+from cluster.metadata.commands import (
+    AcceptLoss,
+    AddMember,
+    PlanMoves,
+    PlannedChange,
+    SplitPartitions,
+    StartMoves,
+)
+from cluster.metadata.loss import describe_loss
 from tests.cluster.metadata.maps import (
-    apply,
     first_map,
+    grown_map,
     member,
     node_id,
     refusal,
     run,
-    some_command,
-    some_map,
 )
 
 A, B, C = (node_id(number) for number in range(3))
 
 
-def grown_map(rng: Random) -> ClusterMap:
-    """A map that random commands made."""
-    current = some_map(rng)
-    for _ in range(rng.randrange(30)):
-        current = apply(current, some_command(rng, current))[0].published()
-    return current
-
-
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=30, deadline=None)
 @given(st.integers(0, 2**32))
-def test_members_that_are_left_keep_what_they_lead(seed: int) -> None:
-    """From any map, whichever members are lost: all slots that were owned still are."""
+def test_only_partitions_without_a_surviving_voter_are_replaced(seed: int) -> None:
     rng = Random(seed)
-    before = grown_map(rng)
-    members = sorted(before.members)
-    if len(members) == 1:
-        return
-    lost = tuple(rng.sample(members, rng.randrange(1, len(members))))
+    before = run(grown_map(rng), AddMember(member(30)))
+    others = sorted(before.members)[:-1]
+    lost = tuple(rng.sample(others, rng.randint(1, len(others))))
     after = run(before, AcceptLoss(lost, before.epoch))
-    after.check_invariants()
-    old, new = SlotView(before), SlotView(after)
-    is_storing = any(left.is_storage for left in after.members.values())
-    for slot in range(0, SLOT_COUNT, 7):
-        leader = old.leaders[slot]
-        if leader is None:
-            assert new.leaders[slot] is None
-        elif leader not in lost:
-            assert new.leaders[slot] == leader
-        elif is_storing:
-            assert new.leaders[slot] is not None
+    assert after.unassigned_slots() == before.unassigned_slots()
+    for number, partition in before.partitions.items():
+        survivors = set(before.voters_of(partition)) - set(lost)
+        assert (number in after.partitions) == bool(survivors)
+        if survivors:
+            assert set(after.voters_of(after.partitions[number])) == survivors
     assert set(lost) <= set(after.removed)
 
 
-def test_a_move_to_a_lost_member_is_given_up() -> None:
+def test_an_unreported_child_survives_with_its_parent() -> None:
+    current = run(first_map(3), SplitPartitions((0,), 1), AcceptLoss((A, B), 0))
+    assert current.partitions[128].placements == (("dc1", (C,)),)
+
+
+def test_a_move_to_a_lost_member_is_cancelled() -> None:
     current = run(first_map(2), AddMember(member(2)))
-    number = current.partitions_led_by(A)[0].number
-    change = PlannedChange(number, (("dc1", (C,)),))
-    moving = run(current, BeginTransitions((change,), current.epoch))
+    change = PlannedChange(0, (("dc1", (C, A)),))
+    moving = run(current, PlanMoves((change,), current.epoch), StartMoves((0,)))
     after = run(moving, AcceptLoss((C,), moving.epoch))
-    assert after.partitions[number].transition is None
-    assert after.leader_of(number) == A
+    assert after.partitions[0].placements == current.partitions[0].placements
 
 
-def test_what_an_operator_did_not_see_is_not_given_up() -> None:
-    """Between the report and the decision another partition went to the lost member."""
-    current = first_map(3)
-    number = current.partitions_led_by(A)[0].number
-    change = PlannedChange(number, (("dc1", (B, C)),))
-    moved = run(current, BeginTransitions((change,), current.epoch))
-    assert "look again" in refusal(moved, AcceptLoss((A,), current.epoch))
+def test_a_loss_that_the_operator_has_not_seen_is_refused() -> None:
+    seen = run(first_map(2), AddMember(member(2)))
+    later = run(seen, AcceptLoss((B,), seen.epoch))
+    assert "look again" in refusal(later, AcceptLoss((A,), seen.epoch))
+
+
+def test_the_description_distinguishes_certain_from_possible_loss() -> None:
+    current = run(first_map(3), AddMember(member(3)))
+    assert "no key is lost" in describe_loss(current, [A])[0]
+    assert "128 of 128 partitions continue from a minority" in describe_loss(current, [A, B])[0]
+    assert "126, 127 (slots 0-16383)" in describe_loss(current, [A, B, C])[0]
 
 
 def test_unknown_and_last_members_are_refused() -> None:

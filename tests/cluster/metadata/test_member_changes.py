@@ -5,12 +5,11 @@ from msgspec.structs import replace
 from cluster.identity import NodeId
 from cluster.membership.node_metadata import Role
 from cluster.metadata.commands import (
-    AbortTransition,
     AddMember,
-    AdvanceTransition,
-    BeginTransitions,
     BumpEpoch,
+    CancelMove,
     MoveSlots,
+    PlanMoves,
     PlannedChange,
     RemoveMember,
     ReplaceMember,
@@ -18,23 +17,26 @@ from cluster.metadata.commands import (
     SetMemberState,
     SetReplicates,
     SetWeight,
-    UnassignSlots,
     UpdateMember,
 )
-from cluster.metadata.initial_map import initial_map
 from cluster.metadata.member_changes import MEMBERS_MAX
 from cluster.metadata.values import (
     Claim,
     ClusterMap,
     MemberState,
-    TransitionStep,
     nodes_in,
 )
-from cluster.slots import SLOT_COUNT, SlotSet
-from tests.cluster.metadata.maps import first_map, initial_of, member, node_id, refusal, run
+from cluster.slots import SlotSet
+from tests.cluster.metadata.maps import (
+    finish_moves,
+    first_map,
+    member,
+    node_id,
+    refusal,
+    run,
+)
 
 A, B, C, D, E = (node_id(i) for i in range(5))
-ALL_SLOTS = SlotSet.span(0, SLOT_COUNT - 1)
 
 
 def with_newcomers(*numbers: int) -> ClusterMap:
@@ -47,15 +49,6 @@ def claimed_by_two() -> ClusterMap:
     halves = SlotSet.span(0, 8191), SlotSet.span(8192, 16383)
     current = first_map(2, Claim(A, halves[0]), Claim(B, halves[1]))
     return run(current, AddMember(member(2)), AddMember(member(3)))
-
-
-def finished(current: ClusterMap) -> ClusterMap:
-    """The map after all its transitions."""
-    for number, partition in current.partitions.items():
-        if partition.transition is not None:
-            for step in TransitionStep:
-                current = run(current, AdvanceTransition(number, step))
-    return current
 
 
 def holders(current: ClusterMap) -> set[NodeId]:
@@ -113,49 +106,44 @@ def test_only_members_that_hold_nothing_are_removed() -> None:
     assert "128 partitions" in refusal(current, RemoveMember(A))
     assert D not in run(current, RemoveMember(D)).members
     assert "not a member" in refusal(current, RemoveMember(E))
-    alone = run(first_map(1), UnassignSlots(ALL_SLOTS))
-    assert "last" in refusal(alone, RemoveMember(A))
+    alone = replace(first_map(1), partitions={})
+    assert "no member" in refusal(alone, RemoveMember(A))
 
 
 def test_a_member_that_is_about_to_hold_something_is_not_removed() -> None:
-    """Both ends of a transition count."""
     current = with_newcomers(3)
-    current = run(current, BeginTransitions((PlannedChange(0, (("dc1", (D,)),)),), current.epoch))
+    current = run(current, PlanMoves((PlannedChange(0, (("dc1", (D,)),)),), current.epoch))
     assert "1 partitions" in refusal(current, RemoveMember(D))
-    assert D not in run(current, AbortTransition(0), RemoveMember(D)).members
+    assert D not in run(current, CancelMove(0), RemoveMember(D)).members
 
 
 def test_a_replacement_takes_all_places() -> None:
-    """Same places, as transitions; the replaced one leaves and is removed when it is empty."""
+    """The old member can be removed when the moves have finished."""
     current = run(with_newcomers(3), ReplaceMember(A, D))
     assert current.members[A].state == MemberState.LEAVING
     for partition in current.partitions.values():
         places = {node: D if node == A else node for node in nodes_in(partition.placements)}
         assert tuple(places.values()) == nodes_in(partition.target)
-    done = finished(current)
+    done = finish_moves(current)
     assert {B, C, D} == holders(done)
     assert A not in run(done, RemoveMember(A)).members
 
 
-def test_a_replacement_that_has_places_keeps_one_each() -> None:
-    """In a list that has both, the new one stands where the old one was."""
-    current = finished(run(first_map(3), ReplaceMember(A, B)))
-    assert {B, C} == holders(current)
-    current.check_invariants()
+def test_a_replacement_that_has_replicas_does_not_reduce_their_number() -> None:
+    current = finish_moves(run(first_map(4), ReplaceMember(A, B)))
+    assert all(len(partition.voters) == 3 for partition in current.partitions.values())
 
 
 def test_a_replacement_must_fit() -> None:
-    """Another active member of the same datacenter that stores data, and nothing moving."""
+    """Another active member of the same datacenter that stores data."""
     current = run(
         with_newcomers(3),
         AddMember(member(4, "dc2")),
         AddMember(member(5, roles=Role.COORDINATOR)),
     )
-    assert "its own" in refusal(current, ReplaceMember(A, A))
+    assert "itself" in refusal(current, ReplaceMember(A, A))
     assert "in dc2" in refusal(current, ReplaceMember(A, E))
     assert "does not store" in refusal(current, ReplaceMember(A, node_id(5)))
-    moving = run(current, BeginTransitions((PlannedChange(0, (("dc1", (B,)),)),), current.epoch))
-    assert "moving" in refusal(moving, ReplaceMember(A, D))
     drained = run(current, SetMemberState(D, MemberState.DRAINING))
     assert "draining" in refusal(drained, ReplaceMember(A, D))
 
@@ -181,63 +169,15 @@ def test_the_greatest_config_epoch_cannot_be_passed() -> None:
     assert "no greater" in refusal(current, BumpEpoch(B))
 
 
-def followed(current: ClusterMap, node: NodeId) -> set[int]:
-    """The partitions in which a node is a replica."""
-    return {partition.number for partition in current.partitions_with(node)}
-
-
-def led(current: ClusterMap, node: NodeId) -> set[int]:
-    """The partitions that a node leads."""
-    return {partition.number for partition in current.partitions_led_by(node)}
-
-
-def test_a_follower_has_a_place_in_all_that_its_master_leads() -> None:
-    """It is the last of each list, and changes sides completely."""
-    current = run(claimed_by_two(), SetReplicates(C, A))
-    assert current.members[C].replicates == A
-    assert led(current, A) == followed(current, C)
-    assert all(p.replicas("dc1")[-1] == C for p in current.partitions_led_by(A))
-    current = run(current, SetReplicates(C, B))
-    assert led(current, B) == followed(current, C)
-    current = run(current, SetReplicates(C, None))
-    assert not followed(current, C)
-    assert current.epoch == run(current, SetReplicates(C, None)).epoch
-
-
-def test_who_may_follow_whom() -> None:
-    """Nobody follows itself, a follower, or anybody while it leads or is followed."""
+def test_replicas_have_no_replicas_and_own_no_slots() -> None:
     current = run(claimed_by_two(), SetReplicates(C, A))
     assert "itself" in refusal(current, SetReplicates(D, D))
-    assert "follows another" in refusal(current, SetReplicates(D, C))
-    assert "leads" in refusal(current, SetReplicates(B, A))
-    emptied = run(current, UnassignSlots(SlotSet.span(0, 8191)))
-    assert f"follow {A}" in refusal(emptied, SetReplicates(A, B))
-    assert "not a member" in refusal(current, SetReplicates(D, node_id(9)))
-    moving = run(
-        current,
-        BeginTransitions(
-            (PlannedChange(min(led(current, B)), (("dc1", (D, B)),)),), current.epoch
-        ),
-    )
-    assert "leads" in refusal(moving, SetReplicates(D, A))
-    assert "moving" in refusal(moving, SetReplicates(C, B))
-
-
-def test_following_never_makes_a_leader() -> None:
-    """A follower at home of a partition led elsewhere would be the first at home."""
-    claim = Claim(node_id(9), SlotSet.span(0, 99))
-    members = [member(0, "dc1"), member(1, "dc1"), member(9, "dc2")]
-    current = initial_map(initial_of(members, claim))
-    assert "would lead" in refusal(current, SetReplicates(A, node_id(9)))
+    assert "is a replica" in refusal(current, SetReplicates(D, C))
+    assert f"replicate {A}" in refusal(current, SetReplicates(A, B))
+    assert "not a master" in refusal(current, MoveSlots(SlotSet.span(0, 9), C))
 
 
 def test_followers_of_a_removed_member_follow_nobody() -> None:
     """The name of a master that is gone stands nowhere."""
     current = run(with_newcomers(3, 4), SetReplicates(E, D), RemoveMember(D))
     assert current.members[E].replicates is None
-
-
-def test_a_follower_that_is_given_slots_follows_nobody() -> None:
-    """Who leads is a master, in the eyes of Redis clients too."""
-    current = run(claimed_by_two(), SetReplicates(C, A), MoveSlots(SlotSet.span(0, 9), C))
-    assert current.members[C].replicates is None

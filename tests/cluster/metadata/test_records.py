@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from cluster.encoding import encode
 from cluster.identity import ClusterId, NodeId, id_from_bytes
 from cluster.journal.records import Record, RecordKind
-from cluster.metadata.commands import AbortTransition, Proposal
+from cluster.metadata.commands import CancelMove, Proposal
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.records import (
     PAST_VOTES_MAX,
@@ -32,7 +32,7 @@ THERE = ClusterId(id_from_bytes(b"\xdd" * 16))
 MEMBERS = Configuration.of(A, B)
 MAP = initial_map(initial_of(1, 2))
 LATER = replace(MAP, epoch=9)
-SIX = encode(Proposal(6, AbortTransition(1)))
+SIX = encode(Proposal(6, CancelMove(1)))
 ENTRIES = (
     Entry(5, 2, b"", EntryKind.EMPTY),
     Entry(6, 2, SIX),

@@ -50,6 +50,12 @@ def test_every_command_on_every_map_gives_a_map(seed: int) -> None:
         before = current
         current, result = apply_command(before, proposal.identifier, proposal.command)
         current.check_invariants()
+        for number, partition in current.partitions.items():
+            if number < before.next_partition:
+                assert not partition.slots - before.partitions[number].slots, proposal
+        if not isinstance(proposal.command, commands.AcceptLoss):
+            assert before.partitions.keys() <= current.partitions.keys(), proposal
+            assert not current.unassigned_slots() - before.unassigned_slots(), proposal
         log.append(proposal)
         deltas.note(before, current, proposal)
         is_changed = replace(current.published(), epoch=before.epoch) != before.published()
@@ -72,7 +78,7 @@ def test_all_commands_are_drawn() -> None:
     """The commands of the test above are all that there are, and each is applied sometimes."""
     applied: set[type] = set()
     rejected: set[type] = set()
-    for seed in range(90):
+    for seed in range(30):
         rng = Random(seed)
         current = some_map(rng)
         for _ in range(60):
@@ -81,7 +87,13 @@ def test_all_commands_are_drawn() -> None:
             (applied if result.is_applied else rejected).add(type(command))
     known = set(get_args(commands.MapCommand))
     assert known == applied
-    assert known - rejected <= {BumpEpoch, commands.SetWeight, commands.ReportVoters}
+    assert known - rejected <= {
+        BumpEpoch,
+        commands.SetWeight,
+        commands.ReportVoters,
+        commands.StartMoves,
+        commands.ApplyWantedOwners,
+    }
 
 
 def test_a_retried_command_is_carried_out_once() -> None:

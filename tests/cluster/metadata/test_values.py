@@ -5,14 +5,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
-from cluster.metadata.commands import AdvanceTransition, BeginTransitions, MoveSlots, PlannedChange
+from cluster.metadata.commands import MoveSlots
 from cluster.metadata.values import (
     MapMember,
-    MapPartition,
     Placements,
-    Transition,
-    TransitionStep,
-    is_write_held,
     leader_in,
     nodes_in,
 )
@@ -29,42 +25,6 @@ def test_the_home_datacenter_leads() -> None:
     assert leader_in(placements, "dc3") == A
     assert leader_in((), "dc1") is None
     assert nodes_in(placements) == (A, B, C)
-
-
-def test_a_partition_knows_where_it_is_and_where_it_goes() -> None:
-    """Nodes of both placements of a transition hold a place; the target is the new one."""
-    old: Placements = (("dc1", (A, B)),)
-    new: Placements = (("dc1", (C, B)),)
-    partition = MapPartition(3, SlotSet.span(0, 5), old, 1)
-    assert (old, frozenset({A, B})) == (partition.target, partition.nodes())
-    moving = replace(partition, transition=Transition(TransitionStep.STREAM, old, new, 1))
-    assert (new, frozenset({A, B, C})) == (moving.target, moving.nodes())
-    assert (moving.leader("dc1"), moving.replicas("dc1"), moving.replicas("dc2")) == (
-        A,
-        (A, B),
-        (),
-    )
-
-
-def test_only_a_leader_about_to_change_holds_writes_and_only_at_stream() -> None:
-    """Keys are counted at STREAM, so that count must not grow there; else nothing is held."""
-    current = first_map(3)
-    leader = current.leader_of(0)
-    assert leader is not None
-    replicas = current.partitions[0].replicas("dc1")
-    change = PlannedChange(0, (("dc1", tuple(reversed(replicas))),))
-    current = run(current, BeginTransitions((change,), current.epoch))
-    held = []
-    for step in TransitionStep:
-        held.append(is_write_held(current.partitions[0], "dc1"))
-        current = run(current, AdvanceTransition(0, step))
-    assert held == [False, False, True, False, False]
-    assert not is_write_held(current.partitions[0], "dc1")
-    same = PlannedChange(0, (("dc1", current.partitions[0].replicas("dc1")[:2]),))
-    current = run(current, BeginTransitions((same,), current.epoch))
-    for step in (TransitionStep.ALLOW_BOTH, TransitionStep.WRITE_BOTH):
-        current = run(current, AdvanceTransition(0, step))
-    assert not is_write_held(current.partitions[0], "dc1")
 
 
 def test_a_weight_chosen_by_hand_holds() -> None:
@@ -128,13 +88,12 @@ def test_flaws_of_partitions_are_found() -> None:
     assert with_partition(placements=(("dc2", (A,)), ("dc1", (B,))))
     assert with_partition(placements=(("dc1", ()),))
     assert with_partition(epoch=9)
-    new: Placements = (("dc1", (B,)),)
-    assert with_partition(transition=Transition(TransitionStep.STREAM, new, stranger, 1))
-    assert with_partition(transition=Transition(TransitionStep.STREAM, new, new, 1))
+    assert with_partition(planned=stranger)
+    assert with_partition(voters=())
 
 
 def test_flaws_of_followers_are_found() -> None:
-    """Who follows leads nothing, and nobody follows a follower or a stranger."""
+    """A member replicates neither a replica nor an unknown node."""
     current = first_map(2)
 
     def following(**masters: NodeId) -> list[str]:
@@ -147,5 +106,3 @@ def test_flaws_of_followers_are_found() -> None:
     assert not following(a=B)
     assert following(a=B, b=A)
     assert following(a=C)
-    members = {**current.members, A: replace(current.members[A], replicates=B)}
-    assert list(replace(current, members=members).flaws())

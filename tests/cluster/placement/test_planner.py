@@ -1,6 +1,8 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
+from fractions import Fraction
 from random import Random
 
 import pytest
@@ -9,12 +11,13 @@ from hypothesis import strategies as st
 
 from cluster.identity import NodeId
 from cluster.placement.domains import Domains
-from cluster.placement.plan import Plan, difference, moved_replicas
-from cluster.placement.planner import LOAD_MAX, Request, make_plan
+from cluster.placement.planner import place_replicas
 from cluster.ring import RingNode
 
 PARTITIONS = tuple(range(128))
 WEIGHTS = (0.5, 1.0, 2.0)
+Plan = dict[int, tuple[NodeId, ...]]
+LOAD_MAX = Fraction(11, 10)
 LOAD_MIN = 2 - LOAD_MAX
 
 
@@ -30,9 +33,19 @@ clusters = st.lists(
 ).map(lambda shape: [node_at(i, *where) for i, where in enumerate(shape)])
 
 
-def request(nodes: list[RingNode], partitions: tuple[int, ...] = PARTITIONS) -> Request:
-    """Three replicas in dc1."""
-    return Request(tuple(nodes), partitions, {"dc1": 3})
+def planned(
+    nodes: list[RingNode], old: Plan | None = None, partitions: tuple[int, ...] = PARTITIONS
+) -> Plan:
+    return place_replicas(nodes, old or dict.fromkeys(partitions, ()), 3)
+
+
+def loads_of(plan: Plan, places: int = 3) -> Counter[NodeId]:
+    return Counter(node for replicas in plan.values() for node in replicas[:places])
+
+
+def copies(old: Plan, new: Plan) -> list[NodeId]:
+    """The receiver of each replica that must be copied."""
+    return [node for number in new for node in new[number] if node not in old[number]]
 
 
 def check(plan: Plan, nodes: list[RingNode], partitions: tuple[int, ...] = PARTITIONS) -> None:
@@ -40,19 +53,19 @@ def check(plan: Plan, nodes: list[RingNode], partitions: tuple[int, ...] = PARTI
     by_id = {node.node: node for node in nodes}
     domains = Domains(nodes, 3)
     for number in partitions:
-        held = plan.replicas(number, "dc1")
+        held = plan[number]
         assert min(3, len(nodes)) == len(held) == len(set(held))
         machines = [by_id[node].machine_key for node in held]
         racks = [by_id[node].rack_key for node in held]
         assert all(machines.count(machine) <= domains.machine_cap for machine in machines)
         assert all(racks.count(rack) <= domains.rack_cap for rack in racks)
-    loads, leads = plan.loads(), plan.leads()
+    loads, leads = loads_of(plan), loads_of(plan, 1)
     assert len(partitions) * min(3, len(nodes)) == loads.total()
     for node, share in domains.shares(len(partitions)).items():
         # Ten percent, or one whole replica where ten percent is less than one.
         assert loads[node] <= max(math.ceil(share), share * LOAD_MAX), (node, share)
         assert loads[node] >= min(math.floor(share), share * LOAD_MIN), (node, share)
-    for node, lead in domains.lead_shares(len(partitions)).items():
+    for node, lead in domains.lead_shares(len(partitions), by_id).items():
         assert abs(leads[node] - lead) <= max(1, lead / 10), (node, leads[node], lead)
 
 
@@ -60,27 +73,27 @@ def check(plan: Plan, nodes: list[RingNode], partitions: tuple[int, ...] = PARTI
 @example([node_at(i, i % 3, i) for i in range(5)])
 def test_a_fresh_plan_keeps_every_promise(nodes: list[RingNode]) -> None:
     """Distinct machines and racks where possible, loads and leads by weight within 10 %."""
-    check(make_plan(request(nodes)), nodes)
+    check(planned(nodes), nodes)
 
 
 @given(clusters, st.integers(0, 2**32))
 def test_a_changed_cluster_keeps_every_promise(nodes: list[RingNode], seed: int) -> None:
     """From any plan, after nodes came, went and changed weight, the promises hold again."""
     rng = Random(seed)
-    plan = make_plan(request(nodes))
+    plan = planned(nodes)
     changed = [n for n in nodes if rng.random() < 0.7]
     changed += [node_at(100 + i, rng.randrange(4), rng.randrange(4)) for i in range(2)]
-    again = make_plan(request(changed), plan)
+    again = planned(changed, plan)
     check(again, changed)
-    assert again == make_plan(request(changed), plan)
+    assert again == planned(changed, plan)
 
 
 @given(clusters)
 def test_nothing_changes_without_a_reason(nodes: list[RingNode]) -> None:
     """Planning again from a plan moves nothing, and the order of the input does not matter."""
-    plan = make_plan(request(nodes))
-    assert difference(plan, make_plan(request(nodes), plan)) == ()
-    assert plan == make_plan(request(nodes[::-1], PARTITIONS[::-1]))
+    plan = planned(nodes)
+    assert planned(nodes, plan) == plan
+    assert plan == planned(nodes[::-1], partitions=PARTITIONS[::-1])
 
 
 @given(st.integers(3, 20))
@@ -88,22 +101,22 @@ def test_a_new_node_takes_its_share_and_no_more(count: int) -> None:
     """Adding one node to n copies about 1/(n+1) of all replicas, all of them to the new node."""
     partitions = tuple(range(max(128, 16 * count)))
     nodes = [node_at(i, 0, i) for i in range(count + 1)]
-    before = make_plan(request(nodes[:-1], partitions))
-    after = make_plan(request(nodes, partitions), before)
-    changes = difference(before, after)
+    before = planned(nodes[:-1], partitions=partitions)
+    after = planned(nodes, before)
+    changes = copies(before, after)
     share = len(partitions) * 3 / (count + 1)
-    assert 0.9 * share - 1 <= moved_replicas(changes) <= 1.1 * share + 1
-    assert {nodes[-1].node} == {node for change in changes for node in change.added}
+    assert 0.9 * share - 1 <= len(changes) <= 1.1 * share + 1
+    assert {nodes[-1].node} == set(changes)
 
 
 @given(st.integers(4, 16))
 def test_a_lost_node_costs_only_its_replicas(count: int) -> None:
     """Taking a node out copies what it held, and hardly more."""
     nodes = [node_at(i, 0, i) for i in range(count)]
-    before = make_plan(request(nodes))
-    after = make_plan(request(nodes[1:]), before)
-    held = before.loads()[nodes[0].node]
-    assert held <= moved_replicas(difference(before, after)) <= held + 1 + held // 10
+    before = planned(nodes)
+    after = planned(nodes[1:], before)
+    held = loads_of(before)[nodes[0].node]
+    assert held <= len(copies(before, after)) <= held + 1 + held // 10
 
 
 @given(st.dictionaries(st.sampled_from(PARTITIONS), st.integers(0, 4), max_size=6))
@@ -111,12 +124,12 @@ def test_pinned_partitions_stay_where_they_were_put(pins: dict[int, int]) -> Non
     """A leader chosen by hand leads, in the first plan as later; a missing one is ignored."""
     nodes = [node_at(i, i % 3, i) for i in range(5)]
     pinned = {number: nodes[place].node for number, place in pins.items()}
-    wanted = Request(tuple(nodes), PARTITIONS, {"dc1": 3}, {**pinned, 0: NodeId("gone")})
-    for old in (None, make_plan(request(nodes))):
-        plan = make_plan(wanted, old)
+    wanted = {**pinned, 0: NodeId("gone")}
+    for old in (None, planned(nodes)):
+        plan = place_replicas(nodes, old or dict.fromkeys(PARTITIONS, ()), 3, pinned=wanted)
         for number, node in pinned.items():
-            assert number == 0 or plan.replicas(number, "dc1")[0] == node
-        assert len(plan.replicas(0, "dc1")) == 3
+            assert number == 0 or plan[number][0] == node
+        assert len(plan[0]) == 3
 
 
 @pytest.mark.parametrize("count", [2, 3])
@@ -124,24 +137,14 @@ def test_weight_counted_for_nothing_where_every_node_holds_everything(count: int
     """With no more nodes than replicas all hold all; the heavy one still leads by its weight."""
     nodes = [node_at(i, 0, i, weight=4.0 if i == 0 else 1.0) for i in range(count)]
     light = [node_at(i, 0, i) for i in range(count)]
-    for old in (None, make_plan(request(light))):
-        leads = make_plan(request(nodes), old).leads()
+    for old in (None, planned(light)):
+        leads = loads_of(planned(nodes, old), 1)
         wanted = len(PARTITIONS) * 4 / (4 + count - 1)
         assert abs(leads[nodes[0].node] - wanted) <= wanted / 10
-
-
-def test_every_datacenter_has_replicas_of_its_own() -> None:
-    """Counts are per datacenter; one without nodes or with a count of zero holds nothing."""
-    nodes = [node_at(i, 0, i) for i in range(3)]
-    nodes += [RingNode(NodeId(f"x{i}"), "dc2", "r", f"m{i}") for i in range(2)]
-    counts = {"dc1": 3, "dc2": 3, "dc3": 3}
-    plan = make_plan(Request(tuple(nodes), PARTITIONS, counts))
-    assert all(list(plan.placements[number]) == ["dc1", "dc2"] for number in PARTITIONS)
-    assert all(len(plan.replicas(number, "dc2")) == 2 for number in PARTITIONS)
 
 
 def test_a_hundred_nodes_are_planned() -> None:
     """At the size of a big cluster the same promises hold: 1600 partitions, ten racks."""
     nodes = [node_at(i, i % 10, i, WEIGHTS[i % 3]) for i in range(100)]
     partitions = tuple(range(1600))
-    check(make_plan(request(nodes, partitions)), nodes, partitions)
+    check(planned(nodes, partitions=partitions), nodes, partitions)

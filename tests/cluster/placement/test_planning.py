@@ -1,243 +1,132 @@
 from __future__ import annotations
 
-from collections import Counter
 from random import Random
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cluster.identity import ClusterId, Generation, NodeId
+from cluster.identity import ClusterId, Generation
 from cluster.membership.events import MemberView
 from cluster.membership.messages import MemberStatus
 from cluster.membership.node_metadata import NodeMetadata
-from cluster.metadata.commands import (
-    AddMember,
-    AdvanceTransition,
-    MoveSlots,
-    ReplaceMember,
-    SetMemberState,
-    SetReplicates,
-    SetWeight,
-    UnassignSlots,
-    Unpin,
-)
-from cluster.metadata.values import Claim, ClusterMap, MemberState, TransitionStep, nodes_in
+from cluster.metadata import commands as c
+from cluster.metadata.values import Claim, ClusterMap, MemberState, leader_in
 from cluster.metadata.views import SlotView
-from cluster.placement.cluster_plan import ClusterPlan
-from cluster.placement.partitions import partitions_wanted
-from cluster.placement.planning import live_members, make_cluster_plan, taking_members
-from cluster.slots import SLOT_COUNT, SlotSet
-from tests.cluster.metadata.maps import (
-    apply,
-    first_map,
-    member,
-    node_id,
-    run,
-    some_command,
-    some_map,
-)
-from tests.cluster.placement.driving import carry_out, commit_plan, settle
+from cluster.placement.planning import live_members, make_cluster_plan, moves_to_start, replacement
+from cluster.slots import ALL_SLOTS
+from tests.cluster.metadata.maps import finish_moves, first_map, grown_map, member, node_id, run
 
-A, B, C, D = (node_id(i) for i in range(4))
-RNG = Random(7)
+A, B, C, D, E, F = (node_id(number) for number in range(6))
+JOINED = run(first_map(3), c.AddMember(member(3)))
+THIRDS = [Claim(node_id(number), slots) for number, slots in enumerate(ALL_SLOTS.pieces(3))]
 
 
-def plan_of(current: ClusterMap) -> ClusterPlan:
-    """The plan with everybody live."""
-    return make_cluster_plan(current, current.members)
+def commit(current: ClusterMap) -> ClusterMap:
+    return run(current, make_cluster_plan(current, current.members).command)
 
 
-def grown_map(rng: Random, commands: int = 40) -> ClusterMap:
-    """A map that random commands made."""
-    current = some_map(rng)
-    for _ in range(commands):
-        after, _ = apply(current, some_command(rng, current))
-        current = after.published()
-    return current
+def settle(current: ClusterMap) -> ClusterMap:
+    """Commit plans and finish their moves until there is nothing to do."""
+    for _ in range(5):
+        current = finish_moves(current)
+        plan = make_cluster_plan(current, current.members)
+        if plan.is_empty:
+            return current
+        current = run(current, plan.command)
+    raise AssertionError("the plans do not converge")
 
 
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 2**32))
-def test_every_map_settles(seed: int) -> None:
-    """From any map, with no keys in the way, plans end where they should, whatever is lost.
-
-    Nothing is left to do, nothing moves, members that are to be emptied are empty, pinned leaders
-    that may stay have stayed, and slots that were owned are owned.
-    """
-    rng = Random(seed)
-    before = grown_map(rng)
-    after = settle(before, rng)
-    after.check_invariants()
-    assert not any(partition.transition for partition in after.partitions.values())
-    takers = {m.node for m in taking_members(before, before.members)}
-    # A follower whose master left is one of them only afterwards.
-    allowed = {m.node for m in taking_members(after, after.members)}
-    allowed |= {node for node, m in after.members.items() if m.replicates is not None}
-    old, new = SlotView(before), SlotView(after)
-    assert [n is None for n in old.partition_of] == [n is None for n in new.partition_of]
-    if takers:
-        for partition in after.partitions.values():
-            assert set(nodes_in(partition.placements)) <= allowed
-        for number, partition in before.partitions.items():
-            leader = partition.leader(before.home_datacenter)
-            if partition.is_pinned and partition.transition is None and leader in takers:
-                assert new.leaders[partition.slots.ranges[0][0]] == leader, number
-        leaving = [n for n, m in after.members.items() if m.state == MemberState.LEAVING]
-        assert len(leaving) == 0 or len(after.members) == 1
+def test_plans_converge_from_any_map(seed: int) -> None:
+    before = grown_map(Random(seed))
+    after = settle(before)
+    assert after.unassigned_slots() == before.unassigned_slots()
+    active = {
+        n for n, m in after.members.items() if m.is_storage and m.state is MemberState.ACTIVE
+    }
+    for number, partition in before.partitions.items():
+        assert not active or after.partitions[number].nodes() <= active
+        owner = leader_in(partition.target, before.home_datacenter)
+        if partition.is_pinned and owner in active and not before.members[owner].replicates:
+            assert after.leader_of(number) == owner
 
 
-@settings(max_examples=15, deadline=None)
-@given(st.integers(0, 2**32))
-def test_a_plan_is_what_the_map_becomes(seed: int) -> None:
-    """What was shown for a map without moves is what stands after they are done."""
-    rng = Random(seed)
-    before = carry_out(grown_map(rng), rng)
-    plan = plan_of(before)
-    assert plan == plan_of(before)
-    after = carry_out(commit_plan(before), rng)
-    shown = {change.partition: change.new for change in plan.changes}
-    for number, placements in shown.items():
-        assert placements == after.partitions[number].placements
-    assert len(before.partitions) + len(plan.splits) == len(after.partitions)
+def test_first_maps_and_committed_plans_leave_nothing_to_do() -> None:
+    for current in (first_map(1), first_map(9), first_map(5, *THIRDS), commit(JOINED)):
+        assert make_cluster_plan(current, current.members).is_empty
 
 
-def test_nothing_to_do_is_an_empty_plan() -> None:
-    """First maps are as the planner wants them, with and without claims."""
-    thirds = (SlotSet.span(0, 5460), SlotSet.span(5461, 10922), SlotSet.span(10923, 16383))
-    claims = [Claim(node_id(i), slots, i + 1) for i, slots in enumerate(thirds)]
-    for current in (first_map(1), first_map(5), first_map(9), first_map(5, *claims)):
-        plan = plan_of(current)
-        assert plan.is_empty and plan.loads_before == plan.loads_after
-        assert (plan.aborts, plan.splits, plan.changes) == ((), (), ())
+def test_the_ninth_member_doubles_the_partitions_and_gets_its_share() -> None:
+    after = finish_moves(commit(run(first_map(8), c.AddMember(member(8)))))
+    assert len(after.partitions) == 256
+    for node in after.members:
+        assert 0.9 <= len(after.partitions_led_by(node)) / (256 / 9) <= 1.1
+        assert 0.9 <= len(after.partitions_with(node)) / (3 * 256 / 9) <= 1.1
 
 
-def test_a_new_member_gets_its_share_and_nothing_else_moves() -> None:
-    """One of four has a quarter, in places and in leads."""
-    before = run(first_map(3), AddMember(member(3)))
-    plan = plan_of(before)
-    assert 128 * 3 / 4 * 0.9 <= plan.moved_replicas <= 128 * 3 / 4 * 1.1
-    assert abs(plan.loads_after[D].leads - 32) <= 4
-    assert plan.loads_before[D].replicas == 0
-    after = settle(before, RNG)
-    assert plan.loads_after[D].leads == len(after.partitions_led_by(D))
+def test_a_single_founder_grows_to_three_copies() -> None:
+    current = commit(run(first_map(1), c.AddMember(member(1)), c.AddMember(member(2))))
+    assert {partition.voters for partition in current.partitions.values()} == {(A,)}
+    assert {len(partition.voters) for partition in settle(current).partitions.values()} == {3}
 
 
-def test_more_members_than_partitions_can_serve_are_split_for_first() -> None:
-    """The ninth node: 128 partitions become 256, and only then they move."""
-    current = run(first_map(8), AddMember(member(8)))
-    plan = plan_of(current)
-    assert len(plan.splits) == 128
-    assert {"SplitPartitions", "BeginTransitions"} == {type(c).__name__ for c in plan.commands}
-    after = settle(current, RNG)
-    assert partitions_wanted(9) == len(after.partitions)
-    led = Counter(after.leader_of(number) for number in after.partitions)
-    assert all(256 / 9 / 1.2 <= count <= 256 / 9 * 1.2 for count in led.values())
+def test_a_replacement_leads_what_the_old_member_led() -> None:
+    after = settle(run(JOINED, c.ReplaceMember(A, D)))
+    assert not after.partitions_with(A)
+    assert SlotView(after).ranges_of(D) == SlotView(JOINED).ranges_of(A)
 
 
-def test_a_few_slots_are_not_split_to_dust() -> None:
-    """Where slots are nobody's, partitions are no smaller than in a whole map."""
-    current = run(first_map(1), UnassignSlots(SlotSet.span(100, SLOT_COUNT - 1)))
-    plan = plan_of(current)
-    assert plan.is_empty
-    assert "16284 slots are nobody's" in plan.lines()[-1]
+def test_an_empty_member_at_the_address_of_a_dead_one_replaces_it() -> None:
+    assert replacement(JOINED, {B, C, D}) is None
+    current = run(JOINED, c.UpdateMember(replace(member(3), endpoint=member(0).endpoint)))
+    assert replacement(current, {B, C, D}) == c.ReplaceMember(A, D)
+    assert replacement(settle(current), {B, C, D}) is None
 
 
-def test_drained_members_are_emptied_and_leaving_ones_removed() -> None:
-    """Draining empties; leaving is removed after that; weights change shares."""
-    drained = settle(run(first_map(4), SetMemberState(A, MemberState.DRAINING)), RNG)
-    assert not drained.partitions_with(A)
-    assert A in drained.members
-    left = settle(run(first_map(4), SetMemberState(A, MemberState.LEAVING)), RNG)
-    assert A not in left.members
-    light = plan_of(run(first_map(4), SetWeight(A, 0.25)))
-    assert light.loads_after[A].leads < light.loads_before[A].leads / 2
+def test_the_last_active_member_keeps_its_data() -> None:
+    plan = make_cluster_plan(run(first_map(1), c.SetMemberState(A, MemberState.DRAINING)), {A})
+    assert plan.is_empty and plan.notes == ("No active member can store data.",)
 
 
-def test_a_replaced_member_is_removed_by_itself() -> None:
-    """Its successor leads what it led."""
-    before = run(first_map(3), AddMember(member(3)))
-    led = {partition.number for partition in before.partitions_led_by(A)}
-    after = settle(run(before, ReplaceMember(A, D)), RNG)
-    assert A not in after.members
-    assert led == {partition.number for partition in after.partitions_led_by(D)}
+def test_a_reshard_is_kept_until_the_slots_are_unpinned() -> None:
+    current = first_map(3)
+    reshard = c.MoveSlots(SlotView(current).ranges_of(A), B)
+    current = settle(run(current, reshard, c.ApplyWantedOwners()))
+    assert not current.partitions_led_by(A)
+    assert len(settle(run(current, c.Unpin(ALL_SLOTS))).partitions_led_by(A)) >= 40
 
 
-def test_nobody_to_give_data_to_is_said() -> None:
-    """The last member that stores data cannot be drained; it keeps what it has."""
-    current = run(first_map(1), SetMemberState(A, MemberState.DRAINING))
-    plan = plan_of(current)
-    assert plan.is_empty
-    assert any("No member may be given data" in line for line in plan.lines())
+def test_members_that_replicate_get_copies_but_do_not_lead() -> None:
+    for current in (first_map(6), first_map(6, *THIRDS)):
+        after = settle(run(current, *map(c.SetReplicates, (D, E, F), (A, B, C))))
+        for node in (D, E, F):
+            assert not after.partitions_led_by(node)
+            assert len(after.partitions_with(node)) >= 58
 
 
-def test_slots_placed_by_hand_stay_until_unpinned() -> None:
-    """Two thirds on one node by hand are not levelled; after `Unpin` they are."""
-    claims = Claim(A, SlotSet.span(0, 12000)), Claim(B, SlotSet.span(12001, 16383))
-    current = run(first_map(2, *claims), AddMember(member(2)))
-    assert SlotView(current).ranges_of(A) == SlotView(settle(current, RNG)).ranges_of(A)
-    unpinned = settle(run(current, Unpin(SlotSet.span(0, SLOT_COUNT - 1))), RNG)
-    led = [len(unpinned.partitions_led_by(node)) for node in (A, B, C)]
-    assert max(led) - min(led) <= 5
+def test_a_member_that_is_down_keeps_its_replicas_and_gets_no_more() -> None:
+    assert make_cluster_plan(first_map(4), {B, C, D}).is_empty
+    assert make_cluster_plan(JOINED, {A, B, C}).is_empty
+    heavier = run(first_map(4), c.SetWeight(A, 4.0))
+    plan = make_cluster_plan(heavier, {B, C, D})
+    assert f"Node {A} is down" in plan.notes[0]
+    assert len(run(heavier, plan.command).partitions_with(A)) == len(heavier.partitions_with(A))
 
 
-def test_followers_by_hand_stay_with_their_master() -> None:
-    """The planner gives them nothing else, and moves their places along."""
-    halves = SlotSet.span(0, 8191), SlotSet.span(8192, 16383)
-    current = first_map(2, Claim(A, halves[0]), Claim(B, halves[1]))
-    current = run(current, AddMember(member(2)), SetReplicates(C, A))
-    assert plan_of(current).is_empty
-    current = settle(run(current, MoveSlots(SlotSet.span(8192, 8999), A)), RNG)
-    places = {partition.number for partition in current.partitions_with(C)}
-    assert places == {partition.number for partition in current.partitions_led_by(A)}
+def test_the_number_of_running_moves_is_bounded() -> None:
+    current = commit(JOINED)
+    for live, running in [({A, B, C}, 0), ({A, B, C, D}, 5), ({A, B, C, D}, 5)]:
+        current = run(current, c.StartMoves(moves_to_start(current, live, 5)))
+        assert sum(map(current.is_moving, current.partitions.values())) == running
 
 
-def live_without(current: ClusterMap, *dead: NodeId) -> set[NodeId]:
-    """All members but some."""
-    return set(current.members) - set(dead)
-
-
-def test_a_member_that_is_not_live_keeps_what_it_has_and_gets_nothing() -> None:
-    """It may come back; a new one that is silent is as good as absent."""
-    current = first_map(4)
-    assert make_cluster_plan(current, live_without(current, A)).is_empty
-    joined = run(first_map(3), AddMember(member(3)))
-    assert make_cluster_plan(joined, live_without(joined, D)).is_empty
-    heavier = run(current, SetWeight(A, 4.0))
-    plan = make_cluster_plan(heavier, live_without(current, A))
-    assert f"{A} is not live and is given nothing." in plan.notes
-    gains = [c for c in plan.changes if A in nodes_in(c.new)]
-    assert all(A in nodes_in(heavier.partitions[c.partition].placements) for c in gains)
-
-
-def test_a_dead_leader_is_waited_for_by_name() -> None:
-    """Its keys cannot be counted: what it leads does not move, and the plan says so."""
-    current = run(first_map(4), SetMemberState(A, MemberState.DRAINING))
-    plan = make_cluster_plan(current, live_without(current, A))
-    assert any(line.startswith(f"{A} is not live: what it leads") for line in plan.lines())
-
-
-def test_moves_to_who_must_be_emptied_are_given_up() -> None:
-    """A target that is drained during the move: back, and somewhere else."""
-    current = commit_plan(run(first_map(3), AddMember(member(3))))
-    number = next(n for n, p in current.partitions.items() if p.transition is not None)
-    current = run(current, AdvanceTransition(number, TransitionStep.ALLOW_BOTH))
-    current = run(current, SetMemberState(D, MemberState.DRAINING))
-    plan = plan_of(current)
-    moving = {n for n, p in current.partitions.items() if p.transition is not None}
-    assert moving == set(plan.aborts)
-    after = settle(current, RNG)
-    assert not after.partitions_with(D)
-
-
-def test_a_move_under_way_counts_as_done() -> None:
-    """Planning again while a plan is carried out changes nothing, however far it has come."""
-    current = commit_plan(run(first_map(3), AddMember(member(3))))
-    assert plan_of(current).is_empty
-    number = next(n for n, p in current.partitions.items() if p.transition is not None)
-    for step in TransitionStep:
-        current = run(current, AdvanceTransition(number, step))
-        assert plan_of(current).is_empty
+def test_draining_the_target_of_running_moves_reverses_them() -> None:
+    current = run(commit(JOINED), c.StartMoves(tuple(range(20))))
+    current = commit(run(current, c.SetMemberState(D, MemberState.DRAINING)))
+    current = run(current, c.StartMoves(moves_to_start(current, current.members, 1)))
+    assert not current.moves() and not current.partitions_with(D)
 
 
 def test_a_member_in_another_datacenter_is_planned_there() -> None:
@@ -245,13 +134,13 @@ def test_a_member_in_another_datacenter_is_planned_there() -> None:
     current = first_map(4)
     moved = replace(current.members[D], datacenter="dc2")
     current = replace(current, members={**current.members, D: moved})
-    after = settle(current, RNG)
+    after = settle(current)
     for partition in after.partitions.values():
         assert D not in partition.replicas("dc1")
         assert partition.replicas("dc2") == (D,)
 
 
-def test_who_has_not_become_part_of_the_cluster_is_given_nothing() -> None:
+def test_only_live_nodes_that_have_adopted_the_cluster_get_replicas() -> None:
     """The map names it, but it may hold data of its own; the dead are given nothing either."""
     current = first_map(3)
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cluster.metadata.values import ClusterMap, Transition, TransitionStep
+from cluster.metadata.values import ClusterMap
 from cluster.metadata.views import SlotView
 from cluster.slots import slot_of
 from meridian_resp.errors import CommandError
@@ -41,14 +41,6 @@ def with_epoch(cluster_map: ClusterMap, slot: int, epoch: int) -> ClusterMap:
     changed = replace(cluster_map.partitions[number], epoch=epoch)
     partitions = {**cluster_map.partitions, number: changed}
     return replace(cluster_map, epoch=epoch, partitions=partitions)
-
-
-def handing_over(step: TransitionStep) -> ClusterMap:
-    """A map in which node 1 is about to give its slots 0 to 99 to node 2."""
-    made = map_of({1: "0-99", 2: "100-199"})
-    old, new = (("dc1", (node_id(1),)),), (("dc1", (node_id(2),)),)
-    partition = replace(made.partitions[1], transition=Transition(step, old, new, 1))
-    return replace(made, partitions={**made.partitions, 1: partition})
 
 
 def test_slots_are_here_elsewhere_or_nowhere() -> None:
@@ -90,20 +82,6 @@ def test_coverage_can_be_required() -> None:
     assert decide(whole, 5) is HERE and whole.here[5]
 
 
-def test_no_key_is_added_to_a_slot_that_is_moving() -> None:
-    """Only while the step is STREAM; what adds none goes on."""
-    for step in TransitionStep:
-        if step >= TransitionStep.READ_NEW:
-            continue
-        routing = going_by(handing_over(step))
-        is_held = step is TransitionStep.STREAM
-        expected = Nowhere(slot_held(5)) if is_held else HERE
-        assert decide(routing, 5, adds_keys=True) == expected
-        assert decide(routing, 5) is HERE
-        assert routing.here[5] is not is_held
-        assert isinstance(decide(routing, 100, adds_keys=True), Elsewhere)
-
-
 def test_slots_are_held_back_until_the_map_settles_the_matter() -> None:
     """After the keys of a slot are counted, no keys may be added."""
     current = map_of({1: "0-99", 2: "100-199"})
@@ -139,17 +117,6 @@ def test_a_map_about_something_else_ended_a_hold() -> None:
     routing.change_map(node_id(1), None, None)
     routing.change_map(node_id(1), newer, SlotView(newer))
     assert decide(routing, 5, adds_keys=True) is HERE
-
-
-def test_a_hold_that_ends_does_not_lift_the_transition() -> None:
-    """Each has its own reason."""
-    moving = handing_over(TransitionStep.STREAM)
-    routing = going_by(moving)
-    routing.hold([5], moving.epoch)
-    settled = with_epoch(moving, 5, moving.epoch + 1)
-    routing.change_map(node_id(1), settled, SlotView(settled))
-    assert decide(routing, 5, adds_keys=True) == Nowhere(slot_held(5))
-    assert not routing.here[5]
 
 
 def test_keys_have_one_slot_or_are_refused() -> None:

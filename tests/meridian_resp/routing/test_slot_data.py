@@ -5,7 +5,7 @@ import pytest
 from cluster.errors import ClusterStopped
 from cluster.metadata.views import SlotView
 from cluster.slots import SlotSet, slot_of
-from meridian_resp.routing.routing import HERE, Nowhere, Routing
+from meridian_resp.routing.routing import Routing
 from meridian_resp.routing.slot_data import SlotData
 from storage.errors import CorruptionError
 from tests.harness.command_runner import CommandRunner
@@ -40,14 +40,6 @@ def test_any_database_counts_for_whether_there_are_keys() -> None:
     runner.run("select 3")
     runner.run("set a x")
     assert data.key_count()
-
-
-def test_writes_are_held_in_these_slots_only() -> None:
-    """Until the map has a newer epoch for them, which is the routing's to see."""
-    _, routing, data = made()
-    data.hold_writes(SlotSet.span(5, 6), 1)
-    assert isinstance(routing.decide(5, adds_keys=True), Nowhere)
-    assert routing.decide(7, adds_keys=True) is HERE
 
 
 def test_keys_of_other_databases_were_out_of_reach_in_a_cluster() -> None:

@@ -82,8 +82,8 @@ def cluster_summary(status: Status) -> Iterator[str]:
             f" {plural(status.map_members, 'member')}, {plural(status.partitions, 'partition')}"
         )
     yield f"  nodes seen: {seen}"
-    if status.open_transitions:
-        moves = plural(status.open_transitions, "partition")
+    if status.open_moves:
+        moves = plural(status.open_moves, "partition")
         yield f"  {moves} being moved; watch with: meridian-ctl plan --watch"
     waits = list(status.waiting_for.items())
     for number, why in waits[:WAITS_SHOWN_MAX]:

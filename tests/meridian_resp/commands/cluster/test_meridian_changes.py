@@ -56,7 +56,7 @@ FIRST, SECOND = node_id(0), node_id(1)
         (f"WEIGHT {SECOND} 2.5", r.SetWeight(SECOND, 2.5)),
         ("SETTING auto-rebalance no", r.SetSetting("auto-rebalance", "no")),
         ("UNPIN 0-9 20", r.Unpin(SlotSet.of([*range(10), 20]))),
-        ("ABORT 7", r.AbortTransition(7)),
+        ("ABORT 7", r.CancelMove(7)),
         ("FORCE-SYNC", r.ForceSync()),
     ],
 )

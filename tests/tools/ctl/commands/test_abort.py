@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.control.requests import AbortTransition, RequestRefused
+from cluster.control.requests import CancelMove, RequestRefused
 from tests.cluster.metadata.maps import first_map
 from tests.harness.told_cluster import told_cluster
 from tests.tools.ctl.told_server import ran
@@ -15,7 +15,7 @@ def test_a_move_is_given_up(capsys: pytest.CaptureFixture[str]) -> None:
     cluster = told_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "abort", "7")
     assert (code, lines) == (0, ["partition 7 is not moved"])
-    assert cluster.asked == [AbortTransition(7)]
+    assert cluster.asked == [CancelMove(7)]
 
 
 def test_a_move_without_a_way_back_goes_on(capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,29 @@
+"""What a node reports about its data. These figures change too often for the cluster map."""
+
+from __future__ import annotations
+
+from cluster.encoding import Number, Value
+from cluster.identity import NodeId
+
+
+class PartitionReport(Value, frozen=True):
+    """A partition as its leader sees it.
+
+    Attributes:
+        size_bytes: approximate size of one copy.
+        in_sync: the voters that have all entries, including the leader.
+        sent_bytes: of the snapshots that are being sent.
+    """
+
+    number: Number
+    keys: Number
+    size_bytes: Number
+    in_sync: tuple[NodeId, ...]
+    sent_bytes: Number = 0
+
+
+class NodeReport(Value, frozen=True):
+    """How many partitions a node has a copy of, and the partitions that it leads."""
+
+    copies: Number = 0
+    partitions: tuple[PartitionReport, ...] = ()
