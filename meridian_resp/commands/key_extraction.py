@@ -62,10 +62,9 @@ def keys_with_flags(spec: CommandSpec, arguments: list[bytes]) -> list[FoundKey]
 
 
 def flags_in_use(spec: CommandSpec, keys: Keys, arguments: list[bytes]) -> tuple[str, ...]:
-    """Flags of a specification for this very call.
-
-    SET is the one command whose flags depend on its options: it reads only with GET.
-    """
+    """Returns the flags of a specification. Those of SET and BITFIELD depend on the options."""
+    if spec.name == "bitfield" and {b"SET", b"INCRBY"}.isdisjoint(map(bytes.upper, arguments[2:])):
+        return ("RO", "access")
     if spec.name == "set" and spec.container is None and "variable_flags" in keys.flags:
         if any(argument.upper() == b"GET" for argument in arguments[3:]):
             return ("RW", "access", "update")

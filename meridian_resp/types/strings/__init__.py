@@ -1,8 +1,8 @@
-"""Strings."""
+"""Strings, including those used as bitmaps and HyperLogLogs."""
 
 from __future__ import annotations
 
 from typing import Final
 
 VALUE: Final = None
-MODULES: Final = ("commands", "ranges", "numbers", "lcs")
+MODULES: Final = ("commands", "ranges", "numbers", "lcs", "bitmaps", "bitfields", "hyperloglogs")
