@@ -14,6 +14,8 @@ ARGS ?=
 # Number of histories for `make simulate`.
 SEEDS ?= 100
 MESSAGES ?= 10000
+# Duration of `make fuzz`.
+SECONDS ?= 60
 
 .DEFAULT_GOAL := help
 .PHONY: help install run check test test-quick system-packages lint format docs bench clean simulate simulate-hostile simulate-swim
@@ -56,6 +58,11 @@ test: $(STAMP) system-packages ## run all tests (options for pytest in PYTEST_AR
 
 test-quick: $(STAMP) ## run the tests that take less than a second each
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m 'not slow'
+
+.PHONY: fuzz
+fuzz: $(STAMP) system-packages ## compare random commands with redis-server for SECONDS=60
+	FUZZ_SECONDS=$(SECONDS) FUZZ_SEED=$(SEED) $(BIN)/python -m pytest -q --timeout 0 --tb line \
+		compat_tests/test_random_sequences.py
 
 lint: $(STAMP) ## check style, formatting, types and layers
 	@failed=; \

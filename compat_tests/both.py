@@ -79,7 +79,7 @@ class Both:
         self.pair = pair
         self.protocol = protocol
         self._others: list[Both] = []
-        self._history: deque[str] = deque(maxlen=HISTORY_LENGTH)
+        self._history: deque[Sequence[Argument]] = deque(maxlen=HISTORY_LENGTH)
         self._open()
 
     def reopen(self) -> None:
@@ -145,8 +145,8 @@ class Both:
 
     def silence(self, wait_s: float = 0.05) -> None:
         """Neither server may send anything within `wait_s` seconds."""
-        assert not self.redis.has_input(wait_s), "redis sent something"
         assert not self.meridian.has_input(wait_s), "meridian sent something"
+        assert not self.redis.has_input(0), "redis sent something"
 
     # --- what cannot be equal --------------------------------------------------------------
 
@@ -201,13 +201,16 @@ class Both:
 
     def send_bytes(self, data: bytes) -> None:
         """Send bytes to both as they are."""
-        self._history.append(f"raw {shown(data)}")
+        self._history.append(("raw", data))
         self.redis.send_bytes(data)
         self.meridian.send_bytes(data)
 
     def fail(self, what: str, redis: bytes, meridian: bytes) -> None:
         """Raise an assertion that shows both raw replies and the way to them."""
-        commands = "\n".join(f"    {line}" for line in self._history)
+        commands = "\n".join(
+            "    " + " ".join(shown(encode_argument(word)) for word in command)
+            for command in self._history
+        )
         raise AssertionError(
             f"{what} (RESP{self.protocol})\n  redis    {shown(redis)}\n"
             f"  meridian {shown(meridian)}\n  last commands:\n{commands}"
@@ -215,7 +218,7 @@ class Both:
 
     def note(self, arguments: Sequence[Argument]) -> None:
         """Remember a command for the text of a failure."""
-        self._history.append(" ".join(shown(encode_argument(item)) for item in arguments))
+        self._history.append(arguments)
 
 
 def _answers(client: RawClient, arguments: Sequence[Argument], expected: Any) -> bool:

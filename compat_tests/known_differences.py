@@ -85,6 +85,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Redis' encoding depends on the algorithm that it chooses. The members are the same.",
     ),
     KnownDifference(
+        "hyperloglog",
+        "PFCOUNT, GET of a HyperLogLog",
+        "PFCOUNT caches its result in bytes 8 to 15 of the string",
+        "PFCOUNT computes the result each time and changes nothing. Counts and registers are the "
+        "same. Sparse strings may divide runs differently; each server reads those of the other",
+        "A read should not write to the log.",
+    ),
+    KnownDifference(
         "negative-zero",
         "ZSCORE, ZRANGE, ZUNION and other commands that show the score -0",
         "0 in small sorted sets, -0 in large ones and in results of ZUNION and ZINTER",
@@ -264,7 +272,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "large-strings",
-        "APPEND, SETRANGE, SET with values from about 1 MB on",
+        "APPEND, SETRANGE, SETBIT, BITFIELD, SET with values from about 1 MB on",
         "changes the value in place; SET of 1 MB takes 2 ms of CPU with appendonly",
         "writes the whole value to the log: APPEND takes 2 ms of CPU with a value of 1 MB and "
         "2.5 s with 500 MB, while other clients wait. SET of 1 MB takes 4 ms, and a worker writes "
@@ -334,7 +342,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "later-commands",
-        "streams, scripts, ACL SETUSER",
+        "streams, DUMP, RESTORE, ACL SETUSER",
         "all commands of 7.0",
         "missing; the reply is `unknown command`",
         "They are not implemented yet. docs/commands.md lists all commands that are.",

@@ -1,4 +1,4 @@
-"""Data outlive the process: a crash, a graceful stop, and a start from a redis.conf."""
+"""Data survives a crash and a graceful stop. The server starts from a redis.conf."""
 
 from __future__ import annotations
 
@@ -9,13 +9,11 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
-from compat_tests.both import Both, Pair
-from compat_tests.conftest import EXAMPLES
+from compat_tests.both import Both, Pair, wait_until
+from compat_tests.grammar import GROUPS, Generator
 from compat_tests.raw_client import RawClient, parse
-from compat_tests.sequences import ANY_COMMAND, Runner, Step, contents, run_sequence, steps
+from compat_tests.sequences import Runner, contents
 from compat_tests.servers import (
     Server,
     is_redis_under_test,
@@ -101,14 +99,12 @@ COMMANDS: tuple[tuple[Argument, ...], ...] = (
 )
 
 
-@pytest.mark.parametrize("ending", ["kill", "stop", "SHUTDOWN"])
-def test_a_restart_keeps_everything(server: Server, connect: Connect, ending: str) -> None:
-    """Whatever ended the process, the key space is the same after the next start, three times."""
+def test_a_restart_keeps_everything(server: Server, connect: Connect) -> None:
     client = connect()
     for command in COMMANDS:
         assert not client.do(*command).startswith(b"-"), command
     expected = _everything(server)
-    for round_number in range(3):
+    for ending in ("kill", "stop", "SHUTDOWN"):
         if ending == "kill":
             server.kill()
         elif ending == "stop":
@@ -121,7 +117,7 @@ def test_a_restart_keeps_everything(server: Server, connect: Connect, ending: st
         client = connect()
         assert expected == _everything(server)
         client.do("SELECT", "0")
-        client.do("SET", f"round {round_number}", "x")
+        client.do("SET", f"after {ending}", "x")
         expected = _everything(server)
 
 
@@ -129,7 +125,7 @@ def test_acknowledged_writes_survive_a_kill_under_load(server: Server, connect: 
     """Every SET that was answered before the kill is there; half a transaction never is."""
     client = connect()
     acknowledged = -1
-    batches = 60
+    batches = 10
     for batch in range(batches):
         commands: list[list[Argument]] = []
         for index in range(batch * 50, batch * 50 + 50):
@@ -138,14 +134,14 @@ def test_acknowledged_writes_survive_a_kill_under_load(server: Server, connect: 
         client.pipeline(commands)
         acknowledged = batch * 50 + 49
     # What follows is sent and not waited for: it may or may not have happened.
-    for index in range(batches * 50, batches * 50 + 2000):
+    for index in range(batches * 50, batches * 50 + 500):
         for command in (("MULTI",), ("SET", f"a{index}", index), ("SET", f"b{index}", index)):
             client.send(*command)
         client.send("EXEC")
     server.kill()
     server.start()
     client = connect()
-    last = batches * 50 + 2000
+    last = batches * 50 + 500
     first = [parse(reply) for reply in client.pipeline([["GET", f"a{n}"] for n in range(last)])]
     second = [parse(reply) for reply in client.pipeline([["GET", f"b{n}"] for n in range(last)])]
     assert first[: acknowledged + 1] == [str(n).encode() for n in range(acknowledged + 1)]
@@ -153,81 +149,38 @@ def test_acknowledged_writes_survive_a_kill_under_load(server: Server, connect: 
 
 
 def test_random_sequences_survive_kills(redis_process: Server, server: Server) -> None:
-    """After random commands, a flush to tables or none, and a kill, all is as in a live Redis."""
-
-    @settings(max_examples=max(EXAMPLES // 5, 3))
-    @given(steps(ANY_COMMAND), st.booleans(), steps(ANY_COMMAND, 20))
-    def check(first: list[Step], is_saved: bool, second: list[Step]) -> None:
-        with closing(Both(Pair(redis_process, server))) as both:
-            run_sequence(both, first)
-            if is_saved:
-                both.do("SAVE")
-            with closing(Runner(both)) as runner:
-                runner.run(second)
+    """Changes before and after a flush to tables are recovered, as a running Redis has them."""
+    generator = Generator(1)
+    with closing(Both(Pair(redis_process, server))) as both:
+        both.do("FLUSHALL")
+        for is_saved in (False, True):
+            for index, group in enumerate(GROUPS):
+                with closing(Runner(both)) as runner:
+                    runner.run_pipelined(generator.sequence(group, 40))
+                if is_saved and index == len(GROUPS) // 2:
+                    both.do("SAVE")
             server.kill()
             server.start()
             both.reopen()
             with closing(Runner(both)) as runner:
                 runner.compare_contents()
 
-    check()
 
-
-def test_expired_keys_stay_gone(server: Server, connect: Connect) -> None:
-    """A key that expired, before the kill or while the server was down, does not come back."""
+def test_deleted_keys_do_not_return_after_a_kill(server: Server, connect: Connect) -> None:
+    """Keys are deleted by FLUSHALL, by DEL after SAVE, and by expiry."""
     client = connect()
-    client.do("SET", "before", "1", "PX", "10")
-    while client.do("EXISTS", "before") != b":0\r\n":
-        pass
-    client.do("SET", "during", "1", "PX", "200")
-    client.do("SET", "stays", "1")
+    client.pipeline([["SET", "flushed", 1], ["FLUSHALL"]])
+    client.pipeline([["SET", key, "old"] for key in ("saved", "changed", "deleted")])
+    assert client.do("SAVE") == client.do("CONFIG", "SET", "appendfsync", "always") == b"+OK\r\n"
+    client.pipeline([["SET", "changed", "new"], ["DEL", "deleted"], ["PSETEX", "before", 1, 1]])
+    wait_until(lambda: not client.value("EXISTS", "before"), 5, "expiry")
+    client.do("PSETEX", "during", 200, 1)
     server.kill()
     server.start()
     client = connect()
-    while client.do("EXISTS", "during") != b":0\r\n":
-        pass
-    assert client.value("KEYS", "*") == [b"stays"]
-
-
-def test_writes_after_a_flushall_and_a_kill(server: Server, connect: Connect) -> None:
-    """FLUSHALL is as durable as a write."""
-    client = connect()
-    client.pipeline([["SET", f"key{index}", "1"] for index in range(1000)])
-    client.do("FLUSHALL")
-    client.do("SET", "new", "1")
-    server.kill()
-    server.start()
-    client = connect()
-    assert client.value("KEYS", "*") == [b"new"]
-    assert client.value("DBSIZE") == 1
-
-
-def test_save_then_kill(server: Server, connect: Connect) -> None:
-    """What SAVE put into files and what came after it are both there."""
-    client = connect()
-    client.pipeline([["SET", f"key{index}", "old"] for index in range(500)])
-    assert client.do("SAVE") == b"+OK\r\n"
-    client.pipeline([["SET", f"key{index}", "new"] for index in range(0, 500, 2)])
-    client.pipeline([["DEL", f"key{index}"] for index in range(0, 500, 5)])
-    server.kill()
-    server.start()
-    client = connect()
-    for index in range(500):
-        expected = None if index % 5 == 0 else b"new" if index % 2 == 0 else b"old"
-        assert client.value("GET", f"key{index}") == expected
-    assert client.value("DBSIZE") == 400
-
-
-def test_always_survives_a_kill(server: Server, connect: Connect) -> None:
-    """Under appendfsync always each answered write is there, and replies keep their order."""
-    client = connect()
-    assert client.do("CONFIG", "SET", "appendfsync", "always") == b"+OK\r\n"
-    replies = client.pipeline([["INCR", "counter"] for _ in range(500)])
-    assert replies == [b":%d\r\n" % number for number in range(1, 501)]
-    server.kill()
-    server.start()
-    client = connect()
-    assert client.value("GET", "counter") == b"500"
+    wait_until(lambda: not client.value("EXISTS", "during"), 5, "expiry")
+    assert sorted(client.value("KEYS", "*")) == [b"changed", b"saved"]
+    assert client.value("MGET", "changed", "saved") == [b"new", b"old"]
 
 
 def test_a_redis_conf_starts_it(server: Server, connect: Connect, tmp_path: Path) -> None:

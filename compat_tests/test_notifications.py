@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from hypothesis import given
 
+from compat_tests.grammar import GROUPS, Generator
 from compat_tests.raw_client import parse
-from compat_tests.sequences import ANY_COMMAND, Step, run_sequence, steps
+from compat_tests.sequences import run_sequence
 from compat_tests.test_blocking import block
 
 if TYPE_CHECKING:
@@ -47,13 +47,9 @@ def _until_end(client: RawClient) -> list[Any]:
 def test_random_sequences(both: Both, listener: Both) -> None:
     """All classes but new keys and misses."""
     both.do("CONFIG", "SET", "notify-keyspace-events", "EA")
-
-    @given(steps(ANY_COMMAND))
-    def check(sequence: list[Step]) -> None:
-        run_sequence(both, sequence)
-        events(both, listener)
-
-    check()
+    for group in GROUPS:
+        run_sequence(both, Generator(both.protocol).sequence(group, 150), pipelined=True)
+        assert events(both, listener)
 
 
 def test_new_keys_and_misses(both: Both, listener: Both) -> None:
@@ -91,7 +87,7 @@ def test_blocked_clients_and_transactions(both: Both, listener: Both) -> None:
 
 
 def test_expired_keys(both: Both, listener: Both) -> None:
-    """Also those that nobody reads."""
+    """Keys expire without being read."""
     both.do("CONFIG", "SET", "notify-keyspace-events", "Ex")
     both.do("SET", "a", 1, "PX", 1)
     assert listener.reply() == [b"pmessage", b"*", b"__keyevent@0__:expired", b"a"]

@@ -1,0 +1,34 @@
+"""HyperLogLogs: the same counts and strings, and errors for invalid strings."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from compat_tests.both import Both
+
+SPARSE = b"HYLL\1" + bytes(10) + b"\x80"
+
+
+def test_sparse_and_dense_strings_are_equal(both2: Both) -> None:
+    for count in (1, 100, 1000, 2000, 30_000):
+        both2.do("PFADD", count, *[f"visitor {number}" for number in range(count)])
+        both2.do("GET", count)
+        assert abs(both2.do("PFCOUNT", count) - count) <= count // 30
+
+
+def test_a_string_of_redis_can_be_copied_and_keeps_its_expiry(both2: Both) -> None:
+    both2.redis.pipeline([["PFADD", "a", 1, 2, 3], ["PFCOUNT", "a"]])
+    both2.do("SET", "a", both2.redis.value("GET", "a"), "EXAT", 4_102_444_800)
+    both2.pipeline(("PFADD", "a", 4), ("PFMERGE", "a", "b"), ("EXPIRETIME", "a"))
+    assert both2.do("PFCOUNT", "a") == 4
+
+
+def test_invalid_strings_are_refused(both2: Both) -> None:
+    for code, value in (
+        *[("WRONGTYPE", text) for text in ("", "HYLL\1", "HYLL\0" + "x" * 20, "HYLL\2" * 9)],
+        *[("INVALIDOBJ", SPARSE + runs) for runs in (b"", b"\x7f", b"\x7f\xfe", b"\x7f\xff\1")],
+    ):
+        both2.do("SET", "a", value)
+        both2.error(code, "PFCOUNT", "a")
+        both2.error(code, "PFMERGE", "b", "a")
