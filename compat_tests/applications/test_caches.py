@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-pytestmark = pytest.mark.filterwarnings("ignore")  # those of the applications are not ours
+pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
 
 
-def test_flask_session(client: Any) -> None:
+def test_flask_session(client: Any, failover: Callable[[], None]) -> None:
     """A visitor is known until the session expires."""
     flask = pytest.importorskip("flask")
     flask_session = pytest.importorskip("flask_session")
@@ -25,6 +26,8 @@ def test_flask_session(client: Any) -> None:
 
     visitor = app.test_client()
     assert [visitor.get("/").text for _ in range(3)] == ["1", "2", "3"]
+    failover()
+    assert visitor.get("/").text == "4"
     assert app.test_client().get("/").text == "1"
     for key in client.scan_iter("session:*"):
         assert client.ttl(key) > 3600

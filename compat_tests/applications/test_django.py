@@ -11,7 +11,7 @@ import pytest
 if TYPE_CHECKING:
     from compat_tests.servers import Server
 
-pytestmark = pytest.mark.filterwarnings("ignore")  # those of the applications are not ours
+pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
 
 
 @pytest.fixture(scope="module")

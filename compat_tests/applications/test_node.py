@@ -2,44 +2,43 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import pytest
-
-if TYPE_CHECKING:
-    from compat_tests.servers import Server
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = ROOT / ".venv" / "node" / "node_modules"
 PROGRAM = ROOT / "compat_tests" / "node" / "applications.js"
-DEADLINE_S = 20
+RESULTS = {
+    "bull": "5 1 1",
+    "bee-queue": "5 1 0",
+    "rate-limiter-flexible": "1 0 refused",
+    "rate-limit-redis": "1 2 1",
+    "redlock": "LockError locked",
+    "connect-redis": "me true 1 gone",
+    "socket.io": "world 2",
+}
 
 
-@pytest.mark.parametrize(
-    ("name", "printed"),
-    [
-        ("bull", "5 1 1"),
-        ("bee-queue", "5 1 0"),
-        ("rate-limiter-flexible", "1 0 refused"),
-        ("connect-redis", "me true 1 gone"),
-        ("socket.io", "world 2"),
-    ],
-)
-def test_application(client: Any, meridian_process: Server, name: str, printed: str) -> None:
+def test_applications(url: str, failover: Callable[[], None]) -> None:
     node = shutil.which("node")
-    if node is None or not (MODULES / name).is_dir():
-        pytest.skip(f"{name} is not installed")
-    address = meridian_process.address
-    finished = subprocess.run(
-        [node, str(PROGRAM), name, address.host, str(address.port)],
+    if node is None or not all((MODULES / name).is_dir() for name in RESULTS):
+        pytest.skip("the packages of compat_tests/node/package.json are not installed")
+    with subprocess.Popen(
+        [node, str(PROGRAM), url],
         env={**os.environ, "NODE_PATH": str(MODULES)},
-        capture_output=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
         text=True,
-        timeout=DEADLINE_S,
-        check=False,
-    )
-    assert finished.stdout.strip() == printed, finished.stderr
+    ) as process:
+        try:
+            assert process.stdout.readline() == "waiting\n"
+            failover()
+            assert json.loads(process.communicate("continue\n", timeout=30)[0]) == RESULTS
+        finally:
+            process.kill()

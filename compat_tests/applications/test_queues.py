@@ -3,60 +3,64 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from compat_tests.both import wait_until
-
-pytestmark = pytest.mark.filterwarnings("ignore")  # those of the applications are not ours
+pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
 
 DEADLINE_S = 10
 
 
-def test_celery(url: str) -> None:
+def test_celery(url: str, failover: Callable[[], None]) -> None:
     celery = pytest.importorskip("celery")
     testing = pytest.importorskip("celery.contrib.testing.worker")
     app = celery.Celery("test", broker=url, backend=url)
     app.conf.update(worker_hijack_root_logger=False, broker_connection_retry_on_startup=False)
+    app.conf.broker_transport_options = {"global_keyprefix": "{app}", "polling_interval": 0.05}
+    app.conf.result_backend_transport_options = {"global_keyprefix": "{app}"}
 
-    @app.task
+    @app.task(shared=False)
     def add(a: int, b: int) -> int:
         return a + b
 
     with testing.start_worker(app, pool="solo", perform_ping_check=False):
         assert add.delay(2, 3).get(timeout=DEADLINE_S) == 5
+        failover()
         chord = celery.chord([add.s(1, 1), add.s(2, 2)], add.s(0, 0).set(immutable=True))
         assert chord.delay().get(timeout=DEADLINE_S) == 0
     app.close()
 
 
-def test_huey(url: str) -> None:
+def test_huey(url: str, failover: Callable[[], None]) -> None:
     huey = pytest.importorskip("huey")
-    queue = huey.PriorityRedisHuey("test", url=url)
+    queue = huey.PriorityRedisHuey("test", url=url, read_timeout=0.05)
 
     @queue.task(retries=1)
     def add(a: int, b: int) -> int:
         return a + b
 
-    consumer = queue.create_consumer(workers=1, periodic=False, check_worker_health=False)
-    consumer.start()
-    try:
-        assert add(2, 3).get(blocking=True, timeout=DEADLINE_S) == 5
-        later = add.schedule((1, 1), delay=3600)
-        wait_until(lambda: queue.scheduled_count() == 1, DEADLINE_S, "the schedule")
-        later.revoke()
-        assert later.is_revoked()
-    finally:
-        consumer.stop(graceful=True)
+    result = add(2, 3)
+    failover()
+    assert queue.execute(queue.dequeue()) == result.get() == 5
+    later = add.schedule((1, 1), delay=3600)
+    queue.execute(queue.dequeue())
+    assert queue.dequeue() is None
+    assert queue.scheduled_count() == 1
+    later.revoke()
+    assert later.is_revoked()
+    assert queue.read_schedule(later.task.eta) == [later.task]
 
 
-def test_dramatiq(url: str) -> None:
+def test_dramatiq(url: str, failover: Callable[[], None]) -> None:
     dramatiq = pytest.importorskip("dramatiq")
     brokers = pytest.importorskip("dramatiq.brokers.redis")
     backends = pytest.importorskip("dramatiq.results.backends.redis")
     results = pytest.importorskip("dramatiq.results")
-    broker = brokers.RedisBroker(url=url)
+    broker = brokers.RedisBroker(url=url, namespace="{app}dramatiq")
     backend = backends.RedisBackend(url=url)
     broker.add_middleware(results.Results(backend=backend))
 
@@ -64,11 +68,11 @@ def test_dramatiq(url: str) -> None:
     def add(a: int, b: int) -> int:
         return a + b
 
-    add.send(2, 3)  # a message is kept until a worker comes
+    message = add.send(2, 3)
+    failover()
     worker = dramatiq.Worker(broker, worker_timeout=50, worker_threads=1)
     worker.start()
     try:
-        message = add.send(2, 3)
         assert message.get_result(backend=backend, block=True, timeout=DEADLINE_S * 1000) == 5
         broker.join(add.queue_name, timeout=DEADLINE_S * 1000)
     finally:
@@ -99,19 +103,73 @@ def test_saq(url: str) -> None:
     assert asyncio.run(_saq(url)) == 5
 
 
-def test_apscheduler(client: Any) -> None:
-    """A job outlives its scheduler, and the next one replaces it."""
+def test_apscheduler(client: Any, failover: Callable[[], None]) -> None:
+    """A second scheduler finds the job of the first."""
     stores = pytest.importorskip("apscheduler.jobstores.redis")
     schedulers = pytest.importorskip("apscheduler.schedulers.background")
     pool = client.connection_pool.connection_kwargs
     options = {"host": pool["host"], "port": pool["port"]}
-    for _ in range(2):
-        scheduler = schedulers.BackgroundScheduler()
-        scheduler.add_jobstore(stores.RedisJobStore(**options))
-        scheduler.start(paused=True)
-        scheduler.add_job(
-            "builtins:print", "interval", hours=1, id="hourly", replace_existing=True
-        )
-        assert [job.id for job in scheduler.get_jobs()] == ["hourly"]
-        scheduler.shutdown()
-    assert client.zcard("apscheduler.run_times") == 1
+    options |= {"jobs_key": "{app}jobs", "run_times_key": "{app}run_times"}
+    first, second = (
+        schedulers.BackgroundScheduler(jobstores={"default": stores.RedisJobStore(**options)})
+        for _ in range(2)
+    )
+    first.start(paused=True)
+    first.add_job("builtins:print", "interval", hours=1, id="hourly")
+    first.shutdown()
+    failover()
+    second.start(paused=True)
+    second.reschedule_job("hourly", trigger="interval", hours=2)
+    assert [job.id for job in second.get_jobs()] == ["hourly"]
+    second.remove_job("hourly")
+    second.shutdown()
+    assert not client.exists("{app}jobs", "{app}run_times")
+
+
+async def _arq(url: str) -> Any:
+    arq = pytest.importorskip("arq")
+
+    async def add(context: Any, a: int, b: int) -> int:
+        return a + b
+
+    pool = await arq.create_pool(arq.connections.RedisSettings.from_dsn(url))
+    job = await pool.enqueue_job("add", 2, 3)
+    functions = [arq.func(add, name="add")]
+    worker = arq.Worker(functions, redis_pool=pool, burst=True, poll_delay=0, handle_signals=False)
+    await worker.main()
+    try:
+        return await job.result(DEADLINE_S)
+    finally:
+        await worker.close()
+
+
+def test_arq(url: str) -> None:
+    assert asyncio.run(_arq(url)) == 5
+
+
+def test_rq_scheduler(client: Any) -> None:
+    """It queues jobs when they are due. The workers of RQ need streams."""
+    scheduler = pytest.importorskip("rq_scheduler").Scheduler(connection=client)
+    due = scheduler.enqueue_in(timedelta(seconds=-5), "operator.add", 2, 3)
+    later = scheduler.enqueue_in(timedelta(hours=1), "operator.add", 1, 1)
+    scheduler.register_birth()
+    assert scheduler.acquire_lock()
+    scheduler.enqueue_jobs()
+    scheduler.register_death()
+    assert scheduler.get_queue_for_job(due).job_ids == [due.id]
+    assert later in scheduler and due not in scheduler
+
+
+def test_celery_redbeat(client: Any, url: str) -> None:
+    redbeat = pytest.importorskip("redbeat")
+    with pytest.importorskip("celery").Celery("beat", broker=url) as app:
+        app.conf.redbeat_redis_url = url
+        entry = redbeat.RedBeatSchedulerEntry("hourly", "report", 3600, app=app)
+        entry.last_run_at = app.now() - timedelta(hours=2)
+        entry.save()
+        scheduler = redbeat.RedBeatScheduler(app)
+        redbeat.schedulers.acquire_distributed_beat_lock(SimpleNamespace(scheduler=scheduler))
+        scheduler.tick()
+        scheduler.tick()
+        scheduler.close()
+    assert sum(b'"report"' in message for message in client.lrange("celery", 0, -1)) == 1

@@ -1,13 +1,23 @@
-// Small jobs of applications: node applications.js NAME HOST PORT
+// Runs a small job of each application and prints the results: node applications.js URL
+const { once } = require("events");
 const Redis = require("ioredis");
-const [name, host, port] = process.argv.slice(2);
+const { hostname: host, port } = new URL(process.argv[2]);
+
+// All jobs pause here until the test, which may kill a node meanwhile, sends a line.
+const resumed = once(process.stdin, "data");
+let paused = 0;
+function failover() {
+  if (++paused === Object.keys(applications).length) console.log("waiting");
+  return resumed;
+}
 
 const applications = {
   async bull() {
     const Queue = require("bull");
-    const queue = new Queue("jobs", { redis: { host, port } });
-    queue.process(async ({ data }) => data.a + data.b);
+    const queue = new Queue("jobs", { prefix: "{app}bull", redis: { host, port } });
     const job = await queue.add({ a: 2, b: 3 });
+    await failover();
+    queue.process(async ({ data }) => data.a + data.b);
     const result = await job.finished();
     await queue.add({}, { delay: 3600000 });
     const { completed, delayed } = await queue.getJobCounts();
@@ -17,7 +27,9 @@ const applications = {
 
   async "bee-queue"() {
     const Queue = require("bee-queue");
-    const queue = new Queue("jobs", { redis: { host, port } });
+    const queue = new Queue("jobs", { prefix: "{app}bee", redis: { host, port } });
+    await queue.ready();
+    await failover();
     queue.process(async ({ data }) => data.a + data.b);
     const result = await new Promise((resolve, reject) => {
       const job = queue.createJob({ a: 2, b: 3 });
@@ -34,9 +46,33 @@ const applications = {
     const limiter = new RateLimiterRedis({ storeClient: client, points: 2, duration: 100 });
     const remaining = ({ remainingPoints }) => remainingPoints;
     const refused = (reason) => (reason instanceof Error ? String(reason) : "refused");
-    const found = [];
-    for (let i = 0; i < 3; i++) found.push(await limiter.consume("user").then(remaining, refused));
+    const found = [remaining(await limiter.consume("{app}"))];
+    await failover();
+    for (let i = 0; i < 2; i++) found.push(await limiter.consume("{app}").then(remaining, refused));
     return found;
+  },
+
+  async "rate-limit-redis"(client) {
+    const { RedisStore } = require("rate-limit-redis");
+    const store = new RedisStore({ sendCommand: (...words) => client.call(...words) });
+    await store.init({ windowMs: 100000 });
+    const found = [await store.increment("{app}")];
+    await failover();
+    found.push(await store.increment("{app}"));
+    await store.decrement("{app}");
+    found.push(await store.get("{app}"));
+    return found.map(({ totalHits }) => totalHits);
+  },
+
+  async redlock(client) {
+    const Redlock = require("redlock");
+    const locks = new Redlock([client], { retryCount: 0 });
+    const attempt = () => locks.lock("{app}js", 100000).then(() => "locked", ({ name }) => name);
+    const held = await locks.lock("{app}js", 100000);
+    await failover();
+    const refused = await attempt();
+    await (await held.extend(100000)).unlock();
+    return [refused, await attempt()];
   },
 
   async "connect-redis"() {
@@ -45,6 +81,7 @@ const applications = {
     const client = await createClient({ url: `redis://${host}:${port}` }).connect();
     const store = new RedisStore({ client, ttl: 100 });
     await store.set("1", { cookie: {}, user: "me" });
+    await failover();
     await store.touch("1", { cookie: {} });
     const found = [(await store.get("1")).user, await client.ttl("sess:1") > 90, await store.length()];
     await store.destroy("1");
@@ -64,6 +101,7 @@ const applications = {
     });
     // PING is answered after the subscriptions that were sent before it.
     for (const connection of connections) await connection.ping();
+    await failover();
     const received = new Promise((resolve) => second.on("hello", resolve));
     first.serverSideEmit("hello", "world");
     const found = [await received, await first.of("/").adapter.serverCount()];
@@ -74,7 +112,9 @@ const applications = {
 
 async function main() {
   const client = new Redis({ host, port });
-  console.log((await applications[name](client)).join(" "));
+  const run = async ([name, job]) => [name, (await job(client)).join(" ")];
+  const results = await Promise.all(Object.entries(applications).map(run));
+  console.log(JSON.stringify(Object.fromEntries(results)));
   process.exit(0);
 }
 
