@@ -1,6 +1,6 @@
-"""Raft without input and output: many groups per node, driven by whoever owns disk and network.
+"""The Raft consensus algorithm, without I/O.
 
-`RaftGroup` takes events and gives `Ready` values; docs/protocols/raft.md tells how they fit.
+`RaftGroup` takes events and returns `Ready` values. See docs/protocols/raft.md.
 """
 
 from __future__ import annotations

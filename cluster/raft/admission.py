@@ -1,14 +1,12 @@
-"""Which messages a member of a group accepts.
+"""Rejects messages that no correct member could have sent.
 
-Types and bounds are checked when a message is decoded. `flaw_of` compares it with the state of the
-receiver and names what no correct member could have sent to it: a second leader of a term, an
-answer about entries that the leader does not have, a configuration without voters. Such a message
-is dropped before it changes anything, so an assertion of the core is always a mistake of this
-program and never of a sender.
+The decoder checks types and bounds. `flaw_of` compares a message with the receiver's state. It
+finds, for example, a second leader of a term, or an acknowledgement of entries that the leader
+does not have. Such a message is dropped before it changes anything, so no sender can make an
+assertion of the core fail.
 
-What is not decided here: whether the sender belongs to the cluster. A group learns of its members
-from its log, so a member that lags behind may not know its leader yet; the owner of the group
-knows all nodes and asks first.
+The caller must check that the sender belongs to the cluster. The group cannot do that, because the
+log of a lagging member may not name its leader yet.
 """
 
 from __future__ import annotations
@@ -35,18 +33,18 @@ from cluster.raft.messages import (
 from cluster.raft.ready import Role
 from cluster.raft.state import GroupState
 
-#: How far one message may raise the term. Members raise it by one per election, so this is more
-#: than a century of elections; without it a single message could use up all terms.
+#: The largest increase of the term by one message: more than a century of elections. Without a
+#: limit, one forged message could use up all terms.
 TERM_STEP_MAX: Final = 1 << 32
 
 
 def flaw_of(state: GroupState, message: Message) -> str:
-    """Return what is wrong with a message, a word for a counter; empty if nothing is."""
+    """Returns why a message is invalid, as a label for a counter; empty if it is valid."""
     if message.target != state.node or message.source == state.node:
         return "addressee"
     if isinstance(message, ForwardedProposal | ReadRequest | ReadReply):
         return "" if message.source in state.configuration.members() else "member"
-    # A member that begins with nothing takes over any term.
+    # A new member with an empty log accepts any term.
     if state.term and message.term > state.term + TERM_STEP_MAX:
         return "term"
     if isinstance(message, VoteRequest):
@@ -60,7 +58,7 @@ def flaw_of(state: GroupState, message: Message) -> str:
 
 
 def flaw_of_entries(entries: Sequence[Entry], index: int, term: int) -> str:
-    """Return what is wrong with entries that are to follow the entry (`index`, `term`)."""
+    """Checks entries that should follow the entry (`index`, `term`)."""
     for before, entry in pairwise((Entry(index, term), *entries)):
         if entry.index != before.index + 1 or entry.term < before.term or not entry.term:
             return "entries"
@@ -70,7 +68,7 @@ def flaw_of_entries(entries: Sequence[Entry], index: int, term: int) -> str:
 
 
 def _flaw_of_answer(state: GroupState, message: AppendReply | HeartbeatReply) -> str:
-    """An answer speaks of what this leader has sent in its term."""
+    """Checks that a reply refers to entries that this leader has."""
     if state.role is not Role.LEADER or message.term != state.term:
         return ""
     if message.round > state.reads.round:
@@ -87,13 +85,13 @@ def _flaw_of_leader(
     if message.term == state.term and is_other:
         return "leader"
     if message.term < state.term:
-        return ""  # of a former leader, which gets an answer
+        return ""  # from a former leader, which is sent the new term
     if isinstance(message, TimeoutNow):
-        # A leader hands over only to a member that follows it already.
+        # Leadership is only transferred to a member that already follows the leader.
         is_follower = message.term == state.term and state.leader == message.source
         return "" if is_follower else "leader"
     if isinstance(message, Heartbeat):
-        # A leader tells at most what it knows this member to hold.
+        # The commit index of a heartbeat never exceeds the follower's match index.
         return "" if message.commit <= state.log.last_index else "index"
     if isinstance(message, SnapshotRequest):
         snapshot = message.snapshot

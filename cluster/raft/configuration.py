@@ -1,16 +1,11 @@
-"""Who belongs to a group: voters, learners, and both sets of voters while a change is under way.
+"""The voters and learners of a group.
 
-A configuration is a value. It travels whole inside a log entry, so that whoever holds the entry
-knows the members without replaying earlier changes, and dropping the entry drops the change
-(section 6 of the Raft paper: "a server always uses the latest configuration in its log,
-regardless of whether the entry is committed").
+A log entry contains a whole configuration. So a reader need not replay earlier changes, and
+truncating the entry undoes the change (section 6 of the Raft paper).
 
-While `outgoing` is not empty the configuration is *joint*: elections and commits need a majority
-of `voters` and a majority of `outgoing`. `learners_next` are voters of `outgoing` that become
-learners when the joint configuration is left; until then they still vote.
-
-Rejected: entries that carry the difference only. They are smaller, and every reader must then
-hold the configuration before them.
+While `outgoing` is not empty, the configuration is joint: elections and commits need a majority of
+`voters` and a majority of `outgoing`. `learners_next` are the outgoing voters that become learners
+afterwards.
 """
 
 from __future__ import annotations
@@ -22,10 +17,10 @@ _NOBODY: frozenset[NodeId] = frozenset()
 
 
 class Configuration(Value, frozen=True):
-    """The members of a group at one place of its log.
+    """The members of a group at one index of its log.
 
-    A learner is no voter of either set. `learners_next` is a part of `outgoing` and shares nothing
-    with `voters`. Only a joint configuration has `learners_next` or `is_auto_leave`.
+    A learner is in neither set of voters. `learners_next` is a subset of `outgoing` and disjoint
+    from `voters`. Only a joint configuration has `learners_next` or `is_auto_leave`.
     """
 
     voters: frozenset[NodeId] = _NOBODY
@@ -35,11 +30,6 @@ class Configuration(Value, frozen=True):
     is_auto_leave: bool = False
 
     def __post_init__(self) -> None:
-        """Refuse sets that do not fit together.
-
-        Raises:
-            ValueError: see the invariants.
-        """
         is_apart = not self.learners & (self.voters | self.outgoing)
         is_demoted = self.learners_next <= self.outgoing - self.voters
         is_plain = not (self.learners_next or self.is_auto_leave)
@@ -48,20 +38,18 @@ class Configuration(Value, frozen=True):
 
     @classmethod
     def of(cls, *voters: NodeId, learners: tuple[NodeId, ...] = ()) -> Configuration:
-        """Build a plain configuration of these voters and learners."""
         return cls(voters=frozenset(voters), learners=frozenset(learners))
 
     @property
     def is_joint(self) -> bool:
-        """Whether two sets of voters decide together."""
         return bool(self.outgoing)
 
     def is_voter(self, node: NodeId) -> bool:
-        """Whether this node's vote counts, in either set."""
+        """Returns whether the node is in either set of voters."""
         return node in self.voters or node in self.outgoing
 
     def members(self) -> list[NodeId]:
-        """Every node that takes part, in one order on all machines."""
+        """All voters and learners, sorted."""
         return sorted(self.voters | self.outgoing | self.learners | self.learners_next)
 
     def __str__(self) -> str:

@@ -1,23 +1,12 @@
-"""One member of a Raft group as a state machine without input and output.
+"""One member of a Raft group, as a state machine without I/O.
 
-After "In Search of an Understandable Consensus Algorithm (Extended Version)" (Ongaro, Ousterhout
-2014), with what Ongaro's thesis adds (pre-vote, leadership transfer, ReadIndex, leases) and the
-shape of etcd's `RawNode`: events go in, one `Ready` comes out that says what to save, send and
-apply, and in which order (`cluster/raft/ready.py`).
+It follows the extended Raft paper (Ongaro and Ousterhout, 2014), with pre-vote and leadership
+transfer from Ongaro's thesis. Numbers in parentheses in this package are sections of the paper.
+The interface resembles etcd's `RawNode`: the caller passes events to `handle`, and `take` returns
+a `Ready` with what to save, send and apply.
 
-    group = RaftGroup(node, options, stable_log, hard_state=..., random=..., now=...)
-    group.handle(event, now)          # a message or a request, any number of them
-    for ready in group.take(): ...    # at most one
-
-What each file holds: `state` term, vote and role; `election`, `following`, `leading` and
-`heartbeats` the behaviour of the roles; `replication` and `progress` how followers are brought up
-to date; `log` and `stable_log` the entries; `quorum`, `membership_change` and `read_index` the
-arithmetic.
-
-Where this differs from the papers: a candidate's own vote, and a leader's own entries, count when
-they are durable and not before; a configuration is in force when it is appended (as in the paper;
-etcd waits until it is applied); an accepted entry is answered when it is durable, so the order of
-writing and sending is the shell's only duty. See docs/protocols/raft.md.
+A candidate's own vote and a leader's own entries count only when they are durable. A configuration
+takes effect when it is appended. See docs/protocols/raft.md.
 """
 
 from __future__ import annotations
@@ -45,7 +34,7 @@ from cluster.raft.state import GroupState
 
 @attrs.frozen
 class ProgressStatus:
-    """What a leader knows of a member."""
+    """The leader's view of one member."""
 
     node: NodeId
     state: ProgressState
@@ -57,7 +46,7 @@ class ProgressStatus:
 
 @attrs.frozen(kw_only=True)
 class RaftStatus:
-    """A group as one node sees it, for people and metrics."""
+    """The state of a member, for status commands and metrics."""
 
     node: NodeId
     role: Role
@@ -74,10 +63,7 @@ class RaftStatus:
 
 
 class RaftGroup:
-    """One member of a group; a `Machine` of `events.Event` and `Ready`.
-
-    Not safe for several threads. `now` must never go back.
-    """
+    """One member of a group. It is not thread-safe, and `now` must never decrease."""
 
     __slots__ = ("_handed_leadership", "_number", "_saves", "_state")
 
@@ -92,21 +78,19 @@ class RaftGroup:
         random: Random,
         now: float,
     ) -> None:
-        """Start or restart a member from what it saved.
+        """Starts a member from its saved state.
 
         Args:
-            node: name of this node in the group.
-            options: checked here.
-            stable: the saved log; a new group begins with a snapshot at index 0 that holds its
-                first configuration, the same one on every first member.
-            hard_state: as saved last; the default for a new group.
-            applied: what the state machine holds already; its entries are not handed out again.
-            random: for election timeouts; members must not share a seed, but all groups of one
-                node may share this object.
-            now: the time, in seconds.
+            node: name of this node.
+            stable: the saved log. All members of a new group begin with the same snapshot at index
+                0, which contains the first configuration.
+            hard_state: as last saved; the default for a new group.
+            applied: the last index that the state machine already contains.
+            random: for election timeouts. Different members need different seeds.
+            now: monotonic time in seconds.
 
         Raises:
-            OptionError: the options do not fit together.
+            OptionError: the options are invalid.
         """
         options.validate()
         snapshot = stable.snapshot()
@@ -119,28 +103,24 @@ class RaftGroup:
         state.term, state.vote, state.saved = hard_state.term, hard_state.vote, hard_state
         state.restart_election_timer()
         if options.is_lease_reads:
-            # Whom this node followed before it stopped may still count on it.
+            # The lease of the leader from before the restart may still be valid.
             state.lease_until = now + options.election_timeout_s
         self._state = state
         self._number = 0
         self._saves: list[tuple[int, HardState]] = []
         self._handed_leadership = self._leadership()
 
-    # The four calls of a machine.
+    # Input and output
 
     def receive(self, message: messages.Message, now: float) -> str:
-        """Take in a message of another member.
-
-        Returns:
-            Why the message was dropped, a word for a counter; empty if it was taken in.
-        """
+        """Processes a message; returns why it was dropped, or an empty string."""
         flaw = flaw_of(self._state, message)
         if not flaw:
             self._handle(message, now)
         return flaw
 
     def handle(self, event: events.Event, now: float) -> None:
-        """Take in a message, a request or news from the shell."""
+        """Processes a message, a local request or a completion."""
         if type(event) in _MESSAGES:
             self.receive(cast(messages.Message, event), now)
         else:
@@ -163,7 +143,7 @@ class RaftGroup:
             state.restart_election_timer()
 
     def deadline(self) -> float | None:
-        """Return when to call `on_deadline`; None while only a message can change something."""
+        """Returns when to call `on_deadline`, or None if no timer is running."""
         state = self._state
         is_leader = state.role is Role.LEADER
         if state.is_hibernating or not (is_leader or state.may_campaign):
@@ -173,7 +153,7 @@ class RaftGroup:
         return state.timer
 
     def on_deadline(self, now: float) -> None:
-        """Let time pass: heartbeats of a leader, an election of anybody else."""
+        """Sends heartbeats if this node leads; otherwise starts an election."""
         state = self._state
         assert now >= state.now, (now, state.now)
         state.now = now
@@ -186,7 +166,7 @@ class RaftGroup:
             election.campaign(state)
 
     def take(self) -> Sequence[Ready]:
-        """Return what is to be done now: one `Ready`, or nothing."""
+        """Returns the pending work: one `Ready` or none."""
         state = self._state
         if state.role is Role.LEADER and (state.is_broadcast_wanted or state.reads.waiting):
             heartbeats.flush(state)
@@ -224,35 +204,32 @@ class RaftGroup:
             gathered.clear()
         return (ready,)
 
-    # What is read from outside.
+    # Status
 
     @property
     def role(self) -> Role:
-        """What this node is in the group."""
         return self._state.role
 
     @property
     def term(self) -> int:
-        """The current term."""
         return self._state.term
 
     @property
     def leader(self) -> NodeId | None:
-        """Who leads, as far as this node knows."""
+        """The leader of the current term, if known."""
         return self._state.leader
 
     @property
     def configuration(self) -> Configuration:
-        """The members in force: the newest in the log, committed or not."""
+        """The newest configuration in the log, committed or not."""
         return self._state.configuration
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the members at an applied index, to be stored with a snapshot of it."""
+        """Returns the configuration at an applied index, for a snapshot."""
         assert index <= self._state.log.commit, (index, self._state.log.commit)
         return self._state.history.at(index)
 
     def status(self) -> RaftStatus:
-        """Return a frozen picture for people and metrics."""
         state, log = self._state, self._state.log
         return RaftStatus(
             node=state.node,
@@ -280,10 +257,9 @@ class RaftGroup:
         )
 
     def check_invariants(self) -> None:
-        """Assert what the classes below promise."""
         self._state.check_invariants()
 
-    # Requests and news from the shell.
+    # Requests and completions
 
     def _propose(self, event: events.Propose) -> None:
         if self._state.role is Role.LEADER:
@@ -352,10 +328,10 @@ class RaftGroup:
     def _read_reply(self, event: messages.ReadReply) -> None:
         following.take_read_reply(self._state, event)
 
-    # Parts of `take`.
+    # Building a `Ready`
 
     def _take_hard_state(self, number: int, *, is_saving: bool) -> HardState | None:
-        """Return term and vote when they changed; the commit index rides along with any save."""
+        """Returns the hard state if term or vote have changed, or if entries are saved anyway."""
         state = self._state
         last = self._saves[-1][1] if self._saves else state.saved
         is_changed = (state.term, state.vote) != (last.term, last.vote)
@@ -387,7 +363,7 @@ def _has_news(state: GroupState) -> bool:
 
 
 def _receive(state: GroupState, message: messages.TermMessage) -> None:
-    """Compare terms (5.1), then let the role deal with a message of the current term."""
+    """Compares terms (5.1), then dispatches a message of the current term."""
     if message.term > state.term and _is_disruptive(state, message):
         return
     if message.term > state.term and not _is_hypothetical(message):
@@ -402,24 +378,21 @@ def _receive(state: GroupState, message: messages.TermMessage) -> None:
 
 
 def _is_disruptive(state: GroupState, message: messages.TermMessage) -> bool:
-    """Whether a vote is asked for although a leader is well.
-
-    "Servers disregard RequestVote RPCs when they believe a current leader exists" (6).
-    """
+    """Returns whether this vote request would disrupt a healthy leader (6)."""
     if not isinstance(message, messages.VoteRequest) or message.is_transfer:
         return False
     return state.options.is_check_quorum and state.has_heard_leader()
 
 
 def _is_hypothetical(message: messages.TermMessage) -> bool:
-    """Whether the term is one that nobody has begun: pre-votes, and the replies granting them."""
+    """Returns whether the message names a future term: a pre-vote request or its grant."""
     if isinstance(message, messages.VoteRequest):
         return message.is_pre
     return isinstance(message, messages.VoteReply) and message.is_pre and message.is_granted
 
 
 def _answer_old_term(state: GroupState, message: messages.TermMessage) -> None:
-    """Tell a leader or candidate of the past that its term is over (5.1); drop the rest."""
+    """Sends the current term to a stale leader or candidate (5.1)."""
     if isinstance(message, messages.VoteRequest):
         state.send(
             messages.VoteReply(
@@ -431,7 +404,7 @@ def _answer_old_term(state: GroupState, message: messages.TermMessage) -> None:
             )
         )
     elif isinstance(message, _FROM_LEADER):
-        # Without this, a node that raised its term alone would be deaf to its leader for ever.
+        # Otherwise a node that raised its term while isolated would ignore its leader forever.
         state.send(
             messages.HeartbeatReply(
                 source=state.node, target=message.source, term=state.term, round=0
@@ -455,7 +428,7 @@ _FOR_LEADER = (messages.AppendReply, messages.HeartbeatReply)
 _QUIET = frozenset({events.Saved, events.Applied})
 _QUIET_FOR_FOLLOWERS = _QUIET | {messages.Heartbeat}
 
-# Keyed by the class of what the function takes, which the type checker cannot express.
+# Each function takes the class that is its key. The type checker cannot express this.
 _RECEIVERS = cast(
     "dict[type, Callable[[GroupState, object], None]]",
     {

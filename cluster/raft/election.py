@@ -1,4 +1,4 @@
-"""Campaigns and votes (5.2, 5.4.1; pre-vote after thesis 9.6, transfer after thesis 3.10)."""
+"""Elections (5.2, 5.4.1), with pre-vote (thesis 9.6) and transfer (thesis 3.10)."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from cluster.raft.state import GroupState
 
 
 def campaign(state: GroupState, *, is_transfer: bool = False) -> None:
-    """Start an election, with a pre-vote where the options ask for it.
+    """Starts an election, with a pre-vote if that is enabled.
 
-    A leader, a learner, a removed node and a node that waits for a snapshot do nothing but wait.
+    Leaders, learners, removed nodes and nodes that are installing a snapshot do not campaign.
     """
     if state.role is Role.LEADER:
         return
@@ -22,11 +22,11 @@ def campaign(state: GroupState, *, is_transfer: bool = False) -> None:
         return
     is_alone = state.configuration.members() == [state.node]
     if state.options.is_lease_reads and state.has_heard_leader() and not (is_transfer or is_alone):
-        return  # the leader counts on this node to wait
+        return  # the leader's lease is still valid
     if state.options.is_pre_vote and not is_transfer:
         state.become_pre_candidate()
         _ask(state, state.term + 1, is_pre=True, is_transfer=False)
-        # Asking oneself leaves nothing to remember, so nothing to wait for.
+        # A pre-vote saves nothing, so the node's own counts immediately.
         count_vote(state, state.node, is_granted=True)
     else:
         _campaign_for_real(state, is_transfer=is_transfer)
@@ -34,7 +34,7 @@ def campaign(state: GroupState, *, is_transfer: bool = False) -> None:
 
 def _campaign_for_real(state: GroupState, *, is_transfer: bool) -> None:
     state.become_candidate()
-    # The own vote counts when it is durable: core calls `count_vote` when it was saved.
+    # The node's own vote counts when it is durable: the core then calls `count_vote`.
     _ask(state, state.term, is_pre=False, is_transfer=is_transfer)
 
 
@@ -51,7 +51,7 @@ def _ask(state: GroupState, term: int, *, is_pre: bool, is_transfer: bool) -> No
             is_pre=is_pre,
             is_transfer=is_transfer,
         )
-        # A pre-vote counts nothing, so it may speak of entries that are being saved.
+        # A pre-vote is not binding, so it may describe entries that are not durable yet.
         if is_pre:
             state.send(request)
         else:
@@ -59,7 +59,7 @@ def _ask(state: GroupState, term: int, *, is_pre: bool, is_transfer: bool) -> No
 
 
 def answer_vote_request(state: GroupState, message: VoteRequest) -> None:
-    """Grant or refuse a vote; the request's term is not lower than ours (but for a pre-vote)."""
+    """Grants or denies a vote. Only a pre-vote can have a lower term than this node."""
     is_free = (
         state.vote == message.source
         or (state.vote is None and state.leader is None)
@@ -69,7 +69,7 @@ def answer_vote_request(state: GroupState, message: VoteRequest) -> None:
     reply = VoteReply(
         source=state.node,
         target=message.source,
-        # A granted pre-vote speaks of the term to be, a refused one of the term that is.
+        # A granted pre-vote carries the future term, a denied one the current term.
         term=message.term if is_granted else state.term,
         is_granted=is_granted,
         is_pre=message.is_pre,
@@ -84,14 +84,14 @@ def answer_vote_request(state: GroupState, message: VoteRequest) -> None:
 
 
 def take_vote_reply(state: GroupState, message: VoteReply) -> None:
-    """Count a vote that belongs to the election under way."""
+    """Counts a vote if it belongs to the current election."""
     expected = Role.PRE_CANDIDATE if message.is_pre else Role.CANDIDATE
     if state.role is expected:
         count_vote(state, message.source, is_granted=message.is_granted)
 
 
 def count_vote(state: GroupState, node: NodeId, *, is_granted: bool) -> None:
-    """Count a vote, the first one of each node, and act when the election is decided."""
+    """Counts the first vote of each node, and changes the role when the election is over."""
     state.votes.setdefault(node, is_granted)
     result = quorum.vote_result(state.configuration, state.votes)
     if result is quorum.VoteResult.LOST:
@@ -104,7 +104,7 @@ def count_vote(state: GroupState, node: NodeId, *, is_granted: bool) -> None:
 
 
 def take_timeout_now(state: GroupState, message: TimeoutNow) -> None:
-    """Campaign because the leader asks for it; no pre-vote, since leases do not stand."""
+    """Campaigns at the leader's request, without a pre-vote and regardless of leases."""
     del message
     if state.role is Role.FOLLOWER:
         campaign(state, is_transfer=True)

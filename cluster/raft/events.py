@@ -1,8 +1,6 @@
-"""What a node tells its own core of a group: requests of users and news from the shell.
+"""Local input of a group: requests, and completions of what a `Ready` asked for.
 
-A request carries a `token` chosen by the asker. Its outcome comes back with that token in a
-`Ready`: accepted, answered or refused, at most once. A request that was sent on to another node,
-or whose leader was lost, may stay without an outcome; the asker's own deadline ends it.
+The caller gives each request a `token`. A later `Ready` accepts or refuses it under that token.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from cluster.raft.messages import Message
 
 @attrs.frozen
 class Propose:
-    """Append a command. Outcome: `Accepted` with its place, or `Refused`."""
+    """Appends a command. The result is `Accepted` or `Refused`."""
 
     token: int
     data: bytes
@@ -32,22 +30,22 @@ class Read:
 
 
 class Transition(enum.Enum):
-    """How a group gets from one set of voters to another."""
+    """Whether a membership change uses joint consensus."""
 
     AUTOMATIC = "automatic"
-    """One voter more or less: in one step; otherwise joint, and left without being asked."""
+    """One step if at most one voter changes; otherwise like `JOINT`."""
     JOINT = "joint"
-    """Always joint, left without being asked."""
+    """A joint configuration, which the leader leaves automatically."""
     JOINT_UNTIL_LEFT = "joint until left"
-    """Always joint, until an empty change asks to leave."""
+    """A joint configuration, which lasts until an empty change is proposed."""
 
 
 @attrs.frozen(kw_only=True)
 class ChangeMembership:
-    """Change who belongs to the group; only the leader does it. Outcome as for `Propose`.
+    """Changes the members, on the leader. The result is `Accepted` or `Refused`.
 
-    A node becomes what it is named as: naming a voter in `learners` demotes it, naming a learner
-    in `voters` promotes it. A change that names nobody leaves a joint configuration.
+    A voter listed in `learners` is demoted, and a learner listed in `voters` is promoted. An empty
+    change leaves a joint configuration.
     """
 
     token: int
@@ -59,40 +57,40 @@ class ChangeMembership:
 
 @attrs.frozen
 class TransferLeadership:
-    """Hand leadership to a voter; given up after an election timeout. No outcome of its own."""
+    """Transfers leadership to a voter. It has no result and ends after an election timeout."""
 
     target: NodeId
 
 
 @attrs.frozen
 class Campaign:
-    """Campaign now and not when the timer ends; for a group's first election."""
+    """Starts an election without waiting for the timeout."""
 
 
 @attrs.frozen
 class Saved:
-    """What this and all earlier `Ready` asked to save is durable, and `StableLog` shows it."""
+    """This `Ready` and all earlier ones are durable and visible in the `StableLog`."""
 
     number: int
 
 
 @attrs.frozen
 class Applied:
-    """The state machine holds every committed entry up to `index`."""
+    """The state machine has applied all entries up to `index`."""
 
     index: int
 
 
 @attrs.frozen
 class Unreachable:
-    """What was sent to a node was probably lost; the leader goes on with one message at a time."""
+    """Messages to a node were probably lost. The leader goes back to probing it."""
 
     node: NodeId
 
 
 @attrs.frozen
 class SnapshotReported:
-    """A snapshot was handed over to the node, or could not be."""
+    """The transfer of a snapshot has succeeded or failed."""
 
     node: NodeId
     is_delivered: bool

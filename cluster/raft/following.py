@@ -1,6 +1,6 @@
-"""What a follower does with what its leader sends (5.3, 7), and with requests of its own users.
+"""The follower's side of log replication (5.3, 7).
 
-Every function here is called with a message of the current term, from the leader of that term.
+All messages handled here come from the leader of the current term.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from cluster.raft.state import GroupState
 
 
 def follow(state: GroupState, leader: NodeId) -> None:
-    """Accept the sender as leader of the current term (5.2: candidates give up)."""
+    """Accepts the sender as leader. A candidate becomes a follower (5.2)."""
     assert state.role is not Role.LEADER, f"two leaders in term {state.term}: {leader}"
     if state.role is not Role.FOLLOWER or state.leader != leader:
         assert state.leader in (None, leader), (state.leader, leader)
@@ -31,11 +31,11 @@ def follow(state: GroupState, leader: NodeId) -> None:
 
 
 def take_append(state: GroupState, message: AppendRequest) -> None:
-    """Append what the leader sends if our logs match before it (figure 2, AppendEntries)."""
+    """Appends the entries if the logs match before them (figure 2, AppendEntries)."""
     follow(state, message.source)
     log = state.log
     if message.previous_index < log.commit:
-        # What is committed matches; the leader learns that it may start behind it.
+        # Committed entries always match, so the leader can continue after them.
         _accept(state, message.source, log.commit, message.round)
         return
     if log.term_at(message.previous_index) != message.previous_term:
@@ -49,7 +49,7 @@ def take_append(state: GroupState, message: AppendRequest) -> None:
         for entry in new:
             if entry.configuration is not None:
                 state.history.append(entry.index, entry.configuration)
-    # Entries of ours behind the message may still be another leader's: they are not committed.
+    # Local entries after those of the message may be from another leader. Do not commit them.
     last_new = message.previous_index + len(message.entries)
     log.commit_to(min(message.commit, last_new))
     _accept(state, message.source, last_new, message.round)
@@ -82,7 +82,6 @@ def _reject(state: GroupState, message: AppendRequest) -> None:
 
 
 def take_heartbeat(state: GroupState, message: Heartbeat) -> None:
-    """Note the leader's sign of life, and fall silent with it when there is nothing to do."""
     follow(state, message.source)
     log = state.log
     log.commit_to(min(message.commit, log.last_index))
@@ -93,7 +92,7 @@ def take_heartbeat(state: GroupState, message: Heartbeat) -> None:
     reply = HeartbeatReply(
         source=state.node, target=message.source, term=state.term, round=message.round
     )
-    # Only a term that is not durable yet makes the answer wait; entries do not.
+    # The reply waits until the term is durable, but not for unsaved entries.
     if state.saved.term == state.term:
         state.send(reply)
     else:
@@ -101,7 +100,7 @@ def take_heartbeat(state: GroupState, message: Heartbeat) -> None:
 
 
 def take_snapshot(state: GroupState, message: SnapshotRequest) -> None:
-    """Install a snapshot, or say that the log already holds what it stands for (7)."""
+    """Installs a snapshot, unless the log already contains its last entry (7)."""
     follow(state, message.source)
     log, snapshot = state.log, message.snapshot
     if snapshot.index > log.commit:

@@ -16,7 +16,7 @@ from cluster.raft.state import GroupState
 
 
 def flush(state: GroupState) -> None:
-    """Send what gathered since the last time: entries, news of commits, a round for reads."""
+    """Sends new entries and a new commit index to all followers."""
     has_round = bool(state.reads.waiting) and state.is_own_term_committed()
     if has_round:
         _begin_round(state)
@@ -30,7 +30,7 @@ def flush(state: GroupState) -> None:
 
 
 def beat(state: GroupState) -> None:
-    """Do what is due: give a transfer up, check the quorum, fall silent or send heartbeats."""
+    """Runs the leader's timers: transfer timeout, quorum check and heartbeats."""
     if state.transfer_to is not None and state.now >= state.transfer_until:
         state.transfer_to = None
     if state.options.is_check_quorum and state.now >= state.check_quorum_at:
@@ -115,7 +115,7 @@ def take_read_request(state: GroupState, message: ReadRequest) -> None:
 
 
 def take_heartbeat_reply(state: GroupState, message: HeartbeatReply) -> None:
-    """Count the answer for its round, and go on with a member that had stopped."""
+    """Marks the follower as active and resumes replication to it."""
     progress = state.progress.get(message.source)
     if progress is None:
         return

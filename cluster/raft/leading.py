@@ -1,7 +1,7 @@
-"""What a leader does with proposals and with the answers of its followers (5.3, 5.4, 6).
+"""The leader: proposals, commits, membership changes and timers (5.3, 5.4, 6).
 
-A leader never replaces or removes an entry of its log (Leader Append-Only), and commits by
-counting only entries of its own term (5.4.2).
+A leader never changes or removes an entry of its log (Leader Append-Only). It commits by counting
+replicas only for entries of its own term (5.4.2).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from cluster.raft.state import GroupState
 
 
 def lead(state: GroupState) -> None:
-    """Take over: an empty entry of the own term commits what earlier terms left (section 8)."""
+    """Becomes leader and appends an empty entry, which commits those of earlier terms (8)."""
     state.become_leader()
     append(state, kind=EntryKind.EMPTY)
 
@@ -32,10 +32,7 @@ def append(
     data: bytes = b"",
     configuration: Configuration | None = None,
 ) -> int:
-    """Append one entry to the leader's log and return its index.
-
-    The entry counts for this node itself once it is saved: `count_own_entries`.
-    """
+    """Appends an entry and returns its index. The leader's copy counts when it is durable."""
     index = state.log.last_index + 1
     entry = Entry(index, state.term, data, kind, configuration)
     state.log.append((entry,))
@@ -49,7 +46,7 @@ def append(
 
 
 def propose(state: GroupState, request: Propose) -> None:
-    """Append a command, or say why not."""
+    """Appends a command or refuses it."""
     reason = _reason_against_command(state)
     if reason is not None:
         state.refuse(request.token, reason)
@@ -73,10 +70,10 @@ def _reason_against_command(state: GroupState) -> Refusal | None:
 
 
 def change_membership(state: GroupState, change: ChangeMembership) -> None:
-    """Append a new configuration, which is in force at once (section 6).
+    """Appends a new configuration, which takes effect immediately (6).
 
-    The last one must be committed, and so must an entry of this term: otherwise two leaders could
-    each make a change from the same beginning, with majorities that do not meet.
+    The previous configuration and an entry of this term must be committed. Otherwise two leaders
+    could derive configurations with disjoint majorities from the same one.
     """
     if state.transfer_to is not None:
         state.refuse(change.token, Refusal.TRANSFERRING)
@@ -95,14 +92,14 @@ def change_membership(state: GroupState, change: ChangeMembership) -> None:
 
 
 def count_own_entries(state: GroupState) -> None:
-    """Take in that entries of this leader became durable on its own disk."""
+    """Advances the leader's own match index after a save."""
     own = state.progress.get(state.node)
     if own is not None and own.acknowledge(state.log.saved_index):
         advance_commit(state)
 
 
 def advance_commit(state: GroupState) -> None:
-    """Commit what a majority holds, if it is of the own term (5.4.2), and act on it."""
+    """Commits up to the last entry of this term that a majority has acknowledged (5.4.2)."""
     index = state.matched()
     if index <= state.log.commit or state.log.term_at(index) != state.term:
         return
@@ -114,14 +111,14 @@ def advance_commit(state: GroupState) -> None:
         target = leave_joint(state.configuration)
         append(state, kind=EntryKind.CONFIGURATION, configuration=target)
     elif not state.configuration.is_voter(state.node):
-        # "The leader steps down once it has committed the log entry": others learn it first.
+        # A removed leader announces the commit before it steps down (6).
         for node in state.others():
             send_pending(state, node)
         state.become_follower(state.term, None)
 
 
 def take_append_reply(state: GroupState, message: AppendReply) -> None:
-    """Follow what a member now holds, and send it what comes next."""
+    """Updates a follower's progress and sends it the next entries."""
     node = message.source
     progress = state.progress.get(node)
     if progress is None:
@@ -145,7 +142,7 @@ def take_append_reply(state: GroupState, message: AppendReply) -> None:
     if is_news:
         advance_commit(state)
         if node not in state.progress:
-            return  # leadership or the member ended with this commit
+            return  # this commit removed the leader or the follower
     if was_paused or progress.next <= state.log.last_index:
         send_pending(state, node)
     _hand_over_if_matched(state, node)
@@ -156,12 +153,12 @@ def _stream_if_matched(state: GroupState, node: NodeId) -> None:
     if progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.state is ProgressState.SNAPSHOT and progress.match + 1 >= state.log.first_index:
-        # What it lacks is in the log again, whether the snapshot brought it there or not.
+        # The log has all entries that the follower lacks, so the snapshot is no longer needed.
         progress.become_replicate()
 
 
 def transfer(state: GroupState, target: NodeId) -> None:
-    """Begin to hand leadership over; proposals are refused until it is done or given up."""
+    """Starts a leadership transfer. Proposals are refused until it ends."""
     if target == state.node or not state.configuration.is_voter(target):
         return
     state.transfer_to = target
@@ -181,14 +178,14 @@ def _hand_over_if_matched(state: GroupState, node: NodeId) -> bool:
 
 
 def take_unreachable(state: GroupState, node: NodeId) -> None:
-    """Stop streaming to a member whose messages get lost."""
+    """Goes back to probing a follower whose messages are lost."""
     progress = state.progress.get(node)
     if progress is not None and progress.state is ProgressState.REPLICATE:
         progress.become_probe()
 
 
 def take_snapshot_report(state: GroupState, report: SnapshotReported) -> None:
-    """Go on behind a snapshot that was handed over, or try again later."""
+    """Continues after a delivered snapshot, or prepares to send it again."""
     progress = state.progress.get(report.node)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:
         return

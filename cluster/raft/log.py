@@ -1,15 +1,11 @@
-"""The log of a group as its core sees it: the saved part, and what is not saved yet.
+"""The log of a group: its saved part and the entries that are not durable yet.
 
-    compacted |  saved (StableLog)          |  unsaved: handed out, then not handed out
-              ^first_index                   ^offset                      ^handed      ^last_index
-                     applied <= applying <= commit                (commit may be in any part)
+Entries before `offset` are read from the `StableLog`. Later ones are read from memory, because the
+disk may still have conflicting entries of a former leader there.
 
-Reading at `offset` and behind never looks at the saved part: while the shell writes, entries of a
-leader of the past may still stand there.
-
-What a shell is writing is remembered per `Ready` number. When the log is truncated below what is
-being written, that record is cut as well. So `Saved` marks exactly what is both written and still
-wanted, even if an index was written, replaced and written again; terms alone would not tell.
+Each save in progress is recorded under its `Ready` number, and a truncation also shortens these
+records. So `Saved` marks only entries that are both written and still in the log, even if an index
+was written, replaced and written again. Comparing terms would not be enough.
 """
 
 from __future__ import annotations
@@ -26,7 +22,7 @@ from cluster.raft.stable_log import StableLog, limited
 
 @attrs.define(eq=False)
 class PendingSave:
-    """What one `Ready` asked to save: the last entry (0: none) and the snapshot's index."""
+    """A save in progress: the index of its last entry (0 if none) and of its snapshot."""
 
     number: int
     last_index: int = 0
@@ -34,10 +30,12 @@ class PendingSave:
 
 
 class RaftLog:
-    """Entries, and how far they are handed out, saved, committed and applied.
+    """The entries, and how far they are saved, committed and applied.
 
-    Invariants (`check_invariants`): applied <= applying <= commit <= last_index;
-    applying < offset (only saved entries are applied); offset - 1 <= handed <= last_index.
+    Invariants:
+    * applied <= applying <= commit <= last_index
+    * applying < offset: only saved entries are applied
+    * offset - 1 <= saving <= last_index
     """
 
     __slots__ = (
@@ -65,7 +63,7 @@ class RaftLog:
         self.applied = max(applied, base)
         """Last entry reported as applied."""
         self.applying = self.applied
-        """Last entry handed out to be applied."""
+        """Last entry returned in `Ready.committed`."""
         self.commit = max(commit, self.applied)
         """Last entry known to be committed."""
         self.snapshot: Snapshot | None = None
@@ -75,17 +73,15 @@ class RaftLog:
 
     @property
     def first_index(self) -> int:
-        """The oldest entry that can be read."""
         return self.snapshot.index + 1 if self.snapshot else self._stable.first_index
 
     @property
     def last_index(self) -> int:
-        """The newest entry, saved or not."""
         return self.offset + len(self._unsaved) - 1
 
     @property
     def saved_index(self) -> int:
-        """The newest entry that is durable here and not replaced."""
+        """The last durable entry that has not been replaced since."""
         return 0 if self.snapshot else self.offset - 1
 
     @property
@@ -96,7 +92,7 @@ class RaftLog:
         return term
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of an entry, or of the one before the first; None where unknown."""
+        """Returns the term at an index from `first_index - 1` to `last_index`, otherwise None."""
         if index >= self.offset:
             position = index - self.offset
             return self._unsaved[position].term if position < len(self._unsaved) else None
@@ -105,11 +101,11 @@ class RaftLog:
         return self._stable.term_at(index)
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log with this end is at least as up-to-date as ours (5.4.1)."""
+        """Returns whether a log with this last entry is at least as up-to-date as ours (5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def entries(self, low: int, bytes_max: int) -> Sequence[Entry]:
-        """Return entries from `low` on, cut at `bytes_max`, at least one where there is one.
+        """Returns up to `bytes_max` of entries from `low` on. The first entry may exceed that.
 
         Raises:
             LogCompactedError: `low` is before the first entry.
@@ -126,14 +122,11 @@ class RaftLog:
         return limited([*saved, *self._unsaved], bytes_max)
 
     def stable_snapshot(self) -> Snapshot:
-        """Return the newest durable snapshot, for a follower that is too far behind."""
+        """Returns the newest durable snapshot."""
         return self._stable.snapshot()
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries, replacing what stands at their first index and behind.
-
-        Committed entries are never replaced (asserted).
-        """
+        """Truncates the log at the first of these entries, which is uncommitted, and appends."""
         first = entries[0].index
         assert self.commit < first <= self.last_index + 1, (first, self.commit, self.last_index)
         if first <= self.last_index:
@@ -148,17 +141,16 @@ class RaftLog:
             save.last_index = min(save.last_index, from_index - 1)
 
     def find_conflict(self, entries: Sequence[Entry]) -> int | None:
-        """Return the position in `entries` of the first that is not in the log as it is there."""
+        """Returns the position of the first of `entries` that is missing or has another term."""
         for position, entry in enumerate(entries):
             if self.term_at(entry.index) != entry.term:
                 return position
         return None
 
     def last_possible_match(self, index: int, term: int) -> tuple[int, int]:
-        """Return the last (index, term) here that another log may share, given one of its places.
+        """Returns the last (index, term) that can match a log with `term` at `index`.
 
-        The other log has `term` at `index`; terms never fall along a log, so nothing of ours
-        behind `index` or of a later term can be in it (end of 5.3).
+        Terms never decrease along a log, so entries of later terms are skipped (end of 5.3).
         """
         index = min(index, self.last_index)
         while index > 0:
@@ -171,7 +163,7 @@ class RaftLog:
         return 0, 0
 
     def commit_to(self, index: int) -> bool:
-        """Raise the commit index; False when it was there already."""
+        """Raises the commit index; returns whether it changed."""
         if index <= self.commit:
             return False
         assert index <= self.last_index, (index, self.last_index)
@@ -179,7 +171,7 @@ class RaftLog:
         return True
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Begin anew from a snapshot, which counts once it is durable."""
+        """Replaces the log with a snapshot that has yet to be saved."""
         assert snapshot.index > self.commit, (snapshot, self.commit)
         self._unsaved.clear()
         for save in self._pending:
@@ -190,7 +182,7 @@ class RaftLog:
         self.handed = self.commit = snapshot.index
 
     def take_unsaved(self, number: int) -> tuple[Snapshot | None, tuple[Entry, ...]]:
-        """Return what was not handed out yet, and remember the save under this number."""
+        """Returns what no earlier `Ready` has asked to save, and records it under `number`."""
         if self.handed == self.last_index and not self._is_snapshot_new:
             return None, ()
         snapshot = self.snapshot if self._is_snapshot_new else None
@@ -203,7 +195,7 @@ class RaftLog:
         return snapshot, entries
 
     def saved(self, number: int) -> bool:
-        """Take in that every save up to this number is durable; True when entries became saved."""
+        """Completes all saves up to `number`; returns whether more entries are durable now."""
         before = self.saved_index
         while self._pending and self._pending[0].number <= number:
             save = self._pending.popleft()
@@ -216,10 +208,7 @@ class RaftLog:
         return self.saved_index > before
 
     def take_committed(self, bytes_max: int) -> tuple[Entry, ...]:
-        """Return what may be applied next: committed and saved, at most this many bytes.
-
-        One batch is under way at a time: the next one follows when it is reported as applied.
-        """
+        """Returns the next committed and saved entries, once the previous batch is applied."""
         high = min(self.commit, self.saved_index)
         if self.applying >= high or self.applying > self.applied:
             return ()
@@ -228,13 +217,11 @@ class RaftLog:
         return entries
 
     def applied_to(self, index: int) -> None:
-        """Take in that the state machine holds everything up to `index`."""
         if index > self.applied:
             assert index <= self.applying, (index, self.applying)
             self.applied = index
 
     def check_invariants(self) -> None:
-        """Assert what the class promises."""
         assert self.applied <= self.applying <= self.commit <= self.last_index
         assert self.applying <= max(self.saved_index, self.applied)
         assert self.offset - 1 <= self.handed <= self.last_index

@@ -1,13 +1,10 @@
-"""How a group's members change: which configuration follows, and which one is in force.
+"""Computes membership changes and tracks the configurations in the log.
 
-A change of one voter keeps old and new majorities overlapping and takes one step. Anything larger
-goes through a joint configuration, in which both sets decide (section 6 of the paper). Learners
-take part in no majority, so they come and go in one step.
+Adding or removing one voter takes one step, because old and new majorities overlap. Larger changes
+use joint consensus (6). Learners belong to no majority and change in one step.
 
-`ConfigurationHistory` holds the configurations that are in the log: the newest one is in force
-from the moment it is appended, committed or not, and a truncated log takes its changes back. The
-alternative, to switch when the entry is applied as etcd does, needs the commit index to be durable
-before later entries are, or two disjoint majorities can elect leaders of one term after a crash.
+The newest configuration in the log is in effect, committed or not. docs/protocols/raft.md explains
+why this differs from etcd.
 """
 
 from __future__ import annotations
@@ -19,11 +16,11 @@ from cluster.raft.events import ChangeMembership, Transition
 
 
 def next_configuration(current: Configuration, change: ChangeMembership) -> Configuration:
-    """Return the configuration that a change leads to, possibly a joint one.
+    """Returns the configuration after a change, which may be joint.
 
     Raises:
-        MembershipChangeError: the change contradicts itself, changes nothing, would leave no
-            voter, or the group is joint and the change is not the leaving of it.
+        MembershipChangeError: the change is contradictory, has no effect or removes all voters, or
+            a joint configuration must be left first.
     """
     voters, learners = frozenset(change.voters), frozenset(change.learners)
     removed = frozenset(change.removed)
@@ -57,16 +54,15 @@ def next_configuration(current: Configuration, change: ChangeMembership) -> Conf
 
 
 def leave_joint(current: Configuration) -> Configuration:
-    """Return the configuration after a joint one."""
+    """Returns the configuration that follows a joint one."""
     assert current.is_joint, current
     return Configuration(voters=current.voters, learners=current.learners | current.learners_next)
 
 
 class ConfigurationHistory:
-    """The configurations of the log, oldest first.
+    """The configurations in the log, by increasing index.
 
-    Invariants (`check_invariants`): never empty; indexes rise strictly; `forget_before` leaves
-    the newest of the committed ones, which is what a truncation can fall back on.
+    It always contains the newest committed one, to which a truncation can fall back.
     """
 
     __slots__ = ("_history", "current", "index")
@@ -74,18 +70,16 @@ class ConfigurationHistory:
     def __init__(self, index: int, base: Configuration) -> None:
         self._history = [(index, base)]
         self.index = index
-        """Where in the log the configuration in force stands."""
+        """Log index of the current configuration."""
         self.current = base
-        """The configuration in force."""
 
     def append(self, index: int, configuration: Configuration) -> None:
-        """Put a configuration in force that was appended to the log."""
         assert index > self.index, (index, self.index)
         self._history.append((index, configuration))
         self._use_last()
 
     def truncate(self, from_index: int) -> bool:
-        """Take back what stood at `from_index` and behind; True if that changed who is in."""
+        """Removes the configurations from `from_index` on; returns whether there were any."""
         if from_index > self.index:
             return False
         while self._history[-1][0] >= from_index:
@@ -95,17 +89,17 @@ class ConfigurationHistory:
         return True
 
     def restart(self, index: int, base: Configuration) -> None:
-        """Begin anew from a snapshot."""
+        """Replaces the history with the configuration of a snapshot."""
         self._history = [(index, base)]
         self._use_last()
 
     def forget_before(self, commit: int) -> None:
-        """Drop what no truncation can fall back on any more."""
+        """Drops the configurations that no truncation can restore."""
         while len(self._history) > 1 and self._history[1][0] <= commit:
             del self._history[0]
 
     def at(self, index: int) -> Configuration:
-        """Return the configuration that was in force at a place of the log still known here."""
+        """Returns the configuration that was in effect at an index."""
         found = self._history[0][1]
         for position, configuration in self._history:
             if position <= index:
@@ -113,7 +107,7 @@ class ConfigurationHistory:
         return found
 
     def may_need(self, node: NodeId, commit: int) -> bool:
-        """Whether a node votes now, or did in a configuration that may yet come back."""
+        """Returns whether a node is a voter now, or could be one after a truncation."""
         for index, configuration in reversed(self._history):
             if configuration.is_voter(node):
                 return True
@@ -122,7 +116,6 @@ class ConfigurationHistory:
         return False
 
     def check_invariants(self) -> None:
-        """Assert what the class promises."""
         indexes = [index for index, _ in self._history]
         assert indexes, "no configuration"
         assert indexes == sorted(set(indexes)), indexes

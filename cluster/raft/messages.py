@@ -1,15 +1,7 @@
-"""Everything that members of a group say to each other, as frozen values.
+"""The messages between the members of a group. These structs are also the wire format.
 
-Each message names its `source` and `target`; which group it belongs to is added by whoever
-carries it. Requests and replies between a leader or candidate and the rest carry the sender's
-`term`, with one exception that pre-votes need: a pre-vote request, and the reply that grants it,
-carry the term that the candidate *would* take (thesis 9.6).
-
-The last three carry no term: what they ask for is right or wrong whoever the leader is.
-
-`round` numbers the leader's confirmations of its own leadership within its term. It travels with
-everything a leader says and comes back with every answer, so a busy group confirms reads and
-leases without a single extra message.
+`term` is the sender's current term, with one exception: a pre-vote request and the reply that
+grants it carry the term that the candidate would start (thesis 9.6).
 """
 
 from __future__ import annotations
@@ -22,10 +14,11 @@ from cluster.raft.entries import Entry, Snapshot
 
 
 class VoteRequest(Value, frozen=True, kw_only=True, tag=1):
-    """A candidate asks for a vote (figure 2, RequestVote).
+    """RequestVote of figure 2.
 
-    `is_pre`: only whether the vote would be given; nothing is recorded by either side.
-    `is_transfer`: the leader itself asked for this election, so leases do not stand against it.
+    Attributes:
+        is_pre: a pre-vote, which changes no state on either side.
+        is_transfer: the leader asked for this election, so voters ignore its lease.
     """
 
     source: NodeId
@@ -38,7 +31,7 @@ class VoteRequest(Value, frozen=True, kw_only=True, tag=1):
 
 
 class VoteReply(Value, frozen=True, kw_only=True, tag=2):
-    """The answer to a vote request; a granted one must be durable before it is sent."""
+    """A granted vote must be durable before this reply is sent."""
 
     source: NodeId
     target: NodeId
@@ -61,11 +54,11 @@ class AppendRequest(Value, frozen=True, kw_only=True, tag=3):
 
 
 class AppendReply(Value, frozen=True, kw_only=True, tag=4):
-    """The answer to entries or to a snapshot; what it accepts must be durable before it is sent.
+    """The reply to entries or a snapshot. Accepted entries must be durable before it is sent.
 
-    Accepted: `index` is the last entry known to equal the leader's. Rejected: `index` is the
-    request's `previous_index`, and (`hint_index`, `hint_term`) is the last entry of the follower
-    that could match, so that the leader skips a whole term per exchange (end of 5.3).
+    On success, `index` is the last entry known to match the leader's log. On rejection, it is the
+    request's `previous_index`. The hint is then the follower's last entry that could match, so
+    that the leader can skip a term per round trip (end of 5.3).
     """
 
     source: NodeId
@@ -79,10 +72,7 @@ class AppendReply(Value, frozen=True, kw_only=True, tag=4):
 
 
 class Heartbeat(Value, frozen=True, kw_only=True, tag=5):
-    """The leader shows itself. `commit` never exceeds what it knows the target to hold.
-
-    `is_hibernating`: the last one for now; a follower that holds everything falls silent too.
-    """
+    """`commit` never exceeds the target's match index."""
 
     source: NodeId
     target: NodeId
@@ -93,7 +83,7 @@ class Heartbeat(Value, frozen=True, kw_only=True, tag=5):
 
 
 class HeartbeatReply(Value, frozen=True, kw_only=True, tag=6):
-    """The target takes the source of `round` for its leader; with a higher term: it does not."""
+    """Acknowledges a heartbeat. With a higher term, it makes a stale leader step down."""
 
     source: NodeId
     target: NodeId
@@ -102,10 +92,7 @@ class HeartbeatReply(Value, frozen=True, kw_only=True, tag=6):
 
 
 class SnapshotRequest(Value, frozen=True, kw_only=True, tag=7):
-    """Entries the target needs are gone: it is to install this snapshot (section 7).
-
-    To be given to the target's core when the data has arrived; the data travels beside it.
-    """
+    """InstallSnapshot (7). The receiver passes it to its core when the data has arrived."""
 
     source: NodeId
     target: NodeId
@@ -115,7 +102,7 @@ class SnapshotRequest(Value, frozen=True, kw_only=True, tag=7):
 
 
 class TimeoutNow(Value, frozen=True, kw_only=True, tag=8):
-    """The leader hands over: the target campaigns at once (thesis 3.10)."""
+    """Makes the target of a leadership transfer campaign immediately (thesis 3.10)."""
 
     source: NodeId
     target: NodeId

@@ -1,12 +1,9 @@
-"""What a leader knows of one member, and how fast it may send to it.
+"""The leader's view of one follower, and flow control for it. The states are those of etcd:
 
-Three states (names and transitions as in etcd's raft):
-
-    probe      the next matching entry is not known: one message, then wait for its answer
-    replicate  known: messages follow each other without waiting, up to a bounded window
-    snapshot   entries it needs are gone: nothing is sent until the snapshot is in or has failed
-
-Only this class assigns these fields, so every transition can be read here.
+* probe: the match index is unknown. The leader sends one message and waits for the reply.
+* replicate: the leader pipelines messages, up to the limits of `Inflights`.
+* snapshot: the follower needs compacted entries. The leader waits until the snapshot is installed
+  or has failed.
 """
 
 from __future__ import annotations
@@ -17,7 +14,6 @@ from cluster.raft.inflights import Inflights
 
 
 class ProgressState(enum.Enum):
-    """How the leader sends to a member."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -25,10 +21,10 @@ class ProgressState(enum.Enum):
 
 
 class Progress:
-    """One member as its leader sees it.
+    """The replication state of one member.
 
-    Invariants (`check_invariants`): 0 <= match < next; the window is empty unless replicating;
-    `snapshot_index` is 0 unless in the state of that name.
+    Invariants: 0 <= match < next. Messages are in flight only in the replicate state, and
+    `snapshot_index` is 0 outside the snapshot state.
     """
 
     __slots__ = (
@@ -48,30 +44,30 @@ class Progress:
         assert next_index >= 1, next_index
         self.state = ProgressState.PROBE
         self.match = 0
-        """Last entry known to be durable there and equal to the leader's."""
+        """Last entry known to be durable on the member and to match the leader's log."""
         self.next = next_index
         """First entry of the next message; runs ahead of `match` while replicating."""
         self.is_probe_sent = False
-        """A probe is out: nothing more until it is answered or a heartbeat is."""
+        """No more entries are sent until the probe or a heartbeat is answered."""
         self.snapshot_index = 0
         self.snapshot_sent_at = 0.0
         self.is_recently_active = True
-        """Heard of since the last check of the quorum; a new member has the benefit of doubt."""
+        """The member has replied since the last quorum check, or it is new."""
         self.acknowledged_round = 0
         """Last round of the leader that the member answered (`messages.Heartbeat.round`)."""
         self.told_commit = 0
-        """The commit index in the last message of entries."""
+        """The commit index in the last append message."""
         self.inflights = inflights
 
     @property
     def is_paused(self) -> bool:
-        """Whether entries must wait."""
+        """Whether no more entries may be sent now."""
         if self.state is ProgressState.REPLICATE:
             return self.inflights.is_full
         return self.state is ProgressState.SNAPSHOT or self.is_probe_sent
 
     def become_probe(self) -> None:
-        """Go back to one message at a time, behind a snapshot if that was on its way."""
+        """Starts probing after the match index, or after the snapshot that was sent."""
         next_index = self.match + 1
         if self.state is ProgressState.SNAPSHOT:
             next_index = max(next_index, self.snapshot_index + 1)
@@ -79,25 +75,25 @@ class Progress:
         self.next = next_index
 
     def become_replicate(self) -> None:
-        """Stream from the entry after the last match."""
+        """Starts pipelining after the match index."""
         self._reset(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int, now: float) -> None:
-        """Wait for a snapshot that ends with entry `index`."""
+        """Pauses until a snapshot that ends at `index` is installed."""
         self._reset(ProgressState.SNAPSHOT)
         self.snapshot_index = index
         self.snapshot_sent_at = now
 
     def fail_snapshot(self) -> None:
-        """Give the snapshot up and probe from the last match, after the next sign of life."""
+        """Abandons the snapshot. Probing resumes with the member's next reply."""
         assert self.state is ProgressState.SNAPSHOT
         self.snapshot_index = 0
         self.become_probe()
         self.is_probe_sent = True
 
     def record_sent(self, count: int, size_bytes: int, commit: int) -> None:
-        """Note a message of `count` entries from `next` on, and the commit index in it."""
+        """Records a message with `count` entries from `next` on."""
         assert self.state is not ProgressState.SNAPSHOT
         self.told_commit = commit
         if self.state is ProgressState.PROBE:
@@ -107,7 +103,7 @@ class Progress:
             self.inflights.add(self.next - 1, size_bytes)
 
     def acknowledge(self, index: int) -> bool:
-        """Take in that entries up to `index` match; False when that was known."""
+        """Raises the match index; returns whether it changed."""
         if index <= self.match:
             return False
         self.match = index
@@ -117,14 +113,14 @@ class Progress:
         return True
 
     def reject(self, previous_index: int, hint_index: int) -> bool:
-        """Take in that the entry before a message did not match; False when that is old news.
+        """Moves `next` back after a rejection; returns False if the rejection is stale.
 
         Args:
-            previous_index: the entry that the member did not have or had with another term.
-            hint_index: the last entry that could match.
+            previous_index: the entry that the member lacks or has with another term.
+            hint_index: its last entry that could match.
         """
         if self.state is ProgressState.REPLICATE:
-            # An answer to a message from before the last match says nothing new.
+            # The member has acknowledged this entry since.
             if previous_index <= self.match:
                 return False
             self.become_probe()
@@ -136,13 +132,11 @@ class Progress:
         return True
 
     def record_activity(self, round_number: int) -> None:
-        """Note an answer of any kind to what was sent in this round or before."""
         self.is_recently_active = True
         if round_number > self.acknowledged_round:
             self.acknowledged_round = round_number
 
     def start_activity_check(self) -> None:
-        """Begin a new interval of the check of the quorum."""
         self.is_recently_active = False
 
     def assume_active(self) -> None:
@@ -150,13 +144,12 @@ class Progress:
         self.is_recently_active = True
 
     def resume(self) -> None:
-        """After a sign of life: probe again, or free a place in a full window."""
+        """Allows one more message after a heartbeat reply, in case earlier ones were lost."""
         self.is_probe_sent = False
         if self.state is ProgressState.REPLICATE and self.inflights.is_full:
             self.inflights.free_first()
 
     def check_invariants(self) -> None:
-        """Assert what the class promises."""
         assert 0 <= self.match < self.next, (self.match, self.next)
         assert self.state is ProgressState.REPLICATE or not len(self.inflights)
         assert self.state is ProgressState.SNAPSHOT or self.snapshot_index == 0

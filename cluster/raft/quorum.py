@@ -1,8 +1,6 @@
-"""Arithmetic of majorities, plain and joint. Nothing here knows what is counted.
+"""Majorities for commits and elections.
 
-One question covers commits, read confirmations and leases: which value has a majority reached?
-The other covers elections: is the vote won, lost or open? In a joint configuration both sets must
-agree: the smaller of the two values, the worse of the two results (section 6).
+A joint configuration needs a majority of both sets of voters (6).
 """
 
 from __future__ import annotations
@@ -13,12 +11,11 @@ from collections.abc import Callable, Collection, Mapping
 from cluster.identity import NodeId
 from cluster.raft.configuration import Configuration
 
-#: What an empty set of voters has reached: it never holds the other set back.
+#: The value of an empty set of voters, which does not limit the other set.
 UNBOUNDED = (1 << 63) - 1
 
 
 class VoteResult(enum.Enum):
-    """How an election stands."""
 
     OPEN = "open"
     WON = "won"
@@ -26,12 +23,11 @@ class VoteResult(enum.Enum):
 
 
 def majority_of(count: int) -> int:
-    """Return how many of `count` voters are a majority."""
     return count // 2 + 1
 
 
 def reached_by_majority(voters: Collection[NodeId], value_of: Callable[[NodeId], int]) -> int:
-    """Return the largest value that a majority has reached; `UNBOUNDED` without voters."""
+    """Returns the largest value that a majority has reached; `UNBOUNDED` without voters."""
     if not voters:
         return UNBOUNDED
     values = sorted(map(value_of, voters))
@@ -39,7 +35,7 @@ def reached_by_majority(voters: Collection[NodeId], value_of: Callable[[NodeId],
 
 
 def reached(configuration: Configuration, value_of: Callable[[NodeId], int]) -> int:
-    """Return the largest value that every set of voters has reached by majority."""
+    """Returns the largest value that a majority of each set of voters has reached."""
     value = reached_by_majority(configuration.voters, value_of)
     if configuration.outgoing:
         value = min(value, reached_by_majority(configuration.outgoing, value_of))
@@ -47,7 +43,7 @@ def reached(configuration: Configuration, value_of: Callable[[NodeId], int]) -> 
 
 
 def majority_result(voters: Collection[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Say how these voters have decided so far; without voters the vote is won."""
+    """Returns the result among these voters so far. An empty set counts as won."""
     if not voters:
         return VoteResult.WON
     granted = sum(votes.get(node, False) for node in voters)
@@ -59,7 +55,7 @@ def majority_result(voters: Collection[NodeId], votes: Mapping[NodeId, bool]) ->
 
 
 def vote_result(configuration: Configuration, votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Say how the election stands: won when all sets have, lost when one is."""
+    """An election is won if it is won in both sets of voters, and lost if it is lost in one."""
     results = {
         majority_result(configuration.voters, votes),
         majority_result(configuration.outgoing, votes),

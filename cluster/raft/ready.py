@@ -1,16 +1,14 @@
-"""The one output of a group: what to save, send and apply, and in which order.
+"""The output of a group: what to save, send and apply.
 
-The safety of Raft hangs on that order, so it stands at each field. In short, for each `Ready`:
+Raft is safe only if the caller handles each `Ready` in this order:
 
-1. send `messages` at any time, also while saving: a leader writes to its own disk while the
-   followers write to theirs (thesis 10.2.1);
-2. save `snapshot`, then `entries`, then `hard_state`, as one unit if the disk can; make them
-   visible in the `StableLog`, then report `Saved(number)`;
-3. only then send `messages_after_save`;
-4. apply `committed` in order, any time after taking it, then report `Applied`.
+1. Send `messages` at any time. Leader and followers may write in parallel (thesis 10.2.1).
+2. Save `snapshot`, `entries` and `hard_state`, in this order or atomically. Make them visible in
+   the `StableLog`, then report `Saved(number)`.
+3. Only then send `messages_after_save`.
+4. Apply `committed` in order, at any time, and report `Applied`.
 
-Several may be under way: they are saved in the order of their numbers, and `Saved` speaks for all
-numbers up to its own.
+Several saves may be in progress. They complete in order, and `Saved` covers all earlier ones.
 """
 
 from __future__ import annotations
@@ -25,7 +23,6 @@ from cluster.raft.messages import Message
 
 
 class Role(enum.Enum):
-    """What a node is in its group at the moment."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -34,7 +31,7 @@ class Role(enum.Enum):
 
 
 class Refusal(enum.Enum):
-    """Why a request was not taken. None of these left a trace in the log."""
+    """Why a request was refused. A refused request is not in the log."""
 
     NO_LEADER = "no leader is known"
     NOT_LEADER = "another node leads"
@@ -48,9 +45,9 @@ class Refusal(enum.Enum):
 
 @attrs.frozen
 class Accepted:
-    """A proposal stands in this leader's log. It is *not* committed: another leader may drop it.
+    """A proposal was appended to the leader's log. Another leader may still overwrite it.
 
-    It has happened when an entry of this index and term is in `Ready.committed`.
+    It is committed when an entry with this index and term appears in `Ready.committed`.
     """
 
     token: int
@@ -60,7 +57,7 @@ class Accepted:
 
 @attrs.frozen
 class Refused:
-    """A request was refused, with the leader to turn to where one is known."""
+    """A request was refused. `leader` is the current leader, if known."""
 
     token: int
     reason: Refusal
@@ -78,7 +75,7 @@ class ReadState:
 
 @attrs.frozen
 class Leadership:
-    """Who leads, as this node sees it. A promise to nobody: another may lead already."""
+    """This node's view of the leadership. A newer leader may already exist."""
 
     term: int
     leader: NodeId | None
@@ -87,40 +84,34 @@ class Leadership:
 
 @attrs.frozen(kw_only=True)
 class Ready:
-    """What a group wants done now. The order of duties is in the module's docstring."""
+    """Pending work of a group. The module's docstring gives the required order."""
 
     number: int
-    """Counts up by one; what `Saved` reports."""
+    """Increases by one with each `Ready`. `Saved` refers to it."""
     messages: tuple[Message, ...] = ()
-    """May be sent at once. None of them promises anything that a crash could take back."""
+    """May be sent immediately: they do not depend on unsaved state."""
     snapshot: Snapshot | None = None
-    """To be installed in place of the whole log and state, and durable, before `entries` are
-    saved. Until `Saved`, nothing is handed out to be applied."""
+    """Replaces the whole log and state machine. It must be durable before `entries`."""
     entries: tuple[Entry, ...] = ()
-    """To be appended. An entry replaces the saved one of its index *and all behind it*. Durable
-    before `messages_after_save` are sent and before `Saved` is reported."""
+    """To be appended, after truncating the saved log at the index of the first."""
     hard_state: HardState | None = None
-    """To be saved, not before the entries: `commit` may speak of them. Durable before
-    `messages_after_save` are sent: a vote or a term that was used is never forgotten."""
+    """Must not be durable before `entries`, because `commit` may refer to them."""
     messages_after_save: tuple[Message, ...] = ()
-    """May be sent when this and every earlier `Ready` is durable. Votes, requests for votes
-    (they count the log that was saved) and acceptances of entries are here."""
+    """Votes, vote requests and acknowledgements.
+
+    They may be sent when this `Ready` and all earlier ones are durable.
+    """
     committed: tuple[Entry, ...] = ()
-    """To be applied in order. They are committed and durable on this node already, whatever else
-    this `Ready` asks to save. Entries that are not commands are among them, so that whoever
-    counts indexes has no gap."""
+    """Committed entries of all kinds, without gaps. They are already durable on this node."""
     accepted: tuple[Accepted, ...] = ()
-    """Places of proposals made here. Nothing to wait for, and nothing to rely on yet."""
     refused: tuple[Refused, ...] = ()
-    """Requests made here that were refused. Nothing to wait for."""
     reads: tuple[ReadState, ...] = ()
     """Reads asked for here that are confirmed. To be answered once their index is applied; that
     includes `committed` of this very `Ready`."""
     leadership: Leadership | None = None
-    """Set when term, leader or role changed. Nothing to wait for. Work done for the leadership
-    alone may start; its effects must go through the log."""
+    """Set if term, leader or role have changed."""
 
     @property
     def is_saving(self) -> bool:
-        """Whether there is anything to save; if not, no `Saved` is expected."""
+        """Whether there is anything to save. If not, the caller need not report `Saved`."""
         return bool(self.entries) or self.hard_state is not None or self.snapshot is not None

@@ -1,7 +1,4 @@
-"""How a leader brings one follower up to date: entries, heartbeats, snapshots.
-
-Nothing here decides *whether* something is committed; that is `leading`.
-"""
+"""Sends entries, heartbeats and snapshots to one follower."""
 
 from __future__ import annotations
 
@@ -13,13 +10,10 @@ from cluster.raft.state import GroupState
 
 
 def send_append(state: GroupState, node: NodeId, *, is_empty_allowed: bool) -> bool:
-    """Send what the member lacks, as far as its window allows.
+    """Sends the next entries, if flow control allows; returns whether a message was sent.
 
-    A message without entries goes out when the commit index is news for the member, or when the
-    caller wants to find out whether earlier messages were lost.
-
-    Returns:
-        Whether anything was sent.
+    An empty message is sent to announce a new commit index, or if the caller wants to detect lost
+    messages.
     """
     progress = state.progress[node]
     if progress.is_paused:
@@ -52,11 +46,7 @@ def send_append(state: GroupState, node: NodeId, *, is_empty_allowed: bool) -> b
 
 
 def send_snapshot(state: GroupState, node: NodeId) -> bool:
-    """Send the newest snapshot to a member whose entries are gone (section 7).
-
-    A member that was silent since the last check of the quorum gets none: the data is large, and
-    it would be for nobody.
-    """
+    """Sends the newest snapshot (7), unless the member was silent since the last quorum check."""
     progress = state.progress[node]
     if not progress.is_recently_active:
         return False
@@ -76,7 +66,6 @@ def send_snapshot(state: GroupState, node: NodeId) -> bool:
 
 
 def send_heartbeat(state: GroupState, node: NodeId, *, is_hibernating: bool = False) -> None:
-    """Send a sign of life. Its commit index is bounded by what the member is known to hold."""
     commit = min(state.progress[node].match, state.log.commit)
     state.send(
         Heartbeat(
@@ -91,11 +80,7 @@ def send_heartbeat(state: GroupState, node: NodeId, *, is_hibernating: bool = Fa
 
 
 def send_pending(state: GroupState, node: NodeId) -> bool:
-    """Send all that the window allows, in as many messages as it takes.
-
-    Returns:
-        Whether anything was sent.
-    """
+    """Sends as many messages as flow control allows; returns whether there were any."""
     is_sent = False
     while send_append(state, node, is_empty_allowed=False):
         is_sent = True
@@ -103,7 +88,7 @@ def send_pending(state: GroupState, node: NodeId) -> bool:
 
 
 def resume(state: GroupState, node: NodeId) -> None:
-    """After a sign of life of a member: go on where sending had stopped."""
+    """Resumes replication after a heartbeat reply."""
     progress: Progress = state.progress[node]
     if progress.state is ProgressState.SNAPSHOT:
         if state.now - progress.snapshot_sent_at < state.options.snapshot_timeout_s:
@@ -111,5 +96,5 @@ def resume(state: GroupState, node: NodeId) -> None:
         progress.fail_snapshot()
     progress.resume()
     if progress.match < state.log.last_index or progress.state is ProgressState.PROBE:
-        # Empty where nothing is new: its answer tells whether earlier messages were lost.
+        # Even an empty message is useful: its reply shows whether earlier ones were lost.
         send_append(state, node, is_empty_allowed=True)

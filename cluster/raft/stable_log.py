@@ -1,8 +1,6 @@
-"""The saved part of a group's log: what the core reads of it, and one that lives in memory.
+"""The durable part of a group's log, as a copy in memory.
 
-The core only reads. The shell writes what a `Ready` asks for, makes it visible here, and then
-reports `Saved`. `MemoryStableLog` serves groups whose whole log fits into memory (its owner keeps
-the bytes durable elsewhere) and every test.
+The core only reads it. The caller writes a `Ready` to disk, adds it here, and reports `Saved`.
 """
 
 from __future__ import annotations
@@ -24,31 +22,31 @@ class StableLog(Protocol):
 
     @property
     def first_index(self) -> int:
-        """The oldest entry that can be read."""
+        ...
 
     @property
     def last_index(self) -> int:
-        """The newest saved entry."""
+        ...
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of an entry, or of the one before the first; None where unknown."""
+        """Returns the term at an index from `first_index - 1` to `last_index`, otherwise None."""
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
-        """Return entries low <= index < high, cut at `bytes_max` but never to nothing.
+        """Returns up to `bytes_max` of the entries in `[low, high)`, but at least one.
 
         Raises:
             LogCompactedError: `low` is before the first entry.
         """
 
     def configurations(self) -> Iterable[tuple[int, Configuration]]:
-        """Return where in the readable log which configuration stands, in order."""
+        """Returns (index, configuration) of each configuration entry, in order."""
 
     def snapshot(self) -> Snapshot:
         """Return the newest snapshot; its index is at least `first_index - 1`."""
 
 
 def limited(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
-    """Return the longest head of `entries` within `bytes_max`, at least one entry."""
+    """Returns the longest prefix of `entries` within `bytes_max`, but at least one entry."""
     total = 0
     for count, entry in enumerate(entries):
         total += entry.size_bytes
@@ -58,10 +56,10 @@ def limited(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
 
 
 class MemoryStableLog:
-    """A saved log in memory.
+    """The saved entries from `first_index` to `last_index`, and the newest snapshot.
 
-    Invariants (`check_invariants`): entries follow each other without a gap from the entry after
-    the compacted part; terms never fall.
+    Indexes are consecutive and terms never decrease. The snapshot's index is at least `first_index
+    - 1`. An empty log has `last_index == first_index - 1`.
     """
 
     def __init__(self, snapshot: Snapshot) -> None:
@@ -72,16 +70,14 @@ class MemoryStableLog:
 
     @property
     def first_index(self) -> int:
-        """The oldest entry that can be read."""
         return self._compacted_index + 1
 
     @property
     def last_index(self) -> int:
-        """The newest saved entry."""
         return self._compacted_index + len(self._entries)
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of an entry, or of the one before the first; None where unknown."""
+        """Returns the term at an index from `first_index - 1` to `last_index`, otherwise None."""
         if index == self._compacted_index:
             return self._compacted_term
         if not self.first_index <= index <= self.last_index:
@@ -89,7 +85,7 @@ class MemoryStableLog:
         return self._entries[index - self.first_index].term
 
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
-        """Return entries low <= index < high, cut at `bytes_max` but never to nothing.
+        """Returns up to `bytes_max` of the entries in `[low, high)`, but at least one.
 
         Raises:
             LogCompactedError: `low` is before the first entry.
@@ -100,7 +96,7 @@ class MemoryStableLog:
         return limited(self._entries[low - first : high - first], bytes_max)
 
     def configurations(self) -> Iterable[tuple[int, Configuration]]:
-        """Return where in the readable log which configuration stands, in order."""
+        """Returns (index, configuration) of each configuration entry, in order."""
         return [
             (entry.index, entry.configuration)
             for entry in self._entries
@@ -108,11 +104,10 @@ class MemoryStableLog:
         ]
 
     def snapshot(self) -> Snapshot:
-        """Return the newest snapshot."""
         return self._snapshot
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries; they replace the saved entry of their first index and all behind it."""
+        """Truncates the log at the first of these entries and appends them."""
         if not entries:
             return
         first = entries[0].index
@@ -121,19 +116,19 @@ class MemoryStableLog:
         self._entries.extend(entries)
 
     def install(self, snapshot: Snapshot) -> None:
-        """Replace everything by a snapshot received from the leader."""
+        """Replaces the log with a snapshot from the leader."""
         self._snapshot = snapshot
         self._entries.clear()
         self._compacted_index = snapshot.index
         self._compacted_term = snapshot.term
 
     def set_snapshot(self, snapshot: Snapshot) -> None:
-        """Note a snapshot that this node made of its applied state; no entry is dropped."""
+        """Records a snapshot of the local state machine, without dropping entries."""
         assert snapshot.index >= self._snapshot.index, (snapshot, self._snapshot)
         self._snapshot = snapshot
 
     def compact(self, index: int) -> None:
-        """Drop entries up to `index`, which the snapshot must cover."""
+        """Drops the entries up to `index`, which the snapshot must cover."""
         assert index <= self._snapshot.index, (index, self._snapshot.index)
         if index <= self._compacted_index:
             return
@@ -143,7 +138,6 @@ class MemoryStableLog:
         self._compacted_index, self._compacted_term = index, term
 
     def check_invariants(self) -> None:
-        """Assert what the class promises."""
         term = self._compacted_term
         for index, entry in enumerate(self._entries, self.first_index):
             assert entry.index == index, (entry, index)

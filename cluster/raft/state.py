@@ -1,13 +1,8 @@
-"""The state of one member of a group, and the few steps that every role takes.
+"""The state of one member, and its changes of role.
 
-The modules `election`, `following`, `leading` and `replication` hold what a node does in a role,
-as functions over this state; `core` dispatches to them. Term, leader and role are assigned here
-and nowhere else (a vote for another in `election`), so the transitions of figure 4 can be read in
-the `become_x` methods.
-
-Outgoing messages and outcomes gather in plain lists until the core takes them. An idle group holds
-no more than this object, its log and, on a leader, one `Progress` per member: nothing is allocated
-until an event arrives, and a hibernating group has no deadline at all.
+`election`, `following`, `leading` and `replication` are functions on this state, and `core`
+dispatches to them. Only the `become_x` methods change term, leader and role (figure 4). Output is
+collected in lists until the core builds a `Ready`.
 """
 
 from __future__ import annotations
@@ -32,11 +27,9 @@ from cluster.raft.ready import Accepted, ReadState, Refusal, Refused, Role
 
 @attrs.define(eq=False)
 class GroupState:
-    """Everything one node knows about one group.
+    """The state of one member.
 
-    Invariants (`check_invariants`): a leader leads its own term; only a leader has progress; a
-    node votes at most once per term (`vote` changes only together with a higher term, or from
-    nobody).
+    Invariants: only a leader has `progress`. Once set, `vote` changes only with the term.
     """
 
     node: NodeId
@@ -56,21 +49,21 @@ class GroupState:
     """Every member in sorted order, this node included; empty unless leader."""
     reads: ReadQueue = attrs.field(factory=ReadQueue)
     timer: float = 0.0
-    """When silence ends a follower's patience or a candidate's hope; a leader's next heartbeat."""
+    """The election timeout, or on a leader the time of the next heartbeat."""
     lease_until: float = 0.0
-    """Until when a leader was heard of: votes are refused before."""
+    """Votes are denied until this time, because the leader was heard from recently."""
     check_quorum_at: float = 0.0
     active_at: float = 0.0
     """The last time a leader had anything to do; hibernation counts from here."""
     is_hibernating: bool = False
     is_broadcast_wanted: bool = False
-    """A leader has news for its followers; they leave together with the next `take`."""
+    """The next `take` sends new entries or a new commit index to the followers."""
     transfer_to: NodeId | None = None
     transfer_until: float = 0.0
     is_lease_void: bool = False
     """Another node was told to campaign in spite of leases: they prove nothing in this term."""
     uncommitted_bytes: int = 0
-    """What this leader appended and did not yet hand out as committed."""
+    """Size of the entries that this leader has appended but not returned as committed."""
     messages: list[Message] = attrs.field(factory=list)
     messages_after_save: list[Message] = attrs.field(factory=list)
     accepted: list[Accepted] = attrs.field(factory=list)
@@ -79,29 +72,29 @@ class GroupState:
 
     @property
     def configuration(self) -> Configuration:
-        """The members in force: the newest in the log (6)."""
+        """The newest configuration in the log (6)."""
         return self.history.current
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this node could lead: a voter whose log is its own.
+        """Whether this node is a voter and is not installing a snapshot.
 
-        A node that is leaving still counts until the change is known to be committed: it may be
-        the only one whose log is good enough (thesis 4.2.2). Its own vote does not count.
+        A removed voter may campaign until its removal is committed, because it may have the only
+        complete log (thesis 4.2.2). Its own vote does not count.
         """
         return self.log.snapshot is None and self.history.may_need(self.node, self.log.commit)
 
     def has_heard_leader(self) -> bool:
-        """Whether a leader may count on this node not to vote for another (6, thesis 6.2)."""
+        """Returns whether the leader's lease forbids voting for another node (6, thesis 6.2)."""
         if self.is_hibernating or self.role is Role.LEADER:
             return True
         return self.now < self.lease_until
 
     def become_follower(self, term: int, leader: NodeId | None) -> None:
-        """Follow a leader, or wait for one; a higher term forgets the vote (5.1).
+        """Becomes a follower. A higher term clears the vote (5.1).
 
-        A follower that only learns of a term keeps its timer: whoever cannot win an election must
-        not be able to keep those who can from starting one.
+        A higher term alone does not reset the election timer. Otherwise a node that cannot win
+        could keep all others from campaigning.
         """
         assert term >= self.term, (term, self.term)
         if term > self.term:
@@ -112,14 +105,14 @@ class GroupState:
         self.leader = leader
 
     def become_pre_candidate(self) -> None:
-        """Ask for votes without touching term or vote."""
+        """Starts a pre-vote, without changing term or vote."""
         assert self.role is not Role.LEADER
         self._leave_role(Role.PRE_CANDIDATE)
         self.leader = None
         self.restart_election_timer()
 
     def become_candidate(self) -> None:
-        """Begin a term and vote for oneself (5.2)."""
+        """Starts a new term and votes for itself (5.2)."""
         assert self.role is not Role.LEADER
         self.term, self.vote = self.term + 1, self.node
         self._leave_role(Role.CANDIDATE)
@@ -127,7 +120,6 @@ class GroupState:
         self.restart_election_timer()
 
     def become_leader(self) -> None:
-        """Lead the term that this node campaigned for."""
         assert self.role is Role.CANDIDATE
         self._leave_role(Role.LEADER)
         self.leader = self.node
@@ -150,18 +142,18 @@ class GroupState:
         self.role = role
 
     def restart_election_timer(self) -> None:
-        """Wait a new random time, so that split votes do not repeat (5.2)."""
+        """Draws a new random timeout, so that split votes do not repeat (5.2)."""
         timeout = self.options.election_timeout_s
         self.timer = self.now + timeout * (1.0 + self.random.random())
 
     def hear_leader(self) -> None:
-        """Note a sign of life of the leader of this term."""
+        """Resets the election timer and extends the leader's lease."""
         self.is_hibernating = False
         self.lease_until = self.now + self.options.election_timeout_s
         self.restart_election_timer()
 
     def configure_progress(self) -> None:
-        """Make the leader's view of its members fit the configuration in force."""
+        """Adds and removes entries of `progress` to match the configuration."""
         old = self.progress
         self.progress = {
             node: old.get(node) or self._new_progress() for node in self.configuration.members()
@@ -177,30 +169,29 @@ class GroupState:
         return Progress(self.log.last_index + 1, window)
 
     def others(self) -> list[NodeId]:
-        """Every other member, in one order on all machines."""
+        """The other members, sorted."""
         return [node for node in self.configuration.members() if node != self.node]
 
     def matched(self) -> int:
-        """The last entry that a majority holds durably, as the leader knows it."""
+        """The last index that a majority has acknowledged."""
         progress = self.progress
         return quorum.reached(
             self.configuration, lambda node: progress[node].match if node in progress else 0
         )
 
     def is_own_term_committed(self) -> bool:
-        """Whether the leader knows all that was ever committed (section 8)."""
+        """Whether an entry of this term is committed, and so those of all earlier terms (8)."""
         return self.log.term_at(self.log.commit) == self.term
 
     def send(self, message: Message) -> None:
-        """Send something that promises nothing."""
+        """Queues a message that does not depend on unsaved state."""
         self.messages.append(message)
 
     def send_after_save(self, message: Message) -> None:
-        """Send something that stands on what this `Ready`, or an earlier one, saves."""
+        """Queues a message that must wait until all pending saves are durable."""
         self.messages_after_save.append(message)
 
     def refuse(self, token: int, reason: Refusal, detail: str = "") -> None:
-        """Answer a local request with a refusal."""
         self.refused.append(Refused(token, reason, self.leader, detail))
 
     def confirm(self, read: PendingRead, index: int) -> None:
@@ -209,7 +200,6 @@ class GroupState:
         self.confirmed.append(ReadState(read.token, index))
 
     def check_invariants(self) -> None:
-        """Assert what the class promises."""
         self.log.check_invariants()
         self.history.check_invariants()
         assert self.saved.term <= self.term
