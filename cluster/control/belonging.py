@@ -17,7 +17,7 @@ from cluster.control.requests import Answer, Done
 from cluster.control.starts import Starts
 from cluster.identity import ClusterId, NodeId
 from cluster.journal.records import Record
-from cluster.membership.events import AdoptCluster, AdvertiseEpoch, EpochSeen, KnownStarts, Remove
+from cluster.membership.events import EpochSeen
 from cluster.metadata.values import ClusterMap
 from cluster.metadata.views import SlotView
 
@@ -54,7 +54,7 @@ class Belonging:
         """Belong to this cluster from now on, which is durable."""
         parts, waiting = self._parts, self._waiting
         parts.is_sent_away = False
-        parts.swim.handle(AdoptCluster(cluster), parts.now)
+        parts.swim.set_cluster(cluster, parts.now)
         held = parts.log.map
         newest = held if held is not None and held.cluster == cluster else waiting
         self._waiting = None
@@ -101,13 +101,13 @@ class Belonging:
     def _route_by(self, newer: ClusterMap) -> None:
         parts = self._parts
         parts.map, parts.view = newer, SlotView(newer)
-        parts.swim.handle(AdvertiseEpoch(newer.epoch), parts.now)
+        parts.swim.advertise_epoch(newer.epoch)
         starts = {node: member.start for node, member in newer.members.items()}
-        parts.swim.handle(KnownStarts(starts), parts.now)
+        parts.swim.set_starts(starts, parts.now)
         for node in newer.removed:
             if node not in self._removed:
                 quarantine_s = parts.options.removal_quarantine_s
-                parts.swim.handle(Remove(node, quarantine_s), parts.now)
+                parts.swim.remove(node, parts.now, quarantine_s=quarantine_s)
         self._removed = newer.removed
         self._starts.map_changed(newer)
         parts.show_map()

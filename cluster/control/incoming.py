@@ -13,7 +13,6 @@ from cluster.control.reporting import Reporting
 from cluster.control.starts import Starts
 from cluster.encoding import EncodingError, decode
 from cluster.identity import Endpoint, NodeId
-from cluster.membership.events import PacketReceived
 from cluster.membership.messages import (
     Alive,
     Dead,
@@ -136,7 +135,7 @@ class Incoming:
                 parts.heartbeats.heard(node, parts.now)
             if parts.map is not None and not self._is_member(node, start, parts.map):
                 packet = _introduction(packet, parts.map)
-        parts.swim.handle(PacketReceived(packet, source, is_stream=is_stream), parts.now)
+        parts.swim.receive(packet, source, parts.now, is_stream=is_stream)
 
     def _is_member(self, node: NodeId, start: int, held: ClusterMap) -> bool:
         """Whether a sender of gossip is believed about others than itself.

@@ -15,7 +15,7 @@ from attrs import define
 from cluster.control import requests as r
 from cluster.control.parts import Parts
 from cluster.identity import ClusterId, Endpoint
-from cluster.membership.events import ForeignCluster, Join
+from cluster.membership.events import ForeignCluster
 from cluster.transport.messages import ClusterRecovered, NodeStateReply, NodeStateRequest
 
 _REPEAT_S = 0.5
@@ -140,7 +140,7 @@ class OtherClusters:
         parts = self._parts
         self._meetings.pop(token, None)
         parts.is_sent_away = False
-        parts.swim.handle(Join(endpoints), parts.now)
+        parts.swim.join(endpoints, parts.now)
         parts.answer(token, r.Done())
 
 

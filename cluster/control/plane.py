@@ -125,7 +125,7 @@ class ControlPlane:
             endpoints += parts.options.seeds
         others = tuple(dict.fromkeys(e for e in endpoints if e != parts.endpoint))
         if others:
-            parts.swim.handle(swim_events.Join(others), parts.now)
+            parts.swim.join(others, parts.now)
 
     # The four calls of a machine.
 
@@ -147,7 +147,7 @@ class ControlPlane:
                         parts.log.handle(log_events.LinkFailed(member.node), now)
             case inputs.EndpointChanged(endpoint):
                 parts.endpoint = endpoint
-                parts.swim.handle(swim_events.ChangeEndpoint(endpoint), now)
+                parts.swim.set_endpoint(endpoint, now)
             case inputs.Saved(number):
                 parts.saves.saved(number, now)
             case inputs.Asked(token, request):
@@ -301,16 +301,16 @@ class ControlPlane:
             case requests.Meet(endpoints):
                 self._others.meet(token, endpoints)
             case requests.ForceSync():
-                parts.swim.handle(swim_events.ForceSync(), parts.now)
+                parts.swim.force_sync(parts.now)
                 parts.answer(token, requests.Done())
             case requests.Leave():
                 self._leave_tokens.append(token)
-                parts.swim.handle(swim_events.Leave(), parts.now)
+                parts.swim.leave(parts.now)
             case requests.ChangeMetadata():
                 self._change_metadata(request)
                 parts.answer(token, requests.Done())
             case requests.ScaleSuspicions(scale):
-                parts.swim.handle(swim_events.ScaleSuspicions(scale), parts.now)
+                parts.swim.scale_suspicions(scale)
                 parts.answer(token, requests.Done())
             case requests.Reset():
                 self._recovery.reset(token)
@@ -335,7 +335,7 @@ class ControlPlane:
             capacity_weight=old.capacity_weight if weight is None else weight,
             client_port=old.client_port if change.client_port is None else change.client_port,
         )
-        parts.swim.handle(swim_events.ChangeMetadata(parts.metadata), parts.now)
+        parts.swim.set_metadata(parts.metadata, parts.now)
 
     def _check_data(self) -> None:
         """Notice the first key: a node with keys takes part in no other node's genesis."""
@@ -442,7 +442,7 @@ class ControlPlane:
                 self._is_spread_wanted = True
                 self._belonging.adopt(cluster)
             case birth_events.Contact(endpoints):
-                parts.swim.handle(swim_events.Join(endpoints), parts.now)
+                parts.swim.join(endpoints, parts.now)
             case birth_events.Notice(level, text):
                 parts.notice(level, text)
 

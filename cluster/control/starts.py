@@ -31,7 +31,7 @@ from cluster.control import outputs
 from cluster.control.parts import Parts
 from cluster.identity import Endpoint, Generation, NodeId
 from cluster.journal.records import Record, RecordKind
-from cluster.membership.events import ChangeMetadata, EpochSeen
+from cluster.membership.events import EpochSeen
 from cluster.metadata.values import ClusterMap
 from cluster.transport.messages import NodeStateReply, NodeStateRequest
 from storage.errors import CorruptionError
@@ -89,7 +89,7 @@ class Starts:
                 del self._former[: self._former.index(start)]
             if parts.metadata.follows != start:
                 parts.metadata = replace(parts.metadata, follows=start)
-                parts.swim.handle(ChangeMetadata(parts.metadata), parts.now)
+                parts.swim.set_metadata(parts.metadata, parts.now)
         elif parts.confirm_at is None:
             self._stop_if_set_back(newer)
 

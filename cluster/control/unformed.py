@@ -6,7 +6,6 @@ from cluster.bootstrap import events as birth_events
 from cluster.control import requests as r
 from cluster.control.parts import Parts
 from cluster.identity import NodeId
-from cluster.membership.events import Remove
 
 #: For so long a contact that was forgotten by hand is not taken up again, as in Redis.
 FORGOTTEN_CONTACT_S = 60.0
@@ -37,5 +36,5 @@ def _forget(parts: Parts, token: int, node: NodeId) -> None:
     if parts.swim.member(node) is None:
         parts.answer(token, r.RequestRefused(f"ERR Unknown node {node}"))
         return
-    parts.swim.handle(Remove(node, FORGOTTEN_CONTACT_S), parts.now)
+    parts.swim.remove(node, parts.now, quarantine_s=FORGOTTEN_CONTACT_S)
     parts.answer(token, r.Done())

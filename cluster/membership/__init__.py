@@ -1,4 +1,4 @@
-"""Membership: SWIM with Lifeguard, and the accrual detector. Pure cores.
+"""Membership and failure detection: SWIM with Lifeguard, and the phi accrual detector.
 
-Rules and bytes are described in docs/protocols/gossip.md.
+See docs/protocols/gossip.md.
 """

@@ -1,10 +1,9 @@
-"""The rumours a node still has to pass on, and how often it has.
+"""The queue of claims that this node still has to gossip.
 
-There is at most one rumour per subject (a node id): a newer claim about a node makes the older
-one pointless, so it takes its place and starts anew. Each is sent `multiplier * ceil(log10(N+1))`
-times, which reaches everybody with overwhelming probability whatever N is (SWIM, section 4.1).
-Packets are filled with the rumours sent least often first, and the newest of those first, so that
-a flood of old news does not hold up a refutation.
+It has at most one claim per node: a newer one replaces the older. Each claim is sent `multiplier *
+ceil(log10(N+1))` times, which reaches all nodes with high probability (SWIM, section 4.1). Packets
+take the least often sent claims first, and among those the newest, so that old claims do not delay
+a refutation.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from cluster.membership.messages import Claim
 
 
 def retransmit_limit(node_count: int, multiplier: int) -> int:
-    """Return how often a rumour is sent by each node that knows it, in a cluster of that size."""
+    """Returns how often each node sends a claim."""
     return multiplier * math.ceil(math.log10(node_count + 1))
 
 
@@ -30,12 +29,12 @@ class _Rumour:
 
 
 class Broadcasts:
-    """Rumours in tiers by how often they were sent; inside a tier in order of arrival."""
+    """Queued claims, grouped by transmit count and then ordered by arrival."""
 
     def __init__(self) -> None:
         self._tiers: list[dict[NodeId, _Rumour]] = []
         self._tier_of: dict[NodeId, int] = {}
-        self._sizes: dict[int, int] = {}  # how many rumours have which size
+        self._sizes: dict[int, int] = {}  # number of claims by size
 
     def __len__(self) -> int:
         return len(self._tier_of)
@@ -44,28 +43,22 @@ class Broadcasts:
         return subject in self._tier_of
 
     def queue(self, claim: Claim, size_bytes: int) -> None:
-        """Add a rumour; an older one about the same node is dropped."""
+        """Adds a claim, which replaces any older one about the same node."""
         self.drop(claim.node)
         self._sizes[size_bytes] = self._sizes.get(size_bytes, 0) + 1
         self._place(claim.node, _Rumour(claim, size_bytes), 0)
 
     def drop(self, subject: NodeId) -> None:
-        """Stop telling about this node."""
         tier = self._tier_of.pop(subject, None)
         if tier is not None:
             self._forget_size(self._tiers[tier].pop(subject).size_bytes)
 
     def get(self, subject: NodeId) -> Claim | None:
-        """Return the rumour about a node."""
         tier = self._tier_of.get(subject)
         return None if tier is None else self._tiers[tier][subject].claim
 
     def take(self, room_bytes: int, limit: int) -> list[Claim]:
-        """Return rumours that fit together; each counts as sent once more.
-
-        A rumour that was sent `limit` times is forgotten. Cost: about linear in what is looked at;
-        nothing more is, once the smallest would not fit.
-        """
+        """Returns claims that fit into `room_bytes`, and drops those sent `limit` times."""
         taken: list[tuple[NodeId, int, _Rumour]] = []
         room, least = room_bytes, min(self._sizes, default=0)
         for tier, rumours in enumerate(self._tiers):
@@ -87,7 +80,6 @@ class Broadcasts:
         return [rumour.claim for _, _, rumour in taken]
 
     def check_invariants(self) -> None:
-        """Assert that tiers and index agree."""
         found = {subject: tier for tier, rumours in enumerate(self._tiers) for subject in rumours}
         assert found == self._tier_of
         assert sum(map(len, self._tiers)) == len(self._tier_of)

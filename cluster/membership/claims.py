@@ -1,42 +1,29 @@
-"""How a node judges what is claimed about nodes. All changes of status are made here.
+"""Applies claims about nodes to the member table. All changes of status happen here.
 
-The rules of SWIM (section 4.2) with precedences in the place of incarnations:
+The rules are those of SWIM (section 4.2), with a precedence (generation, incarnation) in place of
+the incarnation:
 
-    claim      holds over                         at precedence
-    Alive      anything                           greater
-    Suspect    Alive                              equal or greater incarnation, same life
-    Dead       Alive, Suspect                     equal or greater incarnation, same life
-    Left       Alive, Suspect, Dead               equal or greater incarnation, same life
-    Removed    everything, until the quarantine is over
+* Alive overrides any status of a lower precedence.
+* Suspect overrides Alive, Dead overrides both, and Left overrides all three. They need the same
+  generation and at least the same incarnation.
+* Removed overrides everything until its quarantine ends.
 
-What holds is passed on as a rumour; what does not is dropped, so rumours die out. A Suspect about
-a node that is suspected already counts as a confirmation. A claim against the node itself is
-refuted by an Alive of a greater incarnation, unless the node is leaving. A Suspect or Dead about a
-life that is not known here yet is dropped: without the facts of that life nothing could be told
-about it, and its Alive is on the way.
+Accepted claims are gossiped; others are dropped. A second Suspect counts as a confirmation. A node
+refutes a claim against itself with an Alive of a higher incarnation, unless it is leaving.
 
-**A refutation that missed somebody.** A rumour reaches everybody but for a chance in thousands,
-and of thousands of refutations some do miss a node, which then would hold a node dead that all
-others know to be well. So before a suspicion runs out its holder asks the suspect and some others,
-twice, by a ping with the suspicion in it; and whoever is pinged adds to the answer what it knows
-better than the packet of the ping (`corrections`).
+Additions to SWIM:
 
-**One id, two processes.** An Alive of the same generation with another nonce, or a newer life at
-another address while the held one still counts as live, is refused and reported. When the holder
-is really gone it is dead within seconds, and the newcomer's next Alive is taken. A process of the
-same generation, which can only be a copy, is told who holds its id.
-
-**Starts.** The cluster map holds the newest start of each member. A claim about another start is
-accepted only if that start follows the one in the map, or is it. So neither a copy of an old data
-directory nor a mistaken claim displaces a member, whatever generation it names.
-
-**Strangers.** Of a node that is not in the map, nothing proves that a life which is held for over
-ever was. So the node's own word, from itself, replaces it, whatever generation that life had. One
-false claim could keep a node out of every cluster otherwise.
-
-**Two clusters.** An Alive that names another formed cluster is refused. If it is of a start that
-the map allows, the member has moved there and is forgotten. Unformed nodes may be known to both
-sides, but carry nothing across, since each claim names its cluster itself.
+* Missed refutations. Gossip occasionally misses a node. So before a suspicion expires, the node
+  sends it in a ping to the suspect and some others. They reply with any newer Alive.
+* Duplicate ids. An Alive is rejected and reported if it has the same generation number with
+  another nonce, or a newer generation at another address while the known process is live.
+* Registered generations. The cluster map records the nonce of each member's last start. Only that
+  generation or its direct successor is accepted, so a copy of an old data directory cannot replace
+  a member.
+* Nodes outside the map. If such a node is considered dead, an Alive directly from it is accepted
+  with any generation. Otherwise one forged claim could keep it out of every cluster.
+* Other clusters. An Alive that names another cluster is rejected. If the map allows its
+  generation, the member has moved there and is forgotten.
 """
 
 from __future__ import annotations
@@ -63,13 +50,13 @@ from cluster.membership.suspicion import Suspicion, confirmations_wanted, suspic
 from cluster.membership.table import Member
 
 SEQUENCE_BITS = 28  # four bytes as a varint
-NOBODY_WAITS = 1 << SEQUENCE_BITS  # the sequence of pings whose answers matter for what they add
-#: An accusation may be ahead of what is held by so much. No node refutes so often, and without a
-#: bound one accusation could take the last incarnation, which leaves none to refute it.
+UNTRACKED_SEQUENCE = 1 << SEQUENCE_BITS  # for pings that only ask for newer claims
+#: How far an accusation may be ahead of the known incarnation. Without a limit, a forged one could
+#: use the last incarnation and could not be refuted.
 INCARNATION_STEP_MAX = 1 << 20
-_LOOK_AGAIN_S = 1.0
-_TELL_AGAIN_S = 1.0
-#: Nodes that are known beside the members of the map. More can join when these have.
+_SELF_REMOVED_INTERVAL_S = 1.0
+_NOTIFY_COPY_INTERVAL_S = 1.0
+#: The limit for known nodes that are not in the cluster map.
 STRANGERS_MAX = 256
 _GREETING_S = 0.5
 _GREETINGS_MAX = 10
@@ -77,17 +64,15 @@ _ASK_SHARES = (0.5, 0.75)
 
 
 class Claims:
-    """Judges claims and changes the table by them."""
-
     def __init__(self, local: LocalNode) -> None:
         self._local = local
         self._noticed: dict[NodeId, float] = {}
-        self._tell_copies_at: dict[NodeId, float] = {}
-        #: When this node looks again whether it was removed.
-        self._look_again_at = float("-inf")
+        self._notify_copy_at: dict[NodeId, float] = {}
+        #: The earliest time for the next `SelfRemoved`.
+        self._self_removed_at = float("-inf")
 
     def judge(self, claim: Claim, sender: NodeId, now: float) -> None:
-        """Take a claim from a rumour."""
+        """Applies a gossiped claim."""
         match claim:  # the frequent ones first
             case Suspect():
                 self.suspect(claim, now)
@@ -98,13 +83,13 @@ class Claims:
             case Left(node, precedence):
                 self.left(node, precedence, now)
             case Removed(node, remaining_s):
-                self.told_removed(node, remaining_s, now)
+                self.removal_claimed(node, remaining_s, now)
 
     def merge(self, entry: SyncEntry, sender: NodeId, now: float) -> None:
-        """Take a row of another node's table.
+        """Merges a row of another node's table.
 
-        That a node is dead is not believed at once but suspected, so that it can refute: after a
-        partition each side holds the other for dead.
+        A dead node is only suspected, so that it can refute. After a network partition, each side
+        considers the other dead.
         """
         claim = entry.alive
         is_known = claim.node in self._local.table or claim.node == self._local.node
@@ -118,11 +103,11 @@ class Claims:
             self.suspect(Suspect(claim.node, claim.precedence, sender), now)
 
     def alive(self, claim: Alive, sender: NodeId, now: float) -> None:
-        """Take a node's word about itself, from that node or from another one."""
+        """Applies an Alive, sent by the node itself or gossiped by another."""
         local = self._local
         node = claim.node
         if node == local.node:
-            self._own_word(claim, now)
+            self._alive_about_self(claim, now)
             return
         member = local.table.get(node)
         if member is None and local.table.is_quarantined(node, now):
@@ -131,17 +116,17 @@ class Claims:
         if local.is_foreign(claim.cluster):
             local.count("claims_foreign")
             is_newer = member is not None and member.precedence < claim.precedence
-            if member is not None and is_newer and self._is_founded(claim):
+            if member is not None and is_newer and self._is_allowed_by_map(claim):
                 self.forget(member, is_removed=False)
             return
         if member is not None and claim.generation == member.generation:
             if claim.incarnation <= member.incarnation:
-                return  # what most claims are: heard before
-        elif not self._is_founded(claim):
+                return  # the common case: a duplicate
+        elif not self._is_allowed_by_map(claim):
             local.count("claims_unfounded")
             return
         if member is None:
-            self._welcome(claim, now)
+            self._add_member(claim, now)
             return
         replaces = self._is_registered(claim, member) or (
             sender == node and self._is_unproven(member)
@@ -149,10 +134,10 @@ class Claims:
         if self._is_other_process(member, claim) and not replaces:
             self._notice_conflict(member, claim, now)
             is_copy = claim.generation.number == member.generation.number
-            if is_copy and now >= self._tell_copies_at.get(node, now):
-                # A copied directory. It takes part unnoticed until it hears who has its id.
-                # Without the pause, two nodes that hold different claims would never stop.
-                self._tell_copies_at[node] = now + _TELL_AGAIN_S
+            if is_copy and now >= self._notify_copy_at.get(node, now):
+                # A copied data directory. Send it the owner's claim, so that it stops. The rate
+                # limit keeps two such processes from replying to each other forever.
+                self._notify_copy_at[node] = now + _NOTIFY_COPY_INTERVAL_S
                 local.send_packet(claim.endpoint, (member.claim,))
             return
         if claim.precedence <= member.precedence and not replaces:
@@ -162,13 +147,13 @@ class Claims:
         member.incarnation, member.cluster = claim.incarnation, claim.cluster
         member.metadata = claim.metadata
         local.table.set_status(member, MemberStatus.ALIVE, now)
-        local.tell(claim)
+        local.broadcast(claim)
         local.announce(member, previous)
         if not member.is_met and member.node not in local.greetings.values():
             self._greet(member, _GREETINGS_MAX, now)
 
     def suspect(self, claim: Suspect, now: float) -> None:
-        """Take an accusation; the accused has the suspicion's time to refute."""
+        """Starts or confirms a suspicion."""
         local, precedence = self._local, claim.precedence
         if claim.node == local.node:
             self._refute(precedence, now)
@@ -178,7 +163,7 @@ class Claims:
             return
         if member.suspicion is not None and precedence.incarnation == member.incarnation:
             if member.suspicion.confirm(claim.accuser):
-                local.tell(claim)
+                local.broadcast(claim)
                 self._arm(member, member.suspicion, now)
             return
         options = local.options
@@ -202,11 +187,11 @@ class Claims:
         )
         self._arm(member, member.suspicion, now)
         local.count("suspicions")
-        local.tell(claim)
+        local.broadcast(claim)
         local.announce(member, previous)
 
     def dead(self, node: NodeId, precedence: Precedence, *, accuser: NodeId, now: float) -> None:
-        """Take it that a suspicion ran out."""
+        """Marks a node dead after its suspicion timeout expired, here or on the accuser."""
         if node == self._local.node:
             self._refute(precedence, now)
             return
@@ -214,11 +199,11 @@ class Claims:
         if member is None or not member.status.is_live:
             return
         self._end(member, MemberStatus.DEAD, precedence, now)
-        self._local.tell(Dead(node, precedence, accuser))
+        self._local.broadcast(Dead(node, precedence, accuser))
         self._local.count("deaths")
 
     def left(self, node: NodeId, precedence: Precedence, now: float) -> None:
-        """Take a node's word that it goes."""
+        """Marks a node as left."""
         if node == self._local.node:
             self._refute(precedence, now)
             return
@@ -226,22 +211,22 @@ class Claims:
         if member is None or member.status is MemberStatus.LEFT:
             return
         self._end(member, MemberStatus.LEFT, precedence, now)
-        self._local.tell(Left(node, precedence))
+        self._local.broadcast(Left(node, precedence))
 
-    def told_removed(self, node: NodeId, remaining_s: float, now: float) -> None:
-        """Take another node's word that this one was removed; of others only the map says so."""
+    def removal_claimed(self, node: NodeId, remaining_s: float, now: float) -> None:
+        """Applies a gossiped Removed if it names this node. Only the map removes other nodes."""
         if node == self._local.node:
             self.removed(node, remaining_s, now)
 
     def removed(self, node: NodeId, remaining_s: float, now: float) -> None:
-        """Forget a node and refuse its id for so long."""
+        """Forgets a node and quarantines its id."""
         local = self._local
         if local.table.is_quarantined(node, now) or remaining_s <= 0:
             return
         if node == local.node:
-            # It may be false, so this node goes on until its owner ends it.
-            if now >= self._look_again_at:
-                self._look_again_at = now + _LOOK_AGAIN_S
+            # The claim may be false, so the caller decides whether to stop.
+            if now >= self._self_removed_at:
+                self._self_removed_at = now + _SELF_REMOVED_INTERVAL_S
                 local.outputs.append(SelfRemoved())
             return
         local.table.quarantine(node, now + remaining_s)
@@ -249,17 +234,17 @@ class Claims:
         if member is not None:
             local.unwanted.add(member.endpoint)
             self.forget(member, is_removed=True)
-        local.tell(Removed(node, max(1, round(remaining_s))))
+        local.broadcast(Removed(node, max(1, round(remaining_s))))
 
     def forget(self, member: Member, *, is_removed: bool) -> None:
-        """Take a member out of the table and say nothing more about it."""
+        """Deletes a member and its queued claim."""
         local = self._local
         local.table.forget(member.node)
         local.broadcasts.drop(member.node)
         local.outputs.append(MemberForgotten(member.node, is_removed))
 
     def corrections(self, messages: Iterable[Message]) -> list[Alive]:
-        """Return newer words of nodes that these messages accuse, as many as fit an answer."""
+        """Returns the claims that refute accusations in `messages`, as many as fit in a reply."""
         local, newer = self._local, list[Alive]()
         room = local.options.packet_bytes_max - local.options.packet_reserve_bytes - 64
         for claim in messages:
@@ -277,23 +262,23 @@ class Claims:
         return newer
 
     def renew(self, now: float) -> None:
-        """Say again what this node is, by its next incarnation."""
+        """Gossips this node's state with the next incarnation."""
         member = self._local.member
-        # Who was made to climb to the bound stays there: what is beyond it no node would read.
+        # Other nodes could not decode a larger number.
         member.incarnation = min(member.incarnation + 1, COUNTER_MAX - 1)
         member.changed_at = now
-        self._local.tell(member.claim)
+        self._local.broadcast(member.claim)
         self._local.announce(member, MemberStatus.ALIVE)
 
     def met(self, node: NodeId) -> None:
-        """Note that a node has answered at its endpoint."""
+        """Records that a node has replied at its endpoint."""
         member = self._local.table.get(node)
         if member is not None and not member.is_met:
             member.is_met = True
             self._local.announce(member, member.status)
 
     def _greet(self, member: Member, tries: int, now: float) -> None:
-        """Ask a node that is not in the map whether it exists, until it answers."""
+        """Pings a node that is not in the map, to verify that it exists."""
         local = self._local
         if member.is_met or not tries or local.table.get(member.node) is not member:
             return
@@ -308,15 +293,15 @@ class Claims:
         local.timers.at(now + _GREETING_S, again)
 
     def _is_in_map(self, node: NodeId) -> bool:
-        """Whether the map names a node; without a map there is nothing to ask."""
+        """Returns whether the map contains a node. Without a map, every node counts."""
         return not self._local.starts or node in self._local.starts
 
     def _is_crowded(self) -> bool:
-        """Whether so many nodes are known beside those in the map that no other is taken in."""
+        """Returns whether the limit for nodes outside the map is reached."""
         local = self._local
         return bool(local.starts) and len(local.table) >= len(local.starts) + STRANGERS_MAX
 
-    def _welcome(self, claim: Alive, now: float) -> None:
+    def _add_member(self, claim: Alive, now: float) -> None:
         local = self._local
         if self._is_crowded():
             local.count("claims_crowded")
@@ -333,7 +318,7 @@ class Claims:
         )
         member.is_met = self._is_in_map(claim.node)
         local.table.insert(member)
-        local.tell(claim)
+        local.broadcast(claim)
         local.announce(member, None)
         if not member.is_met and member.node not in local.greetings.values():
             self._greet(member, _GREETINGS_MAX, now)
@@ -370,28 +355,28 @@ class Claims:
 
     def _ask(self, member: Member, suspicion: Suspicion) -> None:
         local = self._local
-        # In the name of somebody who accuses already: that we ask confirms nothing.
+        # Name an existing accuser, so that the question does not count as a confirmation.
         claim = Suspect(member.node, member.precedence, min(suspicion.accusers))
         others = local.table.pick(
             local.options.indirect_probes,
             lambda m: m.status is MemberStatus.ALIVE and m is not local.member,
         )
         for asked in (member, *others):
-            local.send_packet(asked.endpoint, (Ping(NOBODY_WAITS, asked.node), claim))
+            local.send_packet(asked.endpoint, (Ping(UNTRACKED_SEQUENCE, asked.node), claim))
 
     def _refute(self, precedence: Precedence, now: float) -> None:
         local, member = self._local, self._local.member
         if local.is_leaving:
             return
         if precedence < member.precedence:
-            # When an earlier life is being buried, those who refused this one while the other
-            # seemed to live, at another address, will take it now.
-            is_earlier_life = precedence.generation < member.generation.number
-            if is_earlier_life and member.node not in local.broadcasts:
-                local.tell(member.claim)
+            # The previous generation is being declared dead. Nodes that rejected this one because
+            # of its new address will accept it now.
+            is_earlier_generation = precedence.generation < member.generation.number
+            if is_earlier_generation and member.node not in local.broadcasts:
+                local.broadcast(member.claim)
             return
         if precedence.generation > member.generation.number:
-            return  # a later life of this id: whoever leads it refutes
+            return  # the process with that generation must refute it
         if precedence.incarnation > member.incarnation + INCARNATION_STEP_MAX:
             return  # no node accepts that
         member.incarnation = precedence.incarnation
@@ -399,33 +384,34 @@ class Claims:
         local.count("refutations")
         self.renew(now)
 
-    def _own_word(self, claim: Alive, now: float) -> None:
+    def _alive_about_self(self, claim: Alive, now: float) -> None:
         member = self._local.member
-        is_same_life = claim.generation == member.generation
-        if is_same_life:
+        is_same_generation = claim.generation == member.generation
+        if is_same_generation:
             if claim.incarnation > member.incarnation:
-                # Said in this life and forgotten: only a defect elsewhere can do that.
+                # This process never used that incarnation, so another node is faulty.
                 self._refute(claim.precedence, now)
         elif claim.generation.number >= member.generation.number or (
             claim.endpoint != member.endpoint
         ):
             self._notice_conflict(member, claim, now)
 
-    def _is_founded(self, claim: Alive) -> bool:
-        """Whether the map allows a start: it holds that one, or the one that it follows."""
+    def _is_allowed_by_map(self, claim: Alive) -> bool:
+        """Returns whether the map has registered this generation or its predecessor."""
         known = self._local.starts.get(claim.node, 0)
         return known in (0, claim.generation.nonce, claim.metadata.follows)
 
     def _is_registered(self, claim: Alive, held: Member) -> bool:
-        """Whether the map names a start and not the one that is held, whatever they count."""
+        """Returns whether the map prefers the claimed generation to the known one."""
         known = self._local.starts.get(claim.node)
         if known == 0 and claim.generation != held.generation:
-            # An older copy that was accepted: it takes the place of the process that was there.
+            # The operator has accepted an older copy of the directory. It replaces the former
+            # process.
             return not held.status.is_live or claim.endpoint == held.endpoint
         return known == claim.generation.nonce != held.generation.nonce
 
     def _is_unproven(self, held: Member) -> bool:
-        """Whether only hearsay says that there was a life, which is over, of a node."""
+        """Returns whether a dead or left member is known only from gossip."""
         return not held.status.is_live and held.node not in self._local.starts
 
     def _is_other_process(self, member: Member, claim: Alive) -> bool:
@@ -448,10 +434,10 @@ class Claims:
         )
 
     def _remember(self, entry: SyncEntry, now: float) -> None:
-        """Keep a dead or left node that was not known, so that all tables hold the same."""
+        """Adds an unknown node that is dead or has left, so that all tables converge."""
         local, claim = self._local, entry.alive
         is_old = entry.age_s >= local.options.dead_retention_s
-        if is_old or local.is_foreign(claim.cluster) or not self._is_founded(claim):
+        if is_old or local.is_foreign(claim.cluster) or not self._is_allowed_by_map(claim):
             return
         if self._is_crowded():
             return

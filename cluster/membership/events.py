@@ -1,14 +1,10 @@
-"""What goes into the membership core and what comes out of it.
+"""The outputs of the membership core.
 
-Inputs are what happened: a packet came, an operator asked. Outputs are duties, in order; none
-needs anything to be durable first, except that the boot given to the core was made durable before
-the core was made. `SendPacket` may be lost without harm. `SendStream` goes over the reliable link
-and is dropped when there is none: the core asks again by itself.
+None of them waits for the disk. Messages may be lost: the core repeats them as needed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Union
 
 from attrs import frozen
@@ -19,101 +15,12 @@ from cluster.membership.node_metadata import NodeMetadata
 
 
 @frozen
-class PacketReceived:
-    """A packet came. `source` is where an answer reaches the sender in the same way."""
-
-    packet: Packet
-    source: Endpoint
-    is_stream: bool = False
-
-
-@frozen
-class Join:
-    """Make contact with these endpoints (seeds, CLUSTER MEET); remembered and asked again."""
-
-    endpoints: tuple[Endpoint, ...]
-
-
-@frozen
-class Leave:
-    """Tell everybody that this node goes; `LeaveFinished` comes when enough have been told."""
-
-
-@frozen
-class Remove:
-    """Take a node out for good and refuse its id for `quarantine_s` seconds (None: the option)."""
-
-    node: NodeId
-    quarantine_s: float | None = None
-
-
-@frozen
-class AdoptCluster:
-    """This node now belongs to this formed cluster, or to none; durable before."""
-
-    cluster: ClusterId | None
-
-
-@frozen
-class ChangeMetadata:
-    """This node says something else about itself from now on."""
-
-    metadata: NodeMetadata
-
-
-@frozen
-class ChangeEndpoint:
-    """Other nodes reach this node somewhere else from now on."""
-
-    endpoint: Endpoint
-
-
-@frozen
-class ScaleSuspicions:
-    """Suspected nodes get more or less time to refute; for suspicions that begin later."""
-
-    scale: float
-
-
-@frozen
-class AdvertiseEpoch:
-    """The newest epoch of the cluster map that this node holds."""
-
-    map_epoch: int
-
-
-@frozen
-class KnownStarts:
-    """The newest start of each member by the cluster map: nonces of their boots, 0 for open."""
-
-    starts: Mapping[NodeId, int]
-
-
-@frozen
-class ForceSync:
-    """Exchange tables with every live node now (`meridian-ctl force-sync`)."""
-
-
-Input = Union[
-    PacketReceived,
-    Join,
-    Leave,
-    Remove,
-    AdoptCluster,
-    ChangeMetadata,
-    ChangeEndpoint,
-    ScaleSuspicions,
-    AdvertiseEpoch,
-    KnownStarts,
-    ForceSync,
-]
-
-
-@frozen
 class MemberView:
-    """What is held about a node at one moment; `changed_at` is on the local monotonic clock.
+    """The state of a member at one moment.
 
-    `is_met`: it is in the map, or has answered at its endpoint, so it is no mere rumour.
+    Attributes:
+        changed_at: local monotonic time.
+        is_met: the node is in the cluster map or has replied at its endpoint.
     """
 
     node: NodeId
@@ -128,7 +35,6 @@ class MemberView:
 
     @property
     def precedence(self) -> Precedence:
-        """The age of what is held."""
         return Precedence(self.generation.number, self.incarnation)
 
 
@@ -150,7 +56,7 @@ class SendStream:
 
 @frozen
 class MemberChanged:
-    """A node appeared (`previous` is None), or its status, endpoint, boot or facts changed."""
+    """A node is new (`previous` is None), or its status, endpoint or metadata have changed."""
 
     member: MemberView
     previous: MemberStatus | None
@@ -158,7 +64,7 @@ class MemberChanged:
 
 @frozen
 class MemberForgotten:
-    """A node is no longer in the table: removed, of another cluster, or gone for very long."""
+    """A node was removed, has moved to another cluster, or has been dead for a long time."""
 
     node: NodeId
     is_removed: bool
@@ -166,15 +72,14 @@ class MemberForgotten:
 
 @frozen
 class SelfRemoved:
-    """The others hold that this node was removed; with a map, only a newer one proves it."""
+    """Another node claims that this one was removed. Only a newer cluster map proves it."""
 
 
 @frozen
 class IdentityConflict:
-    """Two processes claim one id: what is held, and what was claimed and refused.
+    """Two processes claim the same id: the known one, and the one that was rejected.
 
-    When `node` is this node's own id, this process is the one to stop, or to try again once the
-    other is dead; on other nodes it is an alarm.
+    If the id is this node's own, it must stop, or wait until the other process is dead.
     """
 
     node: NodeId
@@ -186,7 +91,7 @@ class IdentityConflict:
 
 @frozen
 class ForeignCluster:
-    """A member of another formed cluster spoke to us; what it said was dropped."""
+    """A packet from a member of another cluster was dropped."""
 
     node: NodeId
     endpoint: Endpoint
@@ -195,7 +100,7 @@ class ForeignCluster:
 
 @frozen
 class EpochSeen:
-    """A node knows a newer map of its cluster than we do: fetch it there."""
+    """A node has a newer cluster map, which can be fetched from it."""
 
     node: NodeId
     endpoint: Endpoint
@@ -205,14 +110,14 @@ class EpochSeen:
 
 @frozen
 class JoinFailed:
-    """Nobody answered at this endpoint; it is tried again only while this node is alone."""
+    """No node replied at this endpoint. It is tried again only while this node is alone."""
 
     endpoint: Endpoint
 
 
 @frozen
 class LeaveFinished:
-    """The leave was told often enough, or its time is over; the process may end."""
+    """The leave has been gossiped or has timed out. The process may exit."""
 
 
 Output = Union[

@@ -1,16 +1,14 @@
-"""Exchange of tables: joining, repair of what gossip missed, and meeting again after a split.
+"""Anti-entropy: two nodes compare their tables, to join and to repair what gossip missed.
 
-    asker    SyncDigest   checksums of my buckets         (a join sends none: everything differs)
-    asked    SyncStates   my rows of buckets that differ, and which of yours I want
-    asker    SyncStates   those rows
+1. A sends `SyncDigest`, with a checksum per bucket. A joining node sends no checksums.
+2. B sends `SyncStates`, with its rows of the buckets that differ.
+3. A sends `SyncStates`, with its own rows of those buckets.
 
-Two equal tables cost 200 bytes, whatever their size; memberlist sends both tables whole each time,
-which at 500 nodes is more than all the rest of the traffic. The pause between exchanges still
-grows with log2(N) above 32 nodes, as there.
+Comparing equal tables takes 200 bytes, whatever their size. Above 32 nodes, the interval grows
+with log2(N), as in memberlist.
 
-Dead nodes are asked too, one per pause: when a partition outlives the time in which rumours reach
-the dead, that is how the two halves find each other. A node that sees nobody alive asks its seeds,
-but not where a removed node was.
+A node also contacts one dead node per interval, so that the two sides of a long network partition
+find each other. A node without live peers contacts its seeds.
 """
 
 from __future__ import annotations
@@ -35,15 +33,13 @@ _ALL_BUCKETS = tuple(range(BUCKETS))
 
 
 def sync_pause_s(node_count: int, *, interval_s: float, scale_nodes: int) -> float:
-    """Return the pause between two exchanges of a node, in a cluster of so many nodes."""
+    """Returns the interval between two exchanges of one node."""
     if node_count <= scale_nodes:
         return interval_s
     return interval_s * (math.ceil(math.log2(node_count) - math.log2(scale_nodes)) + 1)
 
 
 class Exchange:
-    """The exchanges of one node."""
-
     def __init__(self, local: LocalNode, claims: Claims, now: float) -> None:
         self._local = local
         self._claims = claims
@@ -54,26 +50,25 @@ class Exchange:
         local.timers.at(now + random() * local.options.reconnect_interval_s, self._reconnect)
 
     def join(self, endpoints: tuple[Endpoint, ...], now: float) -> None:
-        """Make contact with these endpoints, and remember them for when nobody else is there."""
+        """Contacts these endpoints and keeps them as seeds."""
         for endpoint in endpoints:
             self._local.unwanted.discard(endpoint)
             if endpoint != self._local.member.endpoint:
                 self._seeds[endpoint] = None
                 self._start_join(endpoint, now)
 
-    def with_everybody(self, now: float) -> None:
-        """Begin an exchange with every live member."""
+    def with_all(self, now: float) -> None:
+        """Starts an exchange with every live member."""
         for member in self._local.table:
             if member.status.is_live and member is not self._local.member:
                 self.with_member(member, now)
 
     def with_member(self, member: Member, now: float) -> None:
-        """Begin an exchange with one member."""
         digest = SyncDigest(self._local.table.digests(now))
         self._local.send_stream(member.endpoint, digest)
 
     def digest(self, asked: SyncDigest, source: Endpoint, now: float) -> None:
-        """Answer with the rows that differ."""
+        """Replies with the rows of the buckets that differ."""
         table = self._local.table
         own = table.digests(now)
         if len(asked.digests) == len(own):
@@ -85,29 +80,29 @@ class Exchange:
         rows = SyncStates(table.entries(buckets, now), removed, buckets)
         self._local.send_stream(source, rows)
 
-    def states(self, told: SyncStates, sender: NodeId, source: Endpoint, now: float) -> None:
-        """Take rows, and send those that the other wants."""
+    def states(self, states: SyncStates, sender: NodeId, source: Endpoint, now: float) -> None:
+        """Merges the sender's rows and replies with those it asked for."""
         self._joins.pop(source, None)
         table = self._local.table
-        if told.wanted:
-            wanted = [bucket for bucket in told.wanted if bucket < BUCKETS]
+        if states.wanted:
+            wanted = [bucket for bucket in states.wanted if bucket < BUCKETS]
             rows = SyncStates(table.entries(wanted, now), table.removed(now))
             self._local.send_stream(source, rows)
-        for removed in told.removed:
-            self._claims.told_removed(removed.node, removed.remaining_s, now)
+        for removed in states.removed:
+            self._claims.removal_claimed(removed.node, removed.remaining_s, now)
         incarnation = self._local.member.incarnation
-        for entry in told.entries:
+        for entry in states.entries:
             self._claims.merge(entry, sender, now)
         if self._local.member.incarnation != incarnation:
-            # The other held this node for dead, so rumours may not reach it: after a partition
-            # this answer is the first bridge between the halves.
+            # The sender considered this node dead, so gossip may not reach it. Send the refutation
+            # directly.
             self._local.send_stream(source, self._local.member.claim)
         self._local.count("syncs")
 
     def foreign(self, messages: Sequence[Message], source: Endpoint) -> None:
-        """Give up joining a node of another cluster, and answer if it tries to join this one.
+        """Stops joining a node of another cluster, and replies if it tries to join this one.
 
-        The answer carries no table. Its header names this node's cluster, so both sides know.
+        The reply has no rows. Its header shows the sender that the clusters differ.
         """
         self._joins.pop(source, None)
         if any(isinstance(message, SyncDigest) for message in messages):
@@ -158,7 +153,7 @@ class Exchange:
             return
         self._joins[endpoint] = attempts + 1
         self._local.send_stream(endpoint, SyncDigest(()))
-        # The doubling is spread by half, so that nodes started together do not ask in step.
+        # Exponential backoff with jitter.
         pause = options.join_retry_s * 2**attempts * (0.75 + self._local.rng.random() / 2)
         self._local.timers.at(now + pause, lambda at: self._try_join(endpoint, at))
 

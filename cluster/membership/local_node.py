@@ -1,9 +1,7 @@
-"""What the parts of the membership core share: the node itself, its table, its duties.
+"""The state that `claims`, `probing`, `exchange` and `swim` share.
 
-The core is cut by subject (`claims` judge, `probing` asks, `exchange` compares tables, `swim` puts
-them together). All of them read the same table and leave outputs in the same list; that is all
-this class holds. It knows how to wrap messages into packets, filled up with rumours, and no rule
-of the protocol.
+`LocalNode` has the member table, the timers and the outputs, and builds packets. The rules of the
+protocol are in the other modules.
 """
 
 from __future__ import annotations
@@ -15,7 +13,6 @@ from msgspec.structs import replace
 
 from cluster.encoding import encode
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId
-from cluster.membership.awareness import Awareness
 from cluster.membership.broadcasts import Broadcasts, retransmit_limit
 from cluster.membership.events import MemberChanged, Output, SendPacket, SendStream
 from cluster.membership.messages import (
@@ -31,12 +28,34 @@ from cluster.membership.options import SwimOptions
 from cluster.membership.table import Member, MemberTable
 from cluster.membership.timers import Timers
 
-_COUNT_BYTES = 2  # which a packet with more than 15 messages has in addition
+_COUNT_BYTES = 2  # the array header grows by this with more than 15 messages
+
+
+class Awareness:
+    """The local health score of Lifeguard (section 3.1), from 0 (healthy) to `maximum - 1`.
+
+    It rises with each sign that this node is the slow one: a missing nack, a refuted suspicion, a
+    late timer. Probe interval and timeout are multiplied by score + 1, so a slow node does not
+    suspect healthy ones.
+    """
+
+    def __init__(self, maximum: int) -> None:
+        assert maximum >= 1, maximum
+        self._maximum = maximum
+        self._score = 0
+
+    @property
+    def score(self) -> int:
+        return self._score
+
+    def apply(self, delta: int) -> None:
+        self._score = min(max(self._score + delta, 0), self._maximum - 1)
+
+    def scale(self, duration_s: float) -> float:
+        return duration_s * (self._score + 1)
 
 
 class LocalNode:
-    """The node's own member, table, rumours, timers and outputs."""
-
     def __init__(
         self,
         node: NodeId,
@@ -68,43 +87,39 @@ class LocalNode:
         )
         self.table.insert(self.member)
         self.map_epoch = 0
-        #: The newest start of each member by the cluster map; empty without one.
+        #: The nonce of each member's registered generation; empty without a cluster map.
         self.starts: Mapping[NodeId, int] = {}
         self.is_leaving = False
-        #: Pings that ask whether a node exists, by their sequence.
+        #: The targets of pings that verify a new node, by sequence number.
         self.greetings: dict[int, NodeId] = {}
-        #: Where removed nodes were: nobody looks for them there unless told to again.
+        #: Endpoints of removed nodes. They are not used as seeds until an operator names them
+        #: again.
         self.unwanted: set[Endpoint] = set()
         self.outputs: list[Output] = []
         self.counts: dict[str, int] = {}
 
     @property
     def node(self) -> NodeId:
-        """The node's own id."""
         return self.member.node
 
     def count(self, what: str) -> None:
-        """Count something for the statistics."""
         self.counts[what] = self.counts.get(what, 0) + 1
 
     def is_foreign(self, cluster: ClusterId | None) -> bool:
-        """Whether this is the id of another formed cluster than ours."""
+        """Returns whether both clusters are formed and differ."""
         own = self.member.cluster
         return cluster is not None and own is not None and cluster != own
 
-    def tell(self, claim: Claim) -> None:
-        """Queue a rumour for gossip."""
+    def broadcast(self, claim: Claim) -> None:
+        """Queues a claim for gossip."""
         self.broadcasts.queue(claim, len(encode(claim)))
 
     def announce(self, member: Member, previous: MemberStatus | None) -> None:
-        """Tell the caller about a change of a member."""
+        """Reports a change of a member to the caller."""
         self.outputs.append(MemberChanged(member.view(self.timers.paused_s), previous))
 
     def send_packet(self, endpoint: Endpoint, messages: Sequence[Message]) -> bool:
-        """Send a datagram filled up with rumours; without anything to say nothing is sent.
-
-        Returns whether something was sent.
-        """
+        """Sends the messages with piggybacked claims; returns False if both are empty."""
         options = self.options
         packet = Packet(self.member.cluster, self.node, self.map_epoch, tuple(messages))
         size = len(encode(packet)) + _COUNT_BYTES
@@ -119,7 +134,7 @@ class LocalNode:
         return True
 
     def send_stream(self, endpoint: Endpoint, message: Message) -> None:
-        """Send one message over the reliable link."""
+        """Sends one message over the reliable link."""
         self.outputs.append(SendStream(endpoint, self._wrapped(endpoint, [message])))
 
     def _wrapped(self, endpoint: Endpoint, messages: Sequence[Message]) -> Packet:
@@ -129,7 +144,7 @@ class LocalNode:
 
 
 def _for_other_machine(message: Message) -> Message | None:
-    """Leave out loopback endpoints, which mean another node there."""
+    """Removes loopback endpoints, which would mean another node on the receiver's machine."""
     if isinstance(message, Alive) and message.endpoint.is_loopback:
         return None
     if isinstance(message, SyncStates):

@@ -1,20 +1,16 @@
-"""The membership table in SQLite: what this node holds about all nodes, for people and programs.
+"""Exports this node's view of the members to SQLite, for operators and monitoring.
 
-It is a picture and nothing is read back from it: membership is what gossip says, the map is what
-the metadata log says. So no error of SQLite matters to the node. A table that was damaged or is
-of another version is put aside and made anew.
+The node never reads the file, so SQLite errors do not affect it. A damaged file is renamed and
+rebuilt. The database uses WAL mode, so this works while the node runs:
 
-    sqlite3 DIR/cluster/membership.sqlite3 'SELECT * FROM active_nodes'
+`sqlite3 DIR/cluster/membership.sqlite3 'SELECT * FROM active_nodes'`
 
-works while the node runs: the database is in WAL mode, where readers and the one writer do not
-wait for each other. A batch of changes is one transaction. Nothing is synced for its sake
-(`synchronous=NORMAL`): a power cut may lose the last batches, never the file.
+A power failure may lose the last transactions (`synchronous=NORMAL`). The columns:
 
-`status` is the word of gossip: alive, suspected, dead, left. `last_heartbeat` is UTC on this
-node's own clock, so no other clock can age it: when the detector last heard of the node where it
-is watched from here; else the moment of writing while gossip holds it alive, and of its last
-change when not. It decides nothing but `active_nodes`. `metadata` is JSON; a `phi` of null means
-that the node is not watched from here, 1000 stands for everything above.
+* `status`: alive, suspected, dead or left, according to gossip.
+* `last_heartbeat`: UTC on this node's clock. For a node that sends no heartbeats here, it is the
+  time of writing while the node is alive, and otherwise the time of its last change of status.
+* `metadata`: JSON. `phi` is at most 1000, and null for a node that sends no heartbeats here.
 """
 
 from __future__ import annotations
@@ -67,7 +63,7 @@ _DELETE_OLD = "DELETE FROM cluster_membership WHERE last_heartbeat < ?"
 
 @frozen
 class MemberRow:
-    """One row, its columns in order."""
+    """One row. The fields are in the order of the columns."""
 
     node_id: str
     address: str
@@ -83,12 +79,12 @@ class MemberRow:
 
 @frozen
 class TableBatch:
-    """What one transaction does.
+    """The changes of one transaction.
 
     Attributes:
-        rows: new or changed.
-        removed: nodes whose rows go.
-        keep_since_ms: rows with an earlier heartbeat go too (Unix milliseconds).
+        rows: new or changed rows.
+        removed: nodes whose rows are deleted.
+        keep_since_ms: rows with an earlier heartbeat are deleted too (Unix time).
     """
 
     rows: tuple[MemberRow, ...]
@@ -97,7 +93,7 @@ class TableBatch:
 
 
 def timestamp_text(wall_ms: int) -> str:
-    """Return Unix milliseconds as the table has them."""
+    """Formats Unix milliseconds as in ISO 8601."""
     seconds, milliseconds = divmod(wall_ms, 1000)
     moment = datetime.fromtimestamp(seconds, UTC)
     return f"{moment:%Y-%m-%dT%H:%M:%S}.{milliseconds:03}Z"
@@ -106,14 +102,12 @@ def timestamp_text(wall_ms: int) -> str:
 def member_row(
     view: MemberView, *, phi: float | None, silent_s: float | None, now: float, wall_ms: int
 ) -> MemberRow:
-    """Return the row of a node.
+    """Returns the row of a member.
 
     Args:
-        view: what gossip holds about it.
-        phi: of the detector, None if it is not watched from here.
-        silent_s: how long ago it was last heard of; None if it is not watched from here.
-        now: on the local monotonic clock.
-        wall_ms: the same moment as Unix milliseconds.
+        phi, silent_s: from the failure detector; None if this node does not monitor the member.
+        now: local monotonic time.
+        wall_ms: the same moment in Unix time.
     """
     metadata = view.metadata
     if silent_s is None:
@@ -151,19 +145,19 @@ def _metadata(view: MemberView, phi: float | None) -> str:
 
 
 class MembershipTable:
-    """The writer's end of the table. Methods block; one call at a time, from whatever thread."""
+    """Writes the table. The methods block, and any one thread at a time may call them."""
 
     def __init__(self, directory: str) -> None:
-        """Name the directory; the file is opened by the first `write`."""
+        """The first `write` opens the file."""
         self.path = os.path.join(directory, FILE_NAME)
         self._connection: sqlite3.Connection | None = None
 
     def write(self, batch: TableBatch) -> None:
-        """Do a batch in one transaction.
+        """Writes a batch in one transaction.
 
         Raises:
-            sqlite3.Error: nothing of it was done; a damaged file was put aside.
-            OSError: neither.
+            sqlite3.Error: nothing was written. A damaged file was renamed.
+            OSError: nothing was written, and a damaged file could not be renamed.
         """
         try:
             connection = self._open()
@@ -173,13 +167,12 @@ class MembershipTable:
             connection.execute(_DELETE_OLD, (timestamp_text(batch.keep_since_ms),))
             connection.execute("COMMIT")
         except BaseException as failure:
-            self.close()  # which takes the transaction back
+            self.close()  # rolls the transaction back
             if isinstance(failure, sqlite3.Error) and _is_damage(failure):
                 self._put_aside()
             raise
 
     def close(self) -> None:
-        """Close the file; the next `write` opens it again."""
         connection, self._connection = self._connection, None
         if connection is not None:
             with contextlib.suppress(sqlite3.Error):
@@ -215,5 +208,5 @@ def _columns(row: MemberRow) -> tuple[str | int | float, ...]:
 
 
 def _is_damage(failure: sqlite3.Error) -> bool:
-    code = getattr(failure, "sqlite_errorcode", 0) & 0xFF  # the rest says where it was noticed
+    code = getattr(failure, "sqlite_errorcode", 0) & 0xFF  # the primary result code
     return code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)

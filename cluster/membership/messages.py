@@ -1,11 +1,8 @@
-"""What nodes say to each other about membership.
+"""The gossip messages. These structs are the wire format; see docs/protocols/gossip.md.
 
-These structs are the format of packets; see docs/protocols/gossip.md.
-
-Two kinds. *Probes* are of now and are never passed on: Ping, IndirectPing, Ack, Nack, Heartbeat.
-*Claims* are statements about a node that spread: Alive with all facts, Suspect, Dead, Left,
-Removed. A claim carries the precedence it speaks about, so it may arrive late, twice, or in any
-order. The Sync messages compare whole tables over a stream.
+Probes (Ping, IndirectPing, Ack, Nack, Heartbeat) concern only sender and receiver. Claims (Alive,
+Suspect, Dead, Left, Removed) are statements about a node and spread by gossip. They may arrive
+late, twice or out of order. The Sync messages compare whole tables over the reliable link.
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ from cluster.membership.node_metadata import NodeMetadata
 
 
 class MemberStatus(enum.IntEnum):
-    """What a node is held to be. The numbers are on the wire, the names in tables."""
+    """The numbers are on the wire, and the names are in the membership table."""
 
     ALIVE = 0
     SUSPECTED = 1
@@ -28,19 +25,19 @@ class MemberStatus(enum.IntEnum):
 
     @property
     def is_live(self) -> bool:
-        """Whether the node counts: a suspected node may still refute."""
+        """Whether the node is alive or suspected."""
         return self <= MemberStatus.SUSPECTED
 
 
 class Ping(Value, frozen=True, tag=1):
-    """Answer me with this sequence number, if you are the target."""
+    """Asks the target for an `Ack` with this sequence number."""
 
     sequence: Number
     target: NodeId
 
 
 class IndirectPing(Value, frozen=True, tag=2):
-    """Ping the target for me, and pass its answer on with my sequence number."""
+    """Asks a relay to ping the target and to forward the `Ack`."""
 
     sequence: Number
     target: NodeId
@@ -54,17 +51,17 @@ class Ack(Value, frozen=True, tag=3):
 
 
 class Nack(Value, frozen=True, tag=4):
-    """I, the relay, am well, but the target has not answered me in time."""
+    """Sent by a relay when the target has not replied in time."""
 
     sequence: Number
 
 
 class Heartbeat(Value, frozen=True, tag=12):
-    """I am running: food for the accrual detectors of those who watch me; SWIM ignores it."""
+    """Input for the receiver's phi accrual detector. SWIM ignores it."""
 
 
 class Alive(Value, frozen=True, tag=5):
-    """The node lives, here, with these facts. Made by the node itself only."""
+    """A node's address and metadata. Only the node itself creates this claim."""
 
     node: NodeId
     endpoint: Endpoint
@@ -75,7 +72,6 @@ class Alive(Value, frozen=True, tag=5):
 
     @property
     def precedence(self) -> Precedence:
-        """The age of the claim."""
         return Precedence(self.generation.number, self.incarnation)
 
 
@@ -96,27 +92,27 @@ class Dead(Value, frozen=True, tag=7):
 
 
 class Left(Value, frozen=True, tag=8):
-    """The node itself says that it goes."""
+    """The node has announced that it is shutting down."""
 
     node: NodeId
     precedence: Precedence
 
 
 class Removed(Value, frozen=True, tag=9):
-    """An operator took the node out; its id is refused for so many seconds."""
+    """An operator has removed the node. Its id is quarantined for `remaining_s`."""
 
     node: NodeId
     remaining_s: Counter
 
 
 class SyncDigest(Value, frozen=True, tag=10):
-    """Checksums of my table by bucket, the removed ids last. A join sends none: tell me all."""
+    """A checksum per bucket, then one of the removed ids. Empty asks for the whole table."""
 
     digests: tuple[Number, ...]
 
 
 class SyncEntry(Value, frozen=True):
-    """One row of a table: the last Alive known, what is held now, for how many seconds."""
+    """One row of a table: the last Alive, the current status, and the age of that status."""
 
     alive: Alive
     status: MemberStatus
@@ -136,10 +132,10 @@ Message = Union[Ping, IndirectPing, Ack, Nack, Heartbeat, Claim, SyncDigest, Syn
 
 
 class Packet(Value, frozen=True):
-    """What one datagram or one stream message holds.
+    """The content of one datagram or stream message.
 
-    `cluster` is None while the sender belongs to no formed cluster. `map_epoch` is the newest
-    epoch of the cluster map that the sender knows: told in every packet, it spreads for nothing.
+    `cluster` is None while the sender is in no cluster. `map_epoch` is the epoch of its cluster
+    map, so every packet shows the receiver whether its own map is outdated.
     """
 
     cluster: ClusterId | None

@@ -1,9 +1,8 @@
-"""Who sends heartbeats to whom: replica peers first, then neighbours on a ring.
+"""Chooses the nodes that exchange heartbeats.
 
-A SWIM pair meets only every N seconds, too seldom for an accrual detector. So each node sends
-heartbeats to a few: all nodes it shares partitions with, as they route by phi, and, up to a
-minimum, the next ones on a ring of ids, so that every node is watched by somebody. The list is
-computed from the membership alone, so sender and receiver agree without a word.
+SWIM probes a given pair only every N seconds, too rarely for an accrual detector. So each node
+sends heartbeats to the nodes with which it shares partitions, and to its successors on a ring of
+ids. Sender and receiver compute the same lists from the membership.
 """
 
 from __future__ import annotations
@@ -20,17 +19,17 @@ MONITORS_MAX = 16
 def heartbeat_targets(
     own: NodeId, members: Iterable[NodeId], replica_peers: Collection[NodeId] = ()
 ) -> tuple[NodeId, ...]:
-    """Return whom `own` sends heartbeats to: at most 16 members, at least 9 if there are."""
+    """Returns the nodes to which `own` sends heartbeats: 9 to 16, or all in a small cluster."""
     return _chosen(own, sorted(set(members) - {own}), replica_peers, is_forward=True)
 
 
 def heartbeat_sources(
     own: NodeId, members: Iterable[NodeId], replica_peers: Collection[NodeId] = ()
 ) -> tuple[NodeId, ...]:
-    """Return whose heartbeats `own` expects: the other end of everybody's targets.
+    """Returns the nodes from which `own` may expect heartbeats.
 
-    Without replica peers exact. With them a neighbour may have filled its list with peers of its
-    own, so a source counts as expected only from its first heartbeat on.
+    A neighbour may have filled its list with its own replica peers. So the caller should monitor a
+    source only after its first heartbeat.
     """
     return _chosen(own, sorted(set(members) - {own}), replica_peers, is_forward=False)
 
@@ -43,7 +42,7 @@ def _chosen(
     ring = others[place:] + others[:place]
     if not is_forward:
         ring.reverse()
-    # Peers in ring order too: when there are too many, different nodes choose different ones.
+    # In ring order, so that different nodes choose different peers if there are too many.
     chosen = [node for node in ring if node in replica_peers and node in known][:MONITORS_MAX]
     taken = set(chosen)
     for node in ring:

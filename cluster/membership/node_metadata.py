@@ -1,8 +1,7 @@
-"""Facts: what a node says about itself and everybody should know.
+"""The metadata that a node gossips about itself.
 
-Facts travel with the claim that the node is alive and change only by a new incarnation of it, so
-two nodes that hold the same precedence hold the same facts. They are small on purpose: a claim
-with facts must fit many times into a datagram of 1400 bytes.
+It is part of the Alive claim and changes only with the incarnation. It must stay small, because
+many claims share a datagram of 1400 bytes.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ WEIGHT_MAX = 1000.0
 
 
 class Role(enum.Flag):
-    """What a node does besides gossip, which all do. The numbers are on the wire."""
+    """The tasks of a node. The numbers are on the wire."""
 
     NONE = 0
     COORDINATOR = 1
@@ -39,18 +38,15 @@ _Version = Annotated[int, Meta(ge=0, le=255)]
 
 
 class NodeMetadata(Value, frozen=True):
-    """Where a node stands, how much it can take, and what it speaks.
+    """A node's location, capacity and versions.
 
     Attributes:
-        datacenter, rack, machine: names of failure domains, widest first, at most 64 characters;
-            a machine name is meant within its rack, a rack within its datacenter.
-        capacity_weight: 0.001 to 1000; 1.0 is an ordinary node.
-        roles: what it does.
-        client_port: where Redis clients are served; 0 when they are not.
-        software_version: version of the program, for people.
-        protocol_min, protocol_max: peer protocol versions it speaks, both included.
-        follows: the start (nonce of its boot) that the cluster map held for it before this one;
-            0 for none.
+        datacenter, rack, machine: nested failure domains. A name is unique only within its parent.
+        capacity_weight: 1.0 for an ordinary node.
+        client_port: 0 if the node serves no clients.
+        software_version: for display only.
+        protocol_min, protocol_max: the supported versions of the peer protocol, inclusive.
+        follows: the nonce of the generation that the cluster map had registered before; 0 if none.
     """
 
     datacenter: Name = "dc1"

@@ -1,8 +1,6 @@
-"""Options of SWIM: every interval, bound and multiplier by name; memberlist's LAN profile.
+"""The options of SWIM.
 
-The profile is for one datacenter or a few that are near each other: round trips well below the
-probe timeout. Relations that must hold are checked by `validate`, so that a wrong profile is
-refused at start and not noticed as false deaths.
+The defaults are memberlist's LAN profile. They need round trips well below the probe timeout.
 """
 
 from __future__ import annotations
@@ -18,31 +16,31 @@ class SwimOptions:
 
     Attributes:
         probe_interval_s: one node is probed per interval.
-        probe_timeout_s: after this long without an acknowledgement others are asked to probe.
-        nack_share: part of the probe timeout after which a relay says that it heard nothing.
-        indirect_probes: how many others are asked.
-        gossip_interval_s: pause between rounds of gossip while there is something to tell.
+        probe_timeout_s: time without an ack after which indirect probes start.
+        nack_share: fraction of the probe timeout after which a relay sends a nack.
+        indirect_probes: number of relays.
+        gossip_interval_s: time between rounds of gossip while claims are queued.
         gossip_nodes: receivers per round.
-        gossip_to_dead_s: how long a dead node still hears gossip, so that it can refute.
-        retransmit_multiplier: a rumour is sent this many times ceil(log10(N + 1)).
-        suspicion_multiplier: least suspicion timeout in probe intervals, times log10(N).
-        suspicion_max_multiplier: greatest suspicion timeout, in least ones.
+        gossip_to_dead_s: how long a dead node still receives gossip, so that it can refute.
+        retransmit_multiplier: a claim is sent this many times ceil(log10(N + 1)).
+        suspicion_multiplier: minimum suspicion timeout in probe intervals, times log10(N).
+        suspicion_max_multiplier: maximum suspicion timeout as a multiple of the minimum.
         suspicion_scale: factor for both timeouts; an operator can change it at run time.
-        awareness_max: local health runs from 0 (well) to this, excluded.
-        sync_interval_s: pause between exchanges of whole tables, up to `sync_scale_nodes` nodes.
-        sync_scale_nodes: above it the pause grows with log2(N).
-        reconnect_interval_s: pause between attempts to reach dead nodes, and seeds while alone.
-        join_retry_s: first pause before an unanswered join is tried again; doubled each time.
-        join_attempts_max: attempts per endpoint before a join is reported as failed.
-        leave_timeout_s: the leave is over after this long even if not told often enough.
-        dead_retention_s: how long dead and left nodes are remembered.
-        quarantine_s: how long a removed id is refused, when the remover does not say.
-        pause_s: a timer later than this means that this process stood still; see `swim`.
-        packet_bytes_max: bound of a datagram.
-        packet_reserve_bytes: part of it that is left to the transport (authentication tag).
-        notice_interval_s: the same conflict is reported once per interval.
-        foreign_interval_s: the same for a node of another cluster.
-        relays_max: probes for others that are open at once; further ones are dropped.
+        awareness_max: exclusive upper bound of the local health score.
+        sync_interval_s: time between table exchanges.
+        sync_scale_nodes: with more nodes, that interval grows with log2(N).
+        reconnect_interval_s: time between attempts to reach dead nodes or seeds.
+        join_retry_s: delay before the first retry of a join; it doubles each time.
+        join_attempts_max: attempts per endpoint before a join fails.
+        leave_timeout_s: longest time to gossip a leave.
+        dead_retention_s: how long dead and left nodes stay in the table.
+        quarantine_s: default for how long a removed id is rejected.
+        pause_s: a timer that is this late means that the process was paused; see `timers`.
+        packet_bytes_max: size limit of a datagram.
+        packet_reserve_bytes: the part of it that the transport needs for authentication.
+        notice_interval_s: an id conflict is reported once per interval.
+        foreign_interval_s: a node of another cluster is reported once per interval.
+        relays_max: limit for indirect probes that this node relays at once.
     """
 
     probe_interval_s: float = 1.0
@@ -73,11 +71,7 @@ class SwimOptions:
     relays_max: int = 1000
 
     def validate(self) -> None:
-        """Check every bound and relation.
-
-        Raises:
-            OptionError: with the name of the first option that does not fit.
-        """
+        """Raises `OptionError` for the first invalid option."""
         room = self.packet_bytes_max - self.packet_reserve_bytes
         timeout = self.probe_timeout_s
         for name, is_right, allowed in (

@@ -1,21 +1,20 @@
-"""Phi accrual failure detector: how surprising is it that nothing was heard for so long?
+"""The phi accrual failure detector (Hayashibara, Defago, Yared and Katayama, SRDS 2004).
 
-Hayashibara, Defago, Yared, Katayama, "The phi accrual failure detector" (SRDS 2004). The times
-between heartbeats are taken as normally distributed; phi is -log10 of the probability that a
-heartbeat is still on its way after the time that has passed:
+It assumes normally distributed intervals between heartbeats. Phi is -log10 of the probability that
+a heartbeat arrives even later than the elapsed time t:
 
-    phi = -log10(1 - F(t)),   1 - F(t) = erfc(z / sqrt 2) / 2,   z = (t - mean - pause) / deviation
+phi = -log10(erfc(z / sqrt 2) / 2), where z = (t - mean - acceptable pause) / deviation
 
-Phi 1 is wrong once in 10 times, phi 8 once in 10^8. It steers routing and never
-removes a node: that is what SWIM and operators are for.
+A suspicion at phi 1 is wrong once in 10 times, at phi 8 once in 10^8. Phi affects routing, but
+never removes a node.
 
-* 1 - F(t) computed as a difference is 0 from 8.3 deviations on; `erfc` keeps its digits up to 38.
-  Where it is 0 too, phi is infinite, which is as dead as can be.
-* The deviation is at least 100 ms: on a quiet network it would go to zero, and a pause of a few
-  milliseconds would be a sensation. The acceptable pause is added to the mean for the same reason.
-* Intervals are whole microseconds, so that the running sums are exact and never drift.
-* After a pause of this process (it was stopped, it collected garbage) heartbeats lie unread in the
-  sockets. For a while nobody is held dead, and the interval across the pause is not learnt from.
+* `erfc` is precise up to 38 deviations; 1 - F(t) would round to 0 at 8.3. Beyond that, phi is
+  infinite.
+* The deviation has a minimum. Otherwise a delay of milliseconds would look like a failure on a
+  quiet network.
+* Intervals are whole microseconds, so the running sums are exact.
+* After a pause of this process, heartbeats are still unread in the sockets. So for a while no peer
+  is reported dead, and the interval across the pause is not sampled.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ _LN_10 = math.log(10.0)
 
 
 class Level(enum.Enum):
-    """What a phi means. The values are the words of the membership table."""
+    """A peer's state according to phi. The values appear in the membership table."""
 
     ALIVE = "alive"
     SUSPECTED = "suspected"
@@ -46,15 +45,15 @@ class PhiOptions:
     """Options of the detector.
 
     Attributes:
-        heartbeat_interval_s: what is expected before anything was measured.
-        window: how many intervals are remembered per peer.
-        deviation_min_s: least standard deviation.
-        acceptable_pause_s: silence that is normal now and then (collections, slow disks).
-        threshold_suspected, threshold_dead: phi from which a peer is suspected, dead.
-        interval_max_s: a greater interval is an outage and not learnt from.
-        local_pause_s: a gap between two looks greater than this is a pause of this process. At
-            least two heartbeat intervals.
-        local_pause_guard_s: for so long after it nobody is held dead.
+        heartbeat_interval_s: the expected interval until there are samples.
+        window: number of samples per peer.
+        deviation_min_s: minimum standard deviation.
+        acceptable_pause_s: added to the mean, to tolerate garbage collection and slow disks.
+        threshold_suspected, threshold_dead: the lowest phi of these levels.
+        interval_max_s: a longer interval is an outage and is not sampled.
+        local_pause_s: a longer gap between two calls means that this process was paused. At least
+            two heartbeat intervals.
+        local_pause_guard_s: no peer is reported dead for this long after such a pause.
     """
 
     heartbeat_interval_s: float = 1.0
@@ -69,17 +68,17 @@ class PhiOptions:
 
 
 def phi_of(elapsed_s: float, mean_s: float, deviation_s: float) -> float:
-    """Return phi after `elapsed_s` without a heartbeat; 0 to infinity, never falling with time."""
+    """Returns phi after `elapsed_s` without a heartbeat. It grows from 0 to infinity."""
     z = (elapsed_s - mean_s) / deviation_s
     if z < 0:
-        # Near 0 the probability is near 1: the logarithm of what is missing keeps the digits.
+        # The probability is near 1, where `log1p` is more precise.
         return -math.log1p(-0.5 * math.erfc(-z / _SQRT_2)) / _LN_10
     later = 0.5 * math.erfc(z / _SQRT_2)
     return -math.log10(later) if later > 0.0 else math.inf
 
 
 class _Peer:
-    """Heartbeats of one peer: the last one, and the intervals in a window with exact sums."""
+    """The time of a peer's last heartbeat, and a window of its intervals."""
 
     def __init__(self, options: PhiOptions, now: float) -> None:
         self._options = options
@@ -87,15 +86,15 @@ class _Peer:
         self._sum = 0
         self._sum_of_squares = 0
         self.last = now
-        # Before anything is measured: the expected interval, give or take a quarter.
+        # Start with the expected interval and a deviation of a quarter of it.
         expected = options.heartbeat_interval_s
         self._add(round(expected * 0.75 * _MICROSECONDS))
         self._add(round(expected * 1.25 * _MICROSECONDS))
 
-    def heartbeat(self, now: float, *, is_learnt: bool) -> None:
+    def heartbeat(self, now: float, *, is_sampled: bool) -> None:
         elapsed = now - self.last
         self.last = max(now, self.last)
-        if is_learnt and 0.0 <= elapsed <= self._options.interval_max_s:
+        if is_sampled and 0.0 <= elapsed <= self._options.interval_max_s:
             self._add(round(elapsed * _MICROSECONDS))
 
     def mean_s(self) -> float:
@@ -123,7 +122,7 @@ class _Peer:
 
 
 class PhiDetector:
-    """Phi of the peers whose heartbeats this node gets. `now` is local monotonic time."""
+    """Computes phi for the monitored peers. `now` is local monotonic time."""
 
     def __init__(self, options: PhiOptions) -> None:
         assert options.deviation_min_s > 0, options
@@ -135,27 +134,26 @@ class PhiDetector:
         self._resumed_at = -math.inf
 
     def watch(self, node: NodeId, now: float) -> None:
-        """Expect heartbeats from a peer; its time runs from now."""
+        """Starts monitoring a peer, as if a heartbeat had just arrived."""
         self.look(now)
         self._peers.setdefault(node, _Peer(self._options, now))
 
     def unwatch(self, node: NodeId) -> None:
-        """Expect nothing from a peer any more."""
         self._peers.pop(node, None)
 
     def watched(self) -> tuple[NodeId, ...]:
-        """Return the peers by id."""
+        """Returns the monitored peers, sorted."""
         return tuple(sorted(self._peers))
 
     def heartbeat(self, node: NodeId, now: float) -> None:
-        """Take a heartbeat; one of a peer that is not watched is nothing."""
+        """Records a heartbeat if the peer is monitored."""
         self.look(now)
         peer = self._peers.get(node)
         if peer is not None:
-            peer.heartbeat(now, is_learnt=peer.last >= self._resumed_at)
+            peer.heartbeat(now, is_sampled=peer.last >= self._resumed_at)
 
     def look(self, now: float) -> None:
-        """Note that this process runs; call it at least every half `local_pause_s`."""
+        """Detects pauses of this process. Call it at least twice per `local_pause_s`."""
         options = self._options
         if self._looked_at is not None and now - self._looked_at > options.local_pause_s:
             self._resumed_at = now
@@ -163,12 +161,12 @@ class PhiDetector:
         self._looked_at = now if self._looked_at is None else max(now, self._looked_at)
 
     def phi(self, node: NodeId, now: float) -> float:
-        """Return phi of a watched peer; 0.0 for one that is not watched."""
+        """Returns 0.0 for a peer that is not monitored."""
         peer = self._peers.get(node)
         return 0.0 if peer is None else peer.phi(now)
 
     def level(self, node: NodeId, now: float) -> Level:
-        """Return what a peer is held to be; nobody is dead right after a local pause."""
+        """Returns a peer's level, which is never `DEAD` right after a local pause."""
         self.look(now)
         phi = self.phi(node, now)
         if phi < self._options.threshold_suspected:

@@ -1,16 +1,13 @@
-"""Probes: one member per interval is asked whether it lives (SWIM, section 3.1; Lifeguard, 3.1).
+"""Probes one member per interval (SWIM, section 3.1; Lifeguard, section 3.1).
 
-A probe runs through three moments of one interval, all stretched by local health:
+1. The node pings the target. A suspected target also gets the Suspect, so that it can refute in
+   its reply (Lifeguard's buddy system).
+2. After the probe timeout, the node asks three relays to ping the target. It also pings over the
+   reliable link, in case the network drops only datagrams.
+3. Without any ack by the end of the interval, it suspects the target.
 
-1. Ping to the target. If the target is suspected, the Suspect goes along (Lifeguard's buddy
-   system), so that it hears of it with certainty and refutes in its answer.
-2. After the probe timeout without an answer: three others are asked to ping it for us, and a Ping
-   goes over the reliable link, for networks that lose datagrams only.
-3. At the end of the interval without an answer from anywhere: the target is suspected. If relays
-   that should have complained (Nack) did not, the fault is probably ours, and local health falls.
-
-Whoever relays a probe answers with a Nack when it heard nothing after 80 % of the timeout, so that
-the Nack is there before the interval of the asker ends.
+A relay sends a Nack after 80 % of the timeout. Missing nacks suggest that the fault is local. They
+raise the health score, which stretches interval and timeout.
 """
 
 from __future__ import annotations
@@ -58,16 +55,16 @@ class Prober:
         self._sequence = local.rng.getrandbits(SEQUENCE_BITS)
         self._probes: dict[int, _Probe] = {}
         self._relays: dict[int, _Relay] = {}
-        # Nodes that started together should not probe in step.
+        # Jitter, for nodes that start together.
         first = now + local.rng.random() * local.options.probe_interval_s
         local.timers.at(first, self._begin)
 
     def ping(
         self, ping: Ping, source: Endpoint, *, newer: Sequence[Alive], is_stream: bool
     ) -> None:
-        """Answer a ping in the way it came, unless meant for a node that was here before.
+        """Replies on the same transport, unless the ping is for a former node at this address.
 
-        A datagram also takes along what the asker should know, `newer`.
+        A datagram also carries the claims in `newer`.
         """
         local = self._local
         if ping.target != local.node:
@@ -78,7 +75,7 @@ class Prober:
             local.send_packet(source, (Ack(ping.sequence), *newer))
 
     def indirect_ping(self, asked: IndirectPing, source: Endpoint, now: float) -> None:
-        """Ping the target for somebody else."""
+        """Pings the target on behalf of another node."""
         local, options = self._local, self._local.options
         if len(self._relays) >= options.relays_max:
             local.count("relays_refused")
@@ -87,7 +84,7 @@ class Prober:
         self._relays[sequence] = _Relay(source, asked.sequence, asked.target)
         local.send_packet(asked.endpoint, (Ping(sequence, asked.target),))
 
-        def complain(_now: float) -> None:
+        def send_nack(_now: float) -> None:
             relay = self._relays.get(sequence)
             if relay is not None:
                 local.send_packet(relay.asker, (Nack(relay.sequence),))
@@ -95,16 +92,12 @@ class Prober:
         def end(_now: float) -> None:
             self._relays.pop(sequence, None)
 
-        local.timers.at(now + options.probe_timeout_s * options.nack_share, complain)
-        # A late answer is still worth passing on: the asker waits by its own, longer clock.
+        local.timers.at(now + options.probe_timeout_s * options.nack_share, send_nack)
+        # Forward even a late ack: the requester waits for a whole interval.
         local.timers.at(now + options.probe_interval_s, end)
 
     def ack(self, ack: Ack, sender: NodeId) -> None:
-        """Take an answer: to an own probe, or to one that is relayed.
-
-        An own probe may be answered by a relay. Two numbers that are the same by chance cannot
-        meet, since both kinds are counted by one counter.
-        """
+        """Handles the ack of an own or a relayed probe. Both kinds share one sequence counter."""
         greeted = self._local.greetings.get(ack.sequence)
         if greeted is not None:
             if greeted == sender:
@@ -120,7 +113,7 @@ class Prober:
             self._local.awareness.apply(-1)
 
     def nack(self, nack: Nack) -> None:
-        """Take the complaint of a relay: it is well, so we probably are too."""
+        """Counts a nack, which shows that this node can still reach the relay."""
         probe = self._probes.get(nack.sequence)
         if probe is not None and probe.nacks < probe.nacks_expected:
             probe.nacks += 1
@@ -170,7 +163,7 @@ class Prober:
             return
         local = self._local
         missed = probe.nacks_expected - probe.nacks
-        # Without relays there is nobody to compare with: count the failure itself.
+        # Without relays, the failed probe itself counts against local health.
         local.awareness.apply(missed if probe.nacks_expected else 1)
         local.count("probes_failed")
         target = local.table.get(probe.target)

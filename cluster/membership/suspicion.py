@@ -1,11 +1,10 @@
-"""The time a suspected node has to refute, which shrinks as others confirm (Lifeguard, 3.2).
+"""Suspicion timeouts, which shrink as other nodes confirm (Lifeguard, section 3.2).
 
-A single accuser may be the one with the bad connection, so it waits long; with `confirmations`
-independent accusers the timeout is down to its minimum:
+A single accuser may itself have a bad connection, so the timeout starts at its maximum:
 
-    timeout = max - (max - min) * log(accusers beyond the first + 1) / log(confirmations + 1)
+timeout = max - (max - min) * log(accusers) / log(confirmations + 1)
 
-In a cluster too small to give that many confirmations the timeout is the minimum at once.
+A cluster that is too small for that many confirmations always uses the minimum.
 """
 
 from __future__ import annotations
@@ -18,21 +17,21 @@ from cluster.identity import NodeId
 def suspicion_bounds_s(
     node_count: int, probe_interval_s: float, *, multiplier: int, max_multiplier: int
 ) -> tuple[float, float]:
-    """Return the least and the greatest suspicion timeout in a cluster of so many live nodes."""
+    """Returns the minimum and maximum suspicion timeout for this number of live nodes."""
     scale = max(1.0, math.log10(max(1, node_count)))
     least = multiplier * scale * probe_interval_s
     return least, least * max_multiplier
 
 
 def confirmations_wanted(node_count: int, multiplier: int) -> int:
-    """Return how many accusers beyond the first bring the timeout down to its minimum."""
+    """Returns the number of confirmations that reduce the timeout to its minimum."""
     wanted = multiplier - 2
     # The suspect and the first accuser cannot confirm.
     return wanted if node_count - 2 >= wanted else 0
 
 
 class Suspicion:
-    """One suspicion: who accuses, since when, until when."""
+    """The accusers of one node, and the resulting timeout."""
 
     def __init__(
         self, accuser: NodeId, now: float, *, confirmations: int, min_s: float, max_s: float
@@ -47,18 +46,17 @@ class Suspicion:
 
     @property
     def accusers(self) -> frozenset[NodeId]:
-        """Everybody who accused, the first included."""
         return frozenset(self._accusers)
 
     def confirm(self, accuser: NodeId) -> bool:
-        """Count one more accuser; True when it is new and shortens the timeout."""
+        """Adds an accuser; returns whether that shortens the timeout."""
         if accuser in self._accusers or len(self._accusers) > self._confirmations:
             return False
         self._accusers.add(accuser)
         return True
 
     def deadline(self) -> float:
-        """Return when the suspect is to be held dead."""
+        """Returns when the suspect is declared dead."""
         if self._confirmations == 0:
             return self._began + self._min_s
         share = math.log(len(self._accusers)) / math.log(self._confirmations + 1)

@@ -1,18 +1,14 @@
-"""Membership of a cluster: SWIM with Lifeguard, as one pure state machine.
+"""Cluster membership: SWIM with Lifeguard, as a state machine without I/O.
 
-What it promises: every node has a table of all nodes; a node that stops is dead in all tables
-within a bounded time; a node that answers is not, though packets are lost and many nodes are slow;
-traffic per node does not grow with the cluster. What it does not promise: that two tables are
-equal at the same moment. Who owns data is therefore decided elsewhere, in a replicated log.
+Every node has a table of all nodes. A stopped node becomes dead in all tables within a bounded
+time, and traffic per node does not grow with the cluster. The tables are only eventually
+consistent, so the ownership of data is decided in the metadata log.
 
-Papers: Das, Gupta, Motivala, "SWIM" (DSN 2002); Dadgar, Phillips, Currey, "Lifeguard" (DSN-W
-2018). Figures: memberlist's LAN profile (`options`). Beyond them: boots and precedences instead of
-plain incarnations, cluster ids, quarantine of removed ids, exchange by checksums, a clock that
-stands still with the process (`timers`). Bytes and rules in prose: docs/protocols/gossip.md.
+The caller passes packets to `receive`, calls `on_deadline` at `deadline`, and acts on the outputs
+from `take`.
 
-It is a machine like the other cores: `handle` an input, `on_deadline` when `deadline` is reached,
-`take` the outputs. It reads no clock and draws no number but from what it was given, so a seed
-replays bit for bit.
+See Das, Gupta and Motivala, "SWIM" (DSN 2002); Dadgar, Phillips and Currey, "Lifeguard" (DSN-W
+2018); and docs/protocols/gossip.md for the additions.
 """
 
 from __future__ import annotations
@@ -25,23 +21,11 @@ from attrs import evolve, frozen
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.membership.claims import Claims
 from cluster.membership.events import (
-    AdoptCluster,
-    AdvertiseEpoch,
-    ChangeEndpoint,
-    ChangeMetadata,
     EpochSeen,
-    ForceSync,
     ForeignCluster,
-    Input,
-    Join,
-    KnownStarts,
-    Leave,
     LeaveFinished,
     MemberView,
     Output,
-    PacketReceived,
-    Remove,
-    ScaleSuspicions,
 )
 from cluster.membership.exchange import Exchange
 from cluster.membership.local_node import LocalNode
@@ -55,6 +39,7 @@ from cluster.membership.messages import (
     MemberStatus,
     Message,
     Nack,
+    Packet,
     Ping,
     Removed,
     Suspect,
@@ -69,14 +54,14 @@ from cluster.membership.table import Member
 
 @frozen
 class SwimStatistics:
-    """Figures of one node; `counts` are by event since the start.
+    """Statistics of one node.
 
     Attributes:
-        members: nodes by status.
-        awareness: local health, 0 is well.
-        rumours: claims that are still passed on.
-        paused_s: how long this process stood still altogether.
-        counts: probes, probes_failed, suspicions, deaths, refutations, syncs, ...
+        members: number of nodes by status.
+        awareness: the local health score; 0 is healthy.
+        rumours: number of claims queued for gossip.
+        paused_s: total duration of the pauses of this process.
+        counts: events since the start, such as probes, suspicions and refutations.
     """
 
     members: dict[MemberStatus, int]
@@ -87,8 +72,6 @@ class SwimStatistics:
 
 
 class Swim:
-    """The membership core of one node."""
-
     def __init__(
         self,
         node: NodeId,
@@ -102,10 +85,14 @@ class Swim:
         now: float,
         incarnation: int = 0,
     ) -> None:
-        """Begin a life; `boot` is durable already. `incarnation`: more than was said in it before.
+        """Starts with a table that contains only this node.
+
+        Args:
+            generation: must already be durable.
+            incarnation: must be higher than any that this generation has used.
 
         Raises:
-            OptionError: the options do not fit together.
+            OptionError: the options are invalid.
         """
         options.validate()
         self._local = local = LocalNode(
@@ -124,73 +111,108 @@ class Swim:
         self._exchange = Exchange(local, self._claims, now)
         self._is_gossip_due = False
         self._foreign_noticed: dict[Endpoint, float] = {}
-        local.tell(local.member.claim)
+        local.broadcast(local.member.claim)
         self._arm_gossip(now)
 
-    def handle(self, event: Input, now: float) -> None:
-        """Take an input."""
-        core_now = self._advance(now)
-        match event:
-            case PacketReceived():
-                self._receive(event, core_now)
-            case Join(endpoints):
-                self._exchange.join(endpoints, core_now)
-            case Leave():
-                self._leave(core_now)
-            case Remove(node, quarantine_s):
-                options = self._local.options
-                seconds = options.quarantine_s if quarantine_s is None else quarantine_s
-                self._claims.removed(node, seconds, core_now)
-            case AdoptCluster(cluster):
-                self._adopt(cluster, core_now)
-            case ChangeMetadata(metadata):
-                self._local.member.metadata = metadata
-                self._claims.renew(core_now)
-            case ChangeEndpoint(endpoint):
-                self._local.member.endpoint = endpoint
-                self._claims.renew(core_now)
-            case ScaleSuspicions(scale):
-                self._local.options = evolve(self._local.options, suspicion_scale=scale)
-            case AdvertiseEpoch(map_epoch):
-                self._local.map_epoch = max(map_epoch, self._local.map_epoch)
-            case KnownStarts(starts):
-                self._know_starts(starts, core_now)
-            case ForceSync():
-                self._exchange.with_everybody(core_now)
-        self._arm_gossip(core_now)
+    def receive(
+        self, packet: Packet, source: Endpoint, now: float, *, is_stream: bool = False
+    ) -> None:
+        """Processes a packet. Replies go to `source`."""
+        now = self._advance(now)
+        self._receive(packet, source, now, is_stream=is_stream)
+        self._arm_gossip(now)
+
+    def join(self, endpoints: tuple[Endpoint, ...], now: float) -> None:
+        """Contacts these endpoints, and again whenever this node has no live peers."""
+        self._exchange.join(endpoints, self._advance(now))
+
+    def leave(self, now: float) -> None:
+        """Announces that this node shuts down. `LeaveFinished` follows."""
+        now = self._advance(now)
+        self._leave(now)
+        self._arm_gossip(now)
+
+    def remove(self, node: NodeId, now: float, quarantine_s: float | None = None) -> None:
+        """Forgets a node and rejects its id for a while, by default as the options say."""
+        now = self._advance(now)
+        if quarantine_s is None:
+            quarantine_s = self._local.options.quarantine_s
+        self._claims.removed(node, quarantine_s, now)
+        self._arm_gossip(now)
+
+    def set_cluster(self, cluster: ClusterId | None, now: float) -> None:
+        """Changes this node's cluster. The change must already be durable."""
+        local = self._local
+        if local.member.cluster == cluster:
+            return
+        local.member.cluster = cluster
+        local.map_epoch = 0  # epochs of different clusters are not comparable
+        for member in list(local.table):
+            if local.is_foreign(member.cluster):
+                self._claims.forget(member, is_removed=False)
+        self._renew(now)
+
+    def set_metadata(self, metadata: NodeMetadata, now: float) -> None:
+        self._local.member.metadata = metadata
+        self._renew(now)
+
+    def set_endpoint(self, endpoint: Endpoint, now: float) -> None:
+        self._local.member.endpoint = endpoint
+        self._renew(now)
+
+    def set_starts(self, starts: Mapping[NodeId, int], now: float) -> None:
+        """Sets the nonces of the generations that the cluster map has registered; 0 allows any.
+
+        Starts an exchange with each member that is known here with another generation.
+        """
+        local, now = self._local, self._advance(now)
+        local.starts = starts
+        for node, start in starts.items():
+            member = None if node == local.node else local.table.get(node)
+            if member is not None and start not in (0, member.generation.nonce):
+                self._exchange.with_member(member, now)
+
+    def scale_suspicions(self, scale: float) -> None:
+        """Sets the factor for the timeouts of future suspicions."""
+        self._local.options = evolve(self._local.options, suspicion_scale=scale)
+
+    def advertise_epoch(self, map_epoch: int) -> None:
+        """Raises the epoch of the cluster map that this node's packets carry."""
+        self._local.map_epoch = max(map_epoch, self._local.map_epoch)
+
+    def force_sync(self, now: float) -> None:
+        """Exchanges tables with every live member."""
+        self._exchange.with_all(self._advance(now))
 
     def deadline(self) -> float | None:
-        """Return when `on_deadline` wants to be called."""
+        """Returns when to call `on_deadline`."""
         return self._local.timers.deadline()
 
     def on_deadline(self, now: float) -> None:
-        """Do what is due."""
         core_now = self._advance(now)
         self._local.timers.run_due(core_now)
         self._arm_gossip(core_now)
 
     def take(self) -> list[Output]:
-        """Return the outputs since the last call, in order."""
+        """Returns the outputs since the last call, in order."""
         outputs, self._local.outputs = self._local.outputs, []
         return outputs
 
     def members(self) -> list[MemberView]:
-        """Return everything that is held about everybody, by id; this node too."""
+        """Returns all members, including this node, sorted by id."""
         paused_s = self._local.timers.paused_s
         return sorted((m.view(paused_s) for m in self._local.table), key=lambda view: view.node)
 
     def member(self, node: NodeId) -> MemberView | None:
-        """Return what is held about one node."""
         found = self._local.table.get(node)
         return None if found is None else found.view(self._local.timers.paused_s)
 
     def start_of(self, node: NodeId) -> int | None:
-        """Return the nonce of the boot that is held for a node; None for an unknown one."""
+        """Returns the nonce of a member's generation; None for an unknown node."""
         member = self._local.table.get(node)
         return None if member is None else member.generation.nonce
 
     def statistics(self) -> SwimStatistics:
-        """Return the figures of this moment."""
         local = self._local
         members = dict.fromkeys(MemberStatus, 0)
         for member in local.table:
@@ -204,7 +226,6 @@ class Swim:
         )
 
     def check_invariants(self) -> None:
-        """Assert what always holds."""
         local = self._local
         local.table.check_invariants()
         local.broadcasts.check_invariants()
@@ -219,67 +240,72 @@ class Swim:
             self._local.awareness.apply(1)
         return core_now
 
-    def _receive(self, event: PacketReceived, now: float) -> None:
-        local, packet = self._local, event.packet
+    def _renew(self, now: float) -> None:
+        now = self._advance(now)
+        self._claims.renew(now)
+        self._arm_gossip(now)
+
+    def _receive(self, packet: Packet, source: Endpoint, now: float, *, is_stream: bool) -> None:
+        local = self._local
         if local.is_foreign(packet.cluster):
             assert packet.cluster is not None
-            self._exchange.foreign(packet.messages, event.source)
-            self._notice_foreign(packet.sender, event.source, packet.cluster, now)
+            self._exchange.foreign(packet.messages, source)
+            self._notice_foreign(packet.sender, source, packet.cluster, now)
             return
         if packet.sender == local.node:
-            local.count("packets_own")  # a clone, or an address that leads back to us
+            local.count("packets_own")  # from a clone, or from this node itself
             return
-        # Is not answered by another verdict: two nodes would do so without end.
+        # Never reply to a verdict with a verdict: two nodes could do so forever.
         is_verdict = all(isinstance(message, Removed | Dead) for message in packet.messages)
         if local.table.is_quarantined(packet.sender, now):
             local.count("packets_quarantined")
             if not is_verdict:
                 verdicts = [r for r in local.table.removed(now) if r.node == packet.sender]
-                local.send_packet(event.source, verdicts)
+                local.send_packet(source, verdicts)
             return
         if packet.map_epoch > local.map_epoch:
-            seen = EpochSeen(packet.sender, event.source, packet.map_epoch, packet.cluster)
+            seen = EpochSeen(packet.sender, source, packet.map_epoch, packet.cluster)
             local.outputs.append(seen)
         held = local.table.get(packet.sender)
         if held is not None and held.status is MemberStatus.DEAD and not is_verdict:
-            # It speaks, so it is not dead; but only its own next incarnation says so to all.
+            # The sender is alive, but only it can refute its death.
             verdict = Dead(held.node, held.precedence, local.node)
-            local.send_packet(event.source, (verdict,))
+            local.send_packet(source, (verdict,))
         for message in packet.messages:
-            self._dispatch(message, event, now)
-        # Pings last, since the answer, the first one, refutes and corrects what came along.
+            self._dispatch(message, packet.sender, source, now)
+        # Pings come last, so that the first ack can refute accusations in the same packet.
         pings = [message for message in packet.messages if isinstance(message, Ping)]
         newer = self._claims.corrections(packet.messages) if pings else []
         for ping in pings:
-            self._prober.ping(ping, event.source, newer=newer, is_stream=event.is_stream)
+            self._prober.ping(ping, source, newer=newer, is_stream=is_stream)
             newer = []
 
-    def _dispatch(self, message: Message, event: PacketReceived, now: float) -> None:
+    def _dispatch(self, message: Message, sender: NodeId, source: Endpoint, now: float) -> None:
         match message:
-            case Suspect() | Alive():  # far more of them than of all others
-                self._claims.judge(message, event.packet.sender, now)
+            case Suspect() | Alive():  # the most frequent
+                self._claims.judge(message, sender, now)
             case Ack():
-                self._prober.ack(message, event.packet.sender)
+                self._prober.ack(message, sender)
             case IndirectPing():
-                self._prober.indirect_ping(message, event.source, now)
+                self._prober.indirect_ping(message, source, now)
             case Nack():
                 self._prober.nack(message)
             case SyncDigest():
-                self._exchange.digest(message, event.source, now)
+                self._exchange.digest(message, source, now)
             case SyncStates():
-                self._exchange.states(message, event.packet.sender, event.source, now)
+                self._exchange.states(message, sender, source, now)
             case Ping():
-                pass  # answered when all else has been judged
+                pass  # answered after all other messages
             case Heartbeat():
-                pass  # `cluster.control.heartbeats` takes it
+                pass  # for the phi accrual detector
             case _:
-                self._claims.judge(message, event.packet.sender, now)
+                self._claims.judge(message, sender, now)
 
     def _arm_gossip(self, now: float) -> None:
         local = self._local
         if not self._is_gossip_due and len(local.broadcasts):
             self._is_gossip_due = True
-            # A random part of the interval keeps the rounds of different nodes apart.
+            # Jitter keeps the rounds of different nodes apart.
             local.timers.at(
                 now + local.rng.random() * local.options.gossip_interval_s, self._gossip
             )
@@ -306,7 +332,7 @@ class Swim:
         if local.is_leaving:
             return
         local.is_leaving = True
-        local.tell(Left(local.node, local.member.precedence))
+        local.broadcast(Left(local.node, local.member.precedence))
         ends = now + local.options.leave_timeout_s
 
         def finish(at: float) -> None:
@@ -317,30 +343,6 @@ class Swim:
 
         local.timers.at(now + local.options.gossip_interval_s, finish)
 
-    def _adopt(self, cluster: ClusterId | None, now: float) -> None:
-        local = self._local
-        if local.member.cluster == cluster:
-            return
-        local.member.cluster = cluster
-        local.map_epoch = 0  # epochs of different clusters do not compare
-        for member in list(local.table):
-            if local.is_foreign(member.cluster):
-                self._claims.forget(member, is_removed=False)
-        self._claims.renew(now)
-
-    def _know_starts(self, starts: Mapping[NodeId, int], now: float) -> None:
-        """Ask members for their rows whose start in the map is not the one that is held here."""
-        local = self._local
-        local.starts = starts
-        for node, start in starts.items():
-            member = local.table.get(node)
-            if (
-                member is not None
-                and start not in (0, member.generation.nonce)
-                and node != local.node
-            ):
-                self._exchange.with_member(member, now)
-
     def _notice_foreign(
         self, sender: NodeId, source: Endpoint, cluster: ClusterId, now: float
     ) -> None:
@@ -348,7 +350,7 @@ class Swim:
         local.count("packets_foreign")
         noticed = self._foreign_noticed.get(source)
         if noticed is None or now - noticed >= local.options.foreign_interval_s:
-            # Addresses come from other nodes: what is remembered of them is bounded.
+            # Other nodes choose the addresses, so the dict needs a limit.
             if len(self._foreign_noticed) >= 64:
                 self._foreign_noticed.clear()
             self._foreign_noticed[source] = now

@@ -1,13 +1,11 @@
-"""The members a node knows, in the orders in which they are needed.
+"""The member table, which includes the local node.
 
-Three views are kept in step: by id; the order in which members are probed (SWIM, section 4.3: a
-shuffled ring, new members put in at a random place, shuffled again at each turn, so that the time
-until a failed member is probed is bounded); and checksums by bucket, with which two nodes find out
-where their tables differ without sending them. A bucket is chosen by the first byte of the id,
-which is random. For the checksum a suspected member counts as alive: suspicions are short-lived
-and travel as rumours, and would make equal tables look different.
+Members are probed in a random order that is reshuffled after each pass. This bounds the time until
+a failed member is probed (SWIM, section 4.3).
 
-The node itself is a member of its own table, and always alive in it.
+For table exchanges, the first byte of its id assigns each member to a bucket with a checksum. A
+suspected member counts as alive there, because short-lived suspicions would make equal tables look
+different.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ BUCKETS = 32
 
 @define(eq=False)
 class Member:
-    """What is held about one node. `changed_at` is in core time."""
+    """One row of the table. `changed_at` is in core time (see `timers`)."""
 
     node: NodeId
     endpoint: Endpoint
@@ -40,17 +38,16 @@ class Member:
     status: MemberStatus
     changed_at: float
     suspicion: Suspicion | None = None
-    #: Whether it has answered at its endpoint; a node with a map asks those that are not in it.
+    #: The node is in the cluster map or has replied at its endpoint.
     is_met: bool = True
 
     @property
     def precedence(self) -> Precedence:
-        """The age of what is held."""
         return Precedence(self.generation.number, self.incarnation)
 
     @property
     def claim(self) -> Alive:
-        """What the node last said about itself."""
+        """The node's newest Alive."""
         return Alive(
             self.node,
             self.endpoint,
@@ -61,7 +58,7 @@ class Member:
         )
 
     def view(self, paused_s: float) -> MemberView:
-        """Return a frozen copy on the caller's clock."""
+        """Returns an immutable copy, with times on the caller's clock."""
         return MemberView(
             self.node,
             self.endpoint,
@@ -75,22 +72,18 @@ class Member:
         )
 
     def digest(self) -> int:
-        """Return a checksum of everything that must agree between tables."""
+        """Returns a checksum of the fields on which all tables must agree."""
         status = MemberStatus.ALIVE if self.status.is_live else self.status
         key = f"{self.node}/{status:d}/{self.generation.number}/{self.incarnation}"
         return row_hash(key)
 
 
 def row_hash(text: str) -> int:
-    """Return 32 bits of BLAKE2b.
-
-    Not a CRC: that is linear, so two rows that differ in the same way would cancel each other.
-    """
+    """Returns 32 bits of BLAKE2b. With a CRC, equal changes of two rows could cancel out."""
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=4).digest(), "big")
 
 
 def bucket_of(node: NodeId) -> int:
-    """Return the bucket of an id."""
     return int(node[:2], 16) % BUCKETS
 
 
@@ -120,11 +113,10 @@ class MemberTable:
         return self._live_count
 
     def get(self, node: NodeId) -> Member | None:
-        """Return the member of that id."""
         return self._members.get(node)
 
     def insert(self, member: Member) -> None:
-        """Add a member at a random place of the probe order."""
+        """Adds a member at a random position of the probe order."""
         assert member.node not in self._members, member.node
         self._members[member.node] = member
         self._live_count += member.status.is_live
@@ -133,13 +125,11 @@ class MemberTable:
         self._ring[place], self._ring[-1] = self._ring[-1], self._ring[place]
 
     def forget(self, node: NodeId) -> None:
-        """Take a member out."""
         member = self._members.pop(node)
         self._live_count -= member.status.is_live
         self._ring.remove(member)
 
     def set_status(self, member: Member, status: MemberStatus, now: float) -> None:
-        """Change what a member is held to be."""
         assert self._members.get(member.node) is member, member.node
         self._live_count += status.is_live - member.status.is_live
         member.status = status
@@ -148,7 +138,7 @@ class MemberTable:
             member.suspicion = None
 
     def next_to_probe(self, own: NodeId) -> Member | None:
-        """Return the next live member in the probe order, None when there is nobody else."""
+        """Returns the next live member in the probe order; None if this node is alone."""
         for _ in range(len(self._ring) + 1):
             if self._next >= len(self._ring):
                 self._rng.shuffle(self._ring)
@@ -160,10 +150,9 @@ class MemberTable:
         return None
 
     def pick(self, count: int, wanted: Callable[[Member], bool]) -> list[Member]:
-        """Return up to `count` different random members for which `wanted` holds.
+        """Returns up to `count` distinct random members for which `wanted` is true.
 
-        Tries a few times per member wanted, as it is called with nearly all members eligible, and
-        looks at all only when that was not enough.
+        Usually most members qualify, so it samples first and scans the table only if necessary.
         """
         size = len(self._ring)
         found: dict[NodeId, Member] = {}
@@ -178,11 +167,11 @@ class MemberTable:
         return [*found.values(), *self._rng.sample(rest, missing)]
 
     def quarantine(self, node: NodeId, until: float) -> None:
-        """Refuse an id until then; a longer quarantine stays."""
+        """Rejects an id until at least this time."""
         self._removed[node] = max(until, self._removed.get(node, until))
 
     def is_quarantined(self, node: NodeId, now: float) -> bool:
-        """Whether the id is refused; a quarantine that is over is forgotten here."""
+        """Returns whether the id is rejected, and deletes an expired quarantine."""
         until = self._removed.get(node)
         if until is None:
             return False
@@ -223,7 +212,6 @@ class MemberTable:
         ]
 
     def check_invariants(self) -> None:
-        """Assert that the views agree."""
         assert len(self._ring) == len(self._members)
         assert {member.node for member in self._ring} == self._members.keys()
         assert self._live_count == sum(m.status.is_live for m in self._members.values())

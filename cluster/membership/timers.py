@@ -1,14 +1,11 @@
-"""Timers of a pure core: a heap of actions, and a clock that stands still while the process does.
+"""The timers of the membership core, on a clock that excludes pauses of the process.
 
-Nothing is ever cancelled. An action looks at the state when it fires and does nothing when it is
-out of date; that is simpler than handles, and an idle entry costs some bytes until its time.
+Timers cannot be cancelled. An action checks whether it is still needed when it fires.
 
-**Pauses.** A process that was stopped (SIGSTOP, a paused virtual machine, a long collection) wakes
-up with all its timers overdue and the answers it waited for unread in the sockets. It must not
-take its own absence for the silence of others. So when the earliest timer is overdue by more than
-`pause_s`, the overdue time is taken out of the core's own time: every timer moves by it, and the
-core goes on where it stopped. `at` and the actions speak core time; `deadline` and `advance`
-translate. Core time never goes back.
+After a pause (SIGSTOP, a suspended virtual machine), all timers are overdue and the replies are
+still unread in the sockets. The node must not suspect its peers for that. So if the earliest timer
+is more than `pause_s` late, the delay is subtracted from the clock. The result is *core time*,
+which never decreases. `at` and the actions use core time; `deadline` and `advance` convert.
 """
 
 from __future__ import annotations
@@ -38,7 +35,10 @@ class Timers:
         return self._paused_s
 
     def at(self, when: float, action: Action) -> None:
-        """Call `action(core time)` at `when` or soon after; equal times in order of asking."""
+        """Schedules `action(core time)`.
+
+        Actions with equal times run in the order of scheduling.
+        """
         self._count += 1
         heapq.heappush(self._heap, (when, self._count, action))
 
@@ -47,16 +47,16 @@ class Timers:
         return self._heap[0][0] + self._paused_s if self._heap else None
 
     def advance(self, now: float) -> tuple[float, bool]:
-        """Return core time for the caller's `now`, and whether a pause was taken out of it."""
+        """Converts `now` to core time; also returns whether a pause was detected."""
         core = now - self._paused_s
         deadline = self.deadline()
         if deadline is not None and now >= deadline:
-            # (when + paused) - paused may be a rounding below when: who wakes us at our own
-            # deadline would be sent away for ever.
+            # Rounding can make (when + paused) - paused less than when. The timer would then never
+            # fire at its own deadline.
             core = max(core, self._heap[0][0])
         is_pause = bool(self._heap) and core - self._heap[0][0] > self._pause_s
         if is_pause:
-            # Not before the last reading: an action may have been asked for in the past.
+            # An action may have been scheduled in the past, but core time must not go back.
             resumed = max(self._heap[0][0], self._now)
             self._paused_s += core - resumed
             core = resumed
@@ -64,7 +64,7 @@ class Timers:
         return self._now, is_pause
 
     def run_due(self, core_now: float) -> None:
-        """Call what is due, earliest first."""
+        """Runs the actions that are due, earliest first."""
         heap = self._heap
         while heap and heap[0][0] <= core_now:
             _, _, action = heapq.heappop(heap)

@@ -64,10 +64,7 @@ from cluster.raft import (
 )
 from cluster.raft.messages import (
     AppendRequest,
-    ForwardedProposal,
     Message,
-    ReadReply,
-    ReadRequest,
     SnapshotRequest,
     VoteRequest,
 )
@@ -213,8 +210,6 @@ class MetadataGroup:
         """Return what this group refuses beside what its core does."""
         if inner.source != source:
             return "addressee"
-        if isinstance(inner, ForwardedProposal | ReadRequest | ReadReply):
-            return "kind"  # proposals have messages of their own, and nothing is read
         if isinstance(inner, AppendRequest):
             if inner.previous_index < INITIAL_INDEX:
                 return "index"  # no log begins with an entry that follows nothing

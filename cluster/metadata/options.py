@@ -17,7 +17,6 @@ def metadata_raft_options() -> RaftOptions:
     return RaftOptions(
         election_timeout_s=1.5,
         heartbeat_interval_s=0.5,
-        is_forwarding=False,
         inflight_bytes_max=4 << 20,
         uncommitted_bytes_max=16 << 20,
         snapshot_timeout_s=10.0,

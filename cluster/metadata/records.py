@@ -29,7 +29,7 @@ from cluster.identity import ClusterId
 from cluster.journal.records import Record, RecordKind
 from cluster.metadata.commands import is_readable
 from cluster.metadata.values import ClusterMap
-from cluster.raft import Entry, HardState, MemoryStableLog, Snapshot
+from cluster.raft import Entry, HardState, Snapshot, StableLog
 from cluster.raft.admission import flaw_of_entries
 
 #: Clusters that this node has left and whose last vote it remembers.
@@ -85,9 +85,9 @@ class DurableGroup:
     hard_state: HardState = HardState()
     entries: tuple[Entry, ...] = ()
 
-    def stable_log(self) -> MemoryStableLog:
+    def stable_log(self) -> StableLog:
         """Return the log as the core of Raft reads it."""
-        log = MemoryStableLog(self.snapshot)
+        log = StableLog(self.snapshot)
         log.append(self.entries)
         return log
 
@@ -187,7 +187,7 @@ class RecordFold:
         start = start or RecoveredMetadata()
         self._map = start.map
         self._group = start.group
-        self._log = start.group.stable_log() if start.group else MemoryStableLog(Snapshot())
+        self._log = start.group.stable_log() if start.group else StableLog(Snapshot())
         self._past = dict(start.past_votes)
 
     def add(self, record: Record) -> None:
@@ -203,7 +203,7 @@ class RecordFold:
                 saved = _checked(record, SavedSnapshot)
                 group = self._begin(saved.cluster)
                 self._group = attrs.evolve(group, snapshot=saved.snapshot, map=saved.map)
-                self._log = MemoryStableLog(saved.snapshot)
+                self._log = StableLog(saved.snapshot)
             case RecordKind.RAFT_ENTRIES:
                 self._add_entries(record)
             case RecordKind.RAFT_HARD_STATE:
@@ -241,7 +241,7 @@ class RecordFold:
                 state = group.hard_state
                 self._remember(group.cluster, HardState(state.term, state.vote))
             self._group = group = DurableGroup(cluster)
-            self._log = MemoryStableLog(Snapshot())
+            self._log = StableLog(Snapshot())
         return group
 
     def _remember(self, cluster: ClusterId, state: HardState) -> None:

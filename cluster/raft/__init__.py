@@ -15,26 +15,23 @@ from cluster.raft.events import (
     ChangeMembership,
     Event,
     Propose,
-    Read,
     Saved,
     SnapshotReported,
     TransferLeadership,
     Transition,
     Unreachable,
-    Wake,
 )
 from cluster.raft.messages import Message
 from cluster.raft.options import RaftOptions
 from cluster.raft.ready import (
     Accepted,
     Leadership,
-    ReadState,
     Ready,
     Refusal,
     Refused,
     Role,
 )
-from cluster.raft.stable_log import MemoryStableLog, StableLog
+from cluster.raft.stable_log import StableLog
 
 __all__ = [
     "Accepted",
@@ -47,15 +44,12 @@ __all__ = [
     "Event",
     "HardState",
     "Leadership",
-    "MemoryStableLog",
     "Message",
     "NodeId",
     "Propose",
     "RaftGroup",
     "RaftOptions",
     "RaftStatus",
-    "Read",
-    "ReadState",
     "Ready",
     "Refusal",
     "Refused",
@@ -67,5 +61,4 @@ __all__ = [
     "TransferLeadership",
     "Transition",
     "Unreachable",
-    "Wake",
 ]

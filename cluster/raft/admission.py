@@ -19,12 +19,9 @@ from cluster.raft.entries import Entry
 from cluster.raft.messages import (
     AppendReply,
     AppendRequest,
-    ForwardedProposal,
     Heartbeat,
     HeartbeatReply,
     Message,
-    ReadReply,
-    ReadRequest,
     SnapshotRequest,
     TimeoutNow,
     VoteReply,
@@ -42,8 +39,6 @@ def flaw_of(state: GroupState, message: Message) -> str:
     """Returns why a message is invalid, as a label for a counter; empty if it is valid."""
     if message.target != state.node or message.source == state.node:
         return "addressee"
-    if isinstance(message, ForwardedProposal | ReadRequest | ReadReply):
-        return "" if message.source in state.configuration.members() else "member"
     # A new member with an empty log accepts any term.
     if state.term and message.term > state.term + TERM_STEP_MAX:
         return "term"
@@ -71,8 +66,6 @@ def _flaw_of_answer(state: GroupState, message: AppendReply | HeartbeatReply) ->
     """Checks that a reply refers to entries that this leader has."""
     if state.role is not Role.LEADER or message.term != state.term:
         return ""
-    if message.round > state.reads.round:
-        return "round"
     if isinstance(message, AppendReply) and message.index > state.log.last_index:
         return "index"
     return ""

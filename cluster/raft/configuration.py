@@ -34,7 +34,7 @@ class Configuration(Value, frozen=True):
         is_demoted = self.learners_next <= self.outgoing - self.voters
         is_plain = not (self.learners_next or self.is_auto_leave)
         if not (is_apart and is_demoted and (self.voters if self.is_joint else is_plain)):
-            raise ValueError(f"members that do not fit together: {self}")
+            raise ValueError(f"invalid configuration: {self}")
 
     @classmethod
     def of(cls, *voters: NodeId, learners: tuple[NodeId, ...] = ()) -> Configuration:

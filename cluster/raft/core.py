@@ -18,7 +18,7 @@ from typing import cast
 import attrs
 
 from cluster.identity import NodeId
-from cluster.raft import election, events, following, heartbeats, leading, messages
+from cluster.raft import election, events, following, leading, messages
 from cluster.raft.admission import flaw_of
 from cluster.raft.configuration import Configuration
 from cluster.raft.entries import HardState
@@ -26,7 +26,6 @@ from cluster.raft.log import RaftLog
 from cluster.raft.membership_change import ConfigurationHistory
 from cluster.raft.options import RaftOptions
 from cluster.raft.progress import ProgressState
-from cluster.raft.read_index import PendingRead
 from cluster.raft.ready import Leadership, Ready, Refusal, Role
 from cluster.raft.stable_log import StableLog
 from cluster.raft.state import GroupState
@@ -58,7 +57,6 @@ class RaftStatus:
     saved_index: int
     commit: int
     applied: int
-    is_hibernating: bool
     progress: tuple[ProgressStatus, ...]
 
 
@@ -102,9 +100,6 @@ class RaftGroup:
         state = GroupState(node, options, random, log, history, now)
         state.term, state.vote, state.saved = hard_state.term, hard_state.vote, hard_state
         state.restart_election_timer()
-        if options.is_lease_reads:
-            # The lease of the leader from before the restart may still be valid.
-            state.lease_until = now + options.election_timeout_s
         self._state = state
         self._number = 0
         self._saves: list[tuple[int, HardState]] = []
@@ -116,7 +111,8 @@ class RaftGroup:
         """Processes a message; returns why it was dropped, or an empty string."""
         flaw = flaw_of(self._state, message)
         if not flaw:
-            self._handle(message, now)
+            self._advance(now)
+            _receive(self._state, message)
         return flaw
 
     def handle(self, event: events.Event, now: float) -> None:
@@ -124,29 +120,18 @@ class RaftGroup:
         if type(event) in _MESSAGES:
             self.receive(cast(messages.Message, event), now)
         else:
-            self._handle(event, now)
+            self._advance(now)
+            _LOCAL[type(event)](self, event)
 
-    def _handle(self, event: events.Event, now: float) -> None:
-        state = self._state
-        assert now >= state.now, (now, state.now)
-        state.now = now
-        kind = type(event)
-        was_hibernating = state.is_hibernating
-        if was_hibernating and state.role is Role.LEADER and kind not in _QUIET:
-            heartbeats.wake(state)
-        if kind in _TERM_MESSAGES:
-            _receive(state, cast(messages.TermMessage, event))
-        else:
-            _LOCAL[kind](self, event)
-        if was_hibernating and state.is_hibernating and kind not in _QUIET_FOR_FOLLOWERS:
-            state.is_hibernating = False
-            state.restart_election_timer()
+    def _advance(self, now: float) -> None:
+        assert now >= self._state.now, (now, self._state.now)
+        self._state.now = now
 
     def deadline(self) -> float | None:
         """Returns when to call `on_deadline`, or None if no timer is running."""
         state = self._state
         is_leader = state.role is Role.LEADER
-        if state.is_hibernating or not (is_leader or state.may_campaign):
+        if not (is_leader or state.may_campaign):
             return None
         if is_leader and not state.others():
             return None
@@ -161,15 +146,15 @@ class RaftGroup:
         if deadline is None or now < deadline:
             return
         if state.role is Role.LEADER:
-            heartbeats.beat(state)
+            leading.beat(state)
         else:
             election.campaign(state)
 
     def take(self) -> Sequence[Ready]:
         """Returns the pending work: one `Ready` or none."""
         state = self._state
-        if state.role is Role.LEADER and (state.is_broadcast_wanted or state.reads.waiting):
-            heartbeats.flush(state)
+        if state.role is Role.LEADER and (state.is_broadcast_wanted):
+            leading.flush(state)
         number = self._number + 1
         snapshot, entries = state.log.take_unsaved(number)
         committed = state.log.take_committed(state.options.apply_bytes_max)
@@ -191,7 +176,6 @@ class RaftGroup:
             committed=committed,
             accepted=tuple(state.accepted),
             refused=tuple(state.refused),
-            reads=tuple(state.confirmed),
             leadership=leadership,
         )
         for gathered in (
@@ -199,7 +183,6 @@ class RaftGroup:
             state.messages_after_save,
             state.accepted,
             state.refused,
-            state.confirmed,
         ):
             gathered.clear()
         return (ready,)
@@ -242,7 +225,6 @@ class RaftGroup:
             saved_index=log.saved_index,
             commit=log.commit,
             applied=log.applied,
-            is_hibernating=state.is_hibernating,
             progress=tuple(
                 ProgressStatus(
                     node=node,
@@ -265,13 +247,8 @@ class RaftGroup:
         if self._state.role is Role.LEADER:
             leading.propose(self._state, event)
         else:
-            following.forward_proposal(self._state, event)
-
-    def _read(self, event: events.Read) -> None:
-        if self._state.role is Role.LEADER:
-            heartbeats.read(self._state, PendingRead(event.token))
-        else:
-            following.forward_read(self._state, event.token)
+            state = self._state
+            state.refuse(event.token, Refusal.NOT_LEADER if state.leader else Refusal.NO_LEADER)
 
     def _change(self, event: events.ChangeMembership) -> None:
         if self._state.role is Role.LEADER:
@@ -314,20 +291,6 @@ class RaftGroup:
     def _snapshot_reported(self, event: events.SnapshotReported) -> None:
         leading.take_snapshot_report(self._state, event)
 
-    def _wake(self, event: events.Wake) -> None:
-        """Nothing to do but what any event does to a group that hibernates."""
-
-    def _forwarded(self, event: messages.ForwardedProposal) -> None:
-        if self._state.role is Role.LEADER:
-            leading.take_forwarded(self._state, event)
-
-    def _read_request(self, event: messages.ReadRequest) -> None:
-        if self._state.role is Role.LEADER:
-            heartbeats.take_read_request(self._state, event)
-
-    def _read_reply(self, event: messages.ReadReply) -> None:
-        following.take_read_reply(self._state, event)
-
     # Building a `Ready`
 
     def _take_hard_state(self, number: int, *, is_saving: bool) -> HardState | None:
@@ -353,16 +316,10 @@ class RaftGroup:
 
 
 def _has_news(state: GroupState) -> bool:
-    return bool(
-        state.messages
-        or state.messages_after_save
-        or state.accepted
-        or state.refused
-        or state.confirmed
-    )
+    return bool(state.messages or state.messages_after_save or state.accepted or state.refused)
 
 
-def _receive(state: GroupState, message: messages.TermMessage) -> None:
+def _receive(state: GroupState, message: messages.Message) -> None:
     """Compares terms (5.1), then dispatches a message of the current term."""
     if message.term > state.term and _is_disruptive(state, message):
         return
@@ -377,21 +334,21 @@ def _receive(state: GroupState, message: messages.TermMessage) -> None:
     _RECEIVERS[type(message)](state, message)
 
 
-def _is_disruptive(state: GroupState, message: messages.TermMessage) -> bool:
+def _is_disruptive(state: GroupState, message: messages.Message) -> bool:
     """Returns whether this vote request would disrupt a healthy leader (6)."""
     if not isinstance(message, messages.VoteRequest) or message.is_transfer:
         return False
     return state.options.is_check_quorum and state.has_heard_leader()
 
 
-def _is_hypothetical(message: messages.TermMessage) -> bool:
+def _is_hypothetical(message: messages.Message) -> bool:
     """Returns whether the message names a future term: a pre-vote request or its grant."""
     if isinstance(message, messages.VoteRequest):
         return message.is_pre
     return isinstance(message, messages.VoteReply) and message.is_pre and message.is_granted
 
 
-def _answer_old_term(state: GroupState, message: messages.TermMessage) -> None:
+def _answer_old_term(state: GroupState, message: messages.Message) -> None:
     """Sends the current term to a stale leader or candidate (5.1)."""
     if isinstance(message, messages.VoteRequest):
         state.send(
@@ -406,27 +363,12 @@ def _answer_old_term(state: GroupState, message: messages.TermMessage) -> None:
     elif isinstance(message, _FROM_LEADER):
         # Otherwise a node that raised its term while isolated would ignore its leader forever.
         state.send(
-            messages.HeartbeatReply(
-                source=state.node, target=message.source, term=state.term, round=0
-            )
+            messages.HeartbeatReply(source=state.node, target=message.source, term=state.term)
         )
-
-
-def _take_append_reply(state: GroupState, message: messages.AppendReply) -> None:
-    leading.take_append_reply(state, message)
-    if state.role is Role.LEADER:
-        heartbeats.confirm_rounds(state)
-
-
-def _take_heartbeat_reply(state: GroupState, message: messages.HeartbeatReply) -> None:
-    heartbeats.take_heartbeat_reply(state, message)
-    heartbeats.confirm_rounds(state)
 
 
 _FROM_LEADER = (messages.AppendRequest, messages.Heartbeat, messages.SnapshotRequest)
 _FOR_LEADER = (messages.AppendReply, messages.HeartbeatReply)
-_QUIET = frozenset({events.Saved, events.Applied})
-_QUIET_FOR_FOLLOWERS = _QUIET | {messages.Heartbeat}
 
 # Each function takes the class that is its key. The type checker cannot express this.
 _RECEIVERS = cast(
@@ -435,24 +377,18 @@ _RECEIVERS = cast(
         messages.VoteRequest: election.answer_vote_request,
         messages.VoteReply: election.take_vote_reply,
         messages.AppendRequest: following.take_append,
-        messages.AppendReply: _take_append_reply,
+        messages.AppendReply: leading.take_append_reply,
         messages.Heartbeat: following.take_heartbeat,
-        messages.HeartbeatReply: _take_heartbeat_reply,
+        messages.HeartbeatReply: leading.take_heartbeat_reply,
         messages.SnapshotRequest: following.take_snapshot,
         messages.TimeoutNow: election.take_timeout_now,
     },
 )
-_TERM_MESSAGES = frozenset(_RECEIVERS)
-_MESSAGES = _TERM_MESSAGES | {
-    messages.ForwardedProposal,
-    messages.ReadRequest,
-    messages.ReadReply,
-}
+_MESSAGES = frozenset(_RECEIVERS)
 _LOCAL = cast(
     "dict[type, Callable[[RaftGroup, object], None]]",
     {
         events.Propose: RaftGroup._propose,
-        events.Read: RaftGroup._read,
         events.ChangeMembership: RaftGroup._change,
         events.TransferLeadership: RaftGroup._transfer,
         events.Campaign: RaftGroup._campaign,
@@ -460,9 +396,5 @@ _LOCAL = cast(
         events.Applied: RaftGroup._applied,
         events.Unreachable: RaftGroup._unreachable,
         events.SnapshotReported: RaftGroup._snapshot_reported,
-        events.Wake: RaftGroup._wake,
-        messages.ForwardedProposal: RaftGroup._forwarded,
-        messages.ReadRequest: RaftGroup._read_request,
-        messages.ReadReply: RaftGroup._read_reply,
     },
 )

@@ -20,9 +20,6 @@ def campaign(state: GroupState, *, is_transfer: bool = False) -> None:
     if not state.may_campaign:
         state.restart_election_timer()
         return
-    is_alone = state.configuration.members() == [state.node]
-    if state.options.is_lease_reads and state.has_heard_leader() and not (is_transfer or is_alone):
-        return  # the leader's lease is still valid
     if state.options.is_pre_vote and not is_transfer:
         state.become_pre_candidate()
         _ask(state, state.term + 1, is_pre=True, is_transfer=False)

@@ -37,7 +37,9 @@ class Entry(Value, frozen=True):
 
     def __post_init__(self) -> None:
         if (self.configuration is None) == (self.kind is EntryKind.CONFIGURATION):
-            raise ValueError(f"entry {self.index}: kind {self.kind:d} and its configuration")
+            raise ValueError(
+                f"entry {self.index}: kind {self.kind:d} does not match its configuration"
+            )
 
     @property
     def size_bytes(self) -> int:

@@ -22,13 +22,6 @@ class Propose:
     data: bytes
 
 
-@attrs.frozen
-class Read:
-    """Ask from which applied index on this node's state answers a linearizable read."""
-
-    token: int
-
-
 class Transition(enum.Enum):
     """Whether a membership change uses joint consensus."""
 
@@ -96,15 +89,9 @@ class SnapshotReported:
     is_delivered: bool
 
 
-@attrs.frozen
-class Wake:
-    """Leave hibernation: someone noticed that the leader, or a follower, may be gone."""
-
-
 Event = Union[
     Message,
     Propose,
-    Read,
     ChangeMembership,
     TransferLeadership,
     Campaign,
@@ -112,5 +99,4 @@ Event = Union[
     Applied,
     Unreachable,
     SnapshotReported,
-    Wake,
 ]

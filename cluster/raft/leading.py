@@ -8,14 +8,19 @@ from __future__ import annotations
 
 from cluster.errors import MembershipChangeError
 from cluster.identity import NodeId
+from cluster.raft import quorum
 from cluster.raft.configuration import Configuration
 from cluster.raft.entries import Entry, EntryKind
 from cluster.raft.events import ChangeMembership, Propose, SnapshotReported
 from cluster.raft.membership_change import leave_joint, next_configuration
-from cluster.raft.messages import AppendReply, ForwardedProposal, TimeoutNow
+from cluster.raft.messages import (
+    AppendReply,
+    HeartbeatReply,
+    TimeoutNow,
+)
 from cluster.raft.progress import ProgressState
 from cluster.raft.ready import Accepted, Refusal
-from cluster.raft.replication import send_append, send_pending
+from cluster.raft.replication import resume, send_append, send_heartbeat, send_pending
 from cluster.raft.state import GroupState
 
 
@@ -38,7 +43,6 @@ def append(
     state.log.append((entry,))
     state.uncommitted_bytes += entry.size_bytes
     state.is_broadcast_wanted = True
-    state.active_at = state.now
     if configuration is not None:
         state.history.append(index, configuration)
         state.configure_progress()
@@ -55,10 +59,44 @@ def propose(state: GroupState, request: Propose) -> None:
     state.accepted.append(Accepted(request.token, index, state.term))
 
 
-def take_forwarded(state: GroupState, message: ForwardedProposal) -> None:
-    """Append a command of another node's user; refused ones are lost, as messages may be."""
-    if _reason_against_command(state) is None:
-        append(state, kind=EntryKind.COMMAND, data=message.data)
+def flush(state: GroupState) -> None:
+    """Sends new entries and a new commit index to all followers."""
+    for node in state.others():
+        send_pending(state, node)
+    state.is_broadcast_wanted = False
+
+
+def beat(state: GroupState) -> None:
+    """Runs the leader's timers: transfer timeout, quorum check and heartbeats."""
+    if state.transfer_to is not None and state.now >= state.transfer_until:
+        state.transfer_to = None
+    if state.options.is_check_quorum and state.now >= state.check_quorum_at:
+        if not _has_active_quorum(state):
+            state.become_follower(state.term, None)
+            return
+        for progress in state.progress.values():
+            progress.start_activity_check()
+        state.check_quorum_at = state.now + state.options.election_timeout_s
+    for node in state.others():
+        send_heartbeat(state, node)
+    state.timer = state.now + state.options.heartbeat_interval_s
+
+
+def _has_active_quorum(state: GroupState) -> bool:
+    seen = {
+        node: node == state.node or progress.is_recently_active
+        for node, progress in state.progress.items()
+    }
+    return quorum.vote_result(state.configuration, seen) is quorum.VoteResult.WON
+
+
+def take_heartbeat_reply(state: GroupState, message: HeartbeatReply) -> None:
+    """Marks the follower as active and resumes replication to it."""
+    progress = state.progress.get(message.source)
+    if progress is None:
+        return
+    progress.record_activity()
+    resume(state, message.source)
 
 
 def _reason_against_command(state: GroupState) -> Refusal | None:
@@ -123,7 +161,7 @@ def take_append_reply(state: GroupState, message: AppendReply) -> None:
     progress = state.progress.get(node)
     if progress is None:
         return
-    progress.record_activity(message.round)
+    progress.record_activity()
     if message.is_rejected:
         hint, _ = (
             state.log.last_possible_match(message.hint_index, message.hint_term)
@@ -163,7 +201,6 @@ def transfer(state: GroupState, target: NodeId) -> None:
         return
     state.transfer_to = target
     state.transfer_until = state.now + state.options.election_timeout_s
-    state.active_at = state.now
     if not _hand_over_if_matched(state, target):
         send_append(state, target, is_empty_allowed=True)
 
@@ -171,8 +208,6 @@ def transfer(state: GroupState, target: NodeId) -> None:
 def _hand_over_if_matched(state: GroupState, node: NodeId) -> bool:
     if state.transfer_to != node or state.progress[node].match < state.log.last_index:
         return False
-    # It will campaign against the lease, now or whenever the message arrives.
-    state.is_lease_void = True
     state.send(TimeoutNow(source=state.node, target=node, term=state.term))
     return True
 

@@ -46,8 +46,8 @@ class RaftLog:
         "applied",
         "applying",
         "commit",
-        "handed",
         "offset",
+        "saving",
         "snapshot",
     )
 
@@ -57,7 +57,7 @@ class RaftLog:
         self._pending: deque[PendingSave] = deque()
         self.offset = stable.last_index + 1
         """Index of the first unsaved entry."""
-        self.handed = stable.last_index
+        self.saving = stable.last_index
         """Last entry that a `Ready` has asked to save."""
         base = stable.first_index - 1
         self.applied = max(applied, base)
@@ -136,7 +136,7 @@ class RaftLog:
     def _truncate(self, from_index: int) -> None:
         del self._unsaved[max(from_index - self.offset, 0) :]
         self.offset = min(self.offset, from_index)
-        self.handed = min(self.handed, from_index - 1)
+        self.saving = min(self.saving, from_index - 1)
         for save in self._pending:
             save.last_index = min(save.last_index, from_index - 1)
 
@@ -179,18 +179,18 @@ class RaftLog:
         self.snapshot = snapshot
         self._is_snapshot_new = True
         self.offset = snapshot.index + 1
-        self.handed = self.commit = snapshot.index
+        self.saving = self.commit = snapshot.index
 
     def take_unsaved(self, number: int) -> tuple[Snapshot | None, tuple[Entry, ...]]:
         """Returns what no earlier `Ready` has asked to save, and records it under `number`."""
-        if self.handed == self.last_index and not self._is_snapshot_new:
+        if self.saving == self.last_index and not self._is_snapshot_new:
             return None, ()
         snapshot = self.snapshot if self._is_snapshot_new else None
-        entries = tuple(self._unsaved[self.handed + 1 - self.offset :])
+        entries = tuple(self._unsaved[self.saving + 1 - self.offset :])
         snapshot_index = snapshot.index if snapshot else 0
         last_index = entries[-1].index if entries else 0
         self._pending.append(PendingSave(number, last_index, snapshot_index))
-        self.handed = self.last_index
+        self.saving = self.last_index
         self._is_snapshot_new = False
         return snapshot, entries
 
@@ -224,6 +224,6 @@ class RaftLog:
     def check_invariants(self) -> None:
         assert self.applied <= self.applying <= self.commit <= self.last_index
         assert self.applying <= max(self.saved_index, self.applied)
-        assert self.offset - 1 <= self.handed <= self.last_index
+        assert self.offset - 1 <= self.saving <= self.last_index
         for index, entry in enumerate(self._unsaved, self.offset):
             assert entry.index == index, (entry, index)

@@ -50,7 +50,6 @@ class AppendRequest(Value, frozen=True, kw_only=True, tag=3):
     previous_term: Number
     entries: tuple[Entry, ...]
     commit: Number
-    round: Number
 
 
 class AppendReply(Value, frozen=True, kw_only=True, tag=4):
@@ -65,7 +64,6 @@ class AppendReply(Value, frozen=True, kw_only=True, tag=4):
     target: NodeId
     term: Number
     index: Number
-    round: Number
     is_rejected: bool = False
     hint_index: Number = 0
     hint_term: Number = 0
@@ -78,8 +76,6 @@ class Heartbeat(Value, frozen=True, kw_only=True, tag=5):
     target: NodeId
     term: Number
     commit: Number
-    round: Number
-    is_hibernating: bool = False
 
 
 class HeartbeatReply(Value, frozen=True, kw_only=True, tag=6):
@@ -88,7 +84,6 @@ class HeartbeatReply(Value, frozen=True, kw_only=True, tag=6):
     source: NodeId
     target: NodeId
     term: Number
-    round: Number
 
 
 class SnapshotRequest(Value, frozen=True, kw_only=True, tag=7):
@@ -98,7 +93,6 @@ class SnapshotRequest(Value, frozen=True, kw_only=True, tag=7):
     target: NodeId
     term: Number
     snapshot: Snapshot
-    round: Number
 
 
 class TimeoutNow(Value, frozen=True, kw_only=True, tag=8):
@@ -109,32 +103,7 @@ class TimeoutNow(Value, frozen=True, kw_only=True, tag=8):
     term: Number
 
 
-class ForwardedProposal(Value, frozen=True, kw_only=True, tag=9):
-    """A command for whoever leads. It may get lost or arrive twice: retries are the proposer's."""
-
-    source: NodeId
-    target: NodeId
-    data: bytes
-
-
-class ReadRequest(Value, frozen=True, kw_only=True, tag=10):
-    """A follower asks the leader from which index on its state answers a read (thesis 6.4)."""
-
-    source: NodeId
-    target: NodeId
-    token: Number
-
-
-class ReadReply(Value, frozen=True, kw_only=True, tag=11):
-    """The answer: a state that holds `index` has everything that was committed when asked."""
-
-    source: NodeId
-    target: NodeId
-    token: Number
-    index: Number
-
-
-TermMessage = Union[
+Message = Union[
     VoteRequest,
     VoteReply,
     AppendRequest,
@@ -144,4 +113,3 @@ TermMessage = Union[
     SnapshotRequest,
     TimeoutNow,
 ]
-Message = Union[TermMessage, ForwardedProposal, ReadRequest, ReadReply]

@@ -9,7 +9,6 @@ from cluster.errors import OptionError
 
 @attrs.frozen(kw_only=True)
 class RaftOptions:
-
     election_timeout_s: float = 1.0
     """A follower campaigns after a random time of 1 to 2 timeouts without a leader (5.2)."""
     heartbeat_interval_s: float = 0.15
@@ -21,13 +20,6 @@ class RaftOptions:
 
     Followers deny votes for that long after they heard from it (6); this is the leader's lease.
     """
-    is_lease_reads: bool = False
-    """Answer reads without a round while the lease holds (thesis 6.4.1). Depends on clocks:
-    between two machines they may drift apart by `clock_drift_s_max` per election timeout."""
-    clock_drift_s_max: float = 0.1
-    """How much of the lease is given away to differing clocks."""
-    is_forwarding: bool = True
-    """Send proposals on to the leader; otherwise refuse them and name the leader."""
     append_bytes_max: int = 1 << 20
     """Size of the entries in one message. A larger entry is sent alone."""
     inflight_messages_max: int = 64
@@ -38,12 +30,8 @@ class RaftOptions:
     """The leader refuses proposals while it has this many uncommitted bytes."""
     apply_bytes_max: int = 4 << 20
     """Size of one batch in `Ready.committed`."""
-    reads_max: int = 4096
-    """Reads that wait for their confirmation; beyond it they are refused."""
     snapshot_timeout_s: float = 60.0
     """An unacknowledged snapshot is sent again after this time."""
-    hibernate_after_s: float | None = None
-    """Idle time after which a group falls silent until something wakes it; None: never."""
 
     def validate(self) -> None:
         """Raises `OptionError` for the first invalid option."""
@@ -55,7 +43,6 @@ class RaftOptions:
             "inflight_bytes_max",
             "uncommitted_bytes_max",
             "apply_bytes_max",
-            "reads_max",
             "snapshot_timeout_s",
         )
         for name in positive:
@@ -65,10 +52,3 @@ class RaftOptions:
             # One lost heartbeat must not cause an election.
             allowed = "at most half of election_timeout_s"
             raise OptionError("heartbeat_interval_s", self.heartbeat_interval_s, allowed)
-        if not 0 <= self.clock_drift_s_max < self.election_timeout_s:
-            allowed = "at least 0 and less than election_timeout_s"
-            raise OptionError("clock_drift_s_max", self.clock_drift_s_max, allowed)
-        if self.is_lease_reads and not self.is_check_quorum:
-            raise OptionError("is_lease_reads", True, "used together with is_check_quorum")
-        if self.hibernate_after_s is not None and self.hibernate_after_s < 0:
-            raise OptionError("hibernate_after_s", self.hibernate_after_s, "at least 0 or None")

@@ -9,12 +9,61 @@
 from __future__ import annotations
 
 import enum
+from collections import deque
 
-from cluster.raft.inflights import Inflights
+
+class Inflights:
+    """Unacknowledged messages to a follower: a bounded FIFO of (last index, bytes).
+
+    Indexes increase strictly, and `bytes` is the sum over the queue.
+    """
+
+    __slots__ = ("_bytes_max", "_messages_max", "_queue", "bytes")
+
+    def __init__(self, messages_max: int, bytes_max: int) -> None:
+        assert messages_max > 0, messages_max
+        assert bytes_max > 0, bytes_max
+        self._messages_max = messages_max
+        self._bytes_max = bytes_max
+        self._queue: deque[tuple[int, int]] = deque()
+        self.bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._queue)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a limit is reached. The last message may exceed the limit in bytes."""
+        return len(self._queue) >= self._messages_max or self.bytes >= self._bytes_max
+
+    def add(self, last_index: int, size_bytes: int) -> None:
+        assert not self.is_full
+        assert not self._queue or self._queue[-1][0] < last_index, (self._queue[-1], last_index)
+        self._queue.append((last_index, size_bytes))
+        self.bytes += size_bytes
+
+    def free_to(self, index: int) -> None:
+        """Removes the messages whose last index is at most `index`."""
+        while self._queue and self._queue[0][0] <= index:
+            self.bytes -= self._queue.popleft()[1]
+
+    def free_first(self) -> None:
+        """Removes the oldest message, which may have been lost, to make room for a probe."""
+        if self._queue:
+            self.free_to(self._queue[0][0])
+
+    def clear(self) -> None:
+        self._queue.clear()
+        self.bytes = 0
+
+    def check_invariants(self) -> None:
+        indexes = [index for index, _ in self._queue]
+        assert indexes == sorted(set(indexes)), indexes
+        assert self.bytes == sum(size for _, size in self._queue)
+        assert len(self._queue) <= self._messages_max
 
 
 class ProgressState(enum.Enum):
-
     PROBE = "probe"
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
@@ -28,16 +77,15 @@ class Progress:
     """
 
     __slots__ = (
-        "acknowledged_round",
         "inflights",
         "is_probe_sent",
         "is_recently_active",
         "match",
         "next",
+        "sent_commit",
         "snapshot_index",
         "snapshot_sent_at",
         "state",
-        "told_commit",
     )
 
     def __init__(self, next_index: int, inflights: Inflights) -> None:
@@ -53,9 +101,7 @@ class Progress:
         self.snapshot_sent_at = 0.0
         self.is_recently_active = True
         """The member has replied since the last quorum check, or it is new."""
-        self.acknowledged_round = 0
-        """Last round of the leader that the member answered (`messages.Heartbeat.round`)."""
-        self.told_commit = 0
+        self.sent_commit = 0
         """The commit index in the last append message."""
         self.inflights = inflights
 
@@ -95,7 +141,7 @@ class Progress:
     def record_sent(self, count: int, size_bytes: int, commit: int) -> None:
         """Records a message with `count` entries from `next` on."""
         assert self.state is not ProgressState.SNAPSHOT
-        self.told_commit = commit
+        self.sent_commit = commit
         if self.state is ProgressState.PROBE:
             self.is_probe_sent = True
         elif count:
@@ -131,17 +177,11 @@ class Progress:
         self.is_probe_sent = False
         return True
 
-    def record_activity(self, round_number: int) -> None:
+    def record_activity(self) -> None:
         self.is_recently_active = True
-        if round_number > self.acknowledged_round:
-            self.acknowledged_round = round_number
 
     def start_activity_check(self) -> None:
         self.is_recently_active = False
-
-    def assume_active(self) -> None:
-        """Give the benefit of doubt for one interval: silence was agreed upon."""
-        self.is_recently_active = True
 
     def resume(self) -> None:
         """Allows one more message after a heartbeat reply, in case earlier ones were lost."""

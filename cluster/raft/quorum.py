@@ -16,7 +16,6 @@ UNBOUNDED = (1 << 63) - 1
 
 
 class VoteResult(enum.Enum):
-
     OPEN = "open"
     WON = "won"
     LOST = "lost"

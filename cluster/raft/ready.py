@@ -23,7 +23,6 @@ from cluster.raft.messages import Message
 
 
 class Role(enum.Enum):
-
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
     CANDIDATE = "candidate"
@@ -35,12 +34,11 @@ class Refusal(enum.Enum):
 
     NO_LEADER = "no leader is known"
     NOT_LEADER = "another node leads"
-    TRANSFERRING = "leadership is being handed over"
-    OVERLOADED = "too much is under way"
-    CHANGE_IN_PROGRESS = "the last change of members is not committed yet"
+    TRANSFERRING = "leadership is being transferred"
+    OVERLOADED = "too many entries are uncommitted"
+    CHANGE_IN_PROGRESS = "the last membership change is not committed yet"
     NOT_READY = "the leader has committed nothing in its term yet"
-    INVALID_CHANGE = "the change makes no sense from here"
-    LEADERSHIP_LOST = "leadership was lost before a majority confirmed it"
+    INVALID_CHANGE = "the change is invalid for the current configuration"
 
 
 @attrs.frozen
@@ -63,14 +61,6 @@ class Refused:
     reason: Refusal
     leader: NodeId | None = None
     detail: str = ""
-
-
-@attrs.frozen
-class ReadState:
-    """A read may be answered from this node's state once `index` is applied there."""
-
-    token: int
-    index: int
 
 
 @attrs.frozen
@@ -105,9 +95,6 @@ class Ready:
     """Committed entries of all kinds, without gaps. They are already durable on this node."""
     accepted: tuple[Accepted, ...] = ()
     refused: tuple[Refused, ...] = ()
-    reads: tuple[ReadState, ...] = ()
-    """Reads asked for here that are confirmed. To be answered once their index is applied; that
-    includes `committed` of this very `Ready`."""
     leadership: Leadership | None = None
     """Set if term, leader or role have changed."""
 

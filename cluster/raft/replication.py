@@ -27,7 +27,7 @@ def send_append(state: GroupState, node: NodeId, *, is_empty_allowed: bool) -> b
         entries = tuple(log.entries(progress.next, state.options.append_bytes_max))
     except LogCompactedError:
         return send_snapshot(state, node)
-    if not (entries or is_empty_allowed or progress.told_commit < log.commit):
+    if not (entries or is_empty_allowed or progress.sent_commit < log.commit):
         return False
     state.send(
         AppendRequest(
@@ -38,7 +38,6 @@ def send_append(state: GroupState, node: NodeId, *, is_empty_allowed: bool) -> b
             previous_term=previous_term,
             entries=entries,
             commit=log.commit,
-            round=state.reads.round,
         )
     )
     progress.record_sent(len(entries), sum(entry.size_bytes for entry in entries), log.commit)
@@ -59,13 +58,12 @@ def send_snapshot(state: GroupState, node: NodeId) -> bool:
             target=node,
             term=state.term,
             snapshot=snapshot,
-            round=state.reads.round,
         )
     )
     return True
 
 
-def send_heartbeat(state: GroupState, node: NodeId, *, is_hibernating: bool = False) -> None:
+def send_heartbeat(state: GroupState, node: NodeId) -> None:
     commit = min(state.progress[node].match, state.log.commit)
     state.send(
         Heartbeat(
@@ -73,8 +71,6 @@ def send_heartbeat(state: GroupState, node: NodeId, *, is_hibernating: bool = Fa
             target=node,
             term=state.term,
             commit=commit,
-            round=state.reads.round,
-            is_hibernating=is_hibernating,
         )
     )
 

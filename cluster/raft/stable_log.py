@@ -6,43 +6,10 @@ The core only reads it. The caller writes a `Ready` to disk, adds it here, and r
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Protocol
 
 from cluster.errors import LogCompactedError
 from cluster.raft.configuration import Configuration
 from cluster.raft.entries import Entry, Snapshot
-
-
-class StableLog(Protocol):
-    """Saved entries `first_index` to `last_index`, behind a snapshot at `first_index - 1` or on.
-
-    An empty log has `last_index == first_index - 1`. Reading never blocks for long: the newest
-    entries come from memory, older ones from files that are mapped.
-    """
-
-    @property
-    def first_index(self) -> int:
-        ...
-
-    @property
-    def last_index(self) -> int:
-        ...
-
-    def term_at(self, index: int) -> int | None:
-        """Returns the term at an index from `first_index - 1` to `last_index`, otherwise None."""
-
-    def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
-        """Returns up to `bytes_max` of the entries in `[low, high)`, but at least one.
-
-        Raises:
-            LogCompactedError: `low` is before the first entry.
-        """
-
-    def configurations(self) -> Iterable[tuple[int, Configuration]]:
-        """Returns (index, configuration) of each configuration entry, in order."""
-
-    def snapshot(self) -> Snapshot:
-        """Return the newest snapshot; its index is at least `first_index - 1`."""
 
 
 def limited(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
@@ -55,7 +22,7 @@ def limited(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
     return entries
 
 
-class MemoryStableLog:
+class StableLog:
     """The saved entries from `first_index` to `last_index`, and the newest snapshot.
 
     Indexes are consecutive and terms never decrease. The snapshot's index is at least `first_index

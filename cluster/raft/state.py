@@ -15,14 +15,12 @@ from cluster.identity import NodeId
 from cluster.raft import quorum
 from cluster.raft.configuration import Configuration
 from cluster.raft.entries import HardState
-from cluster.raft.inflights import Inflights
 from cluster.raft.log import RaftLog
 from cluster.raft.membership_change import ConfigurationHistory
 from cluster.raft.messages import Message
 from cluster.raft.options import RaftOptions
-from cluster.raft.progress import Progress
-from cluster.raft.read_index import PendingRead, ReadQueue
-from cluster.raft.ready import Accepted, ReadState, Refusal, Refused, Role
+from cluster.raft.progress import Inflights, Progress
+from cluster.raft.ready import Accepted, Refusal, Refused, Role
 
 
 @attrs.define(eq=False)
@@ -47,28 +45,21 @@ class GroupState:
     votes: dict[NodeId, bool] = attrs.field(factory=dict)
     progress: dict[NodeId, Progress] = attrs.field(factory=dict)
     """Every member in sorted order, this node included; empty unless leader."""
-    reads: ReadQueue = attrs.field(factory=ReadQueue)
     timer: float = 0.0
     """The election timeout, or on a leader the time of the next heartbeat."""
     lease_until: float = 0.0
     """Votes are denied until this time, because the leader was heard from recently."""
     check_quorum_at: float = 0.0
-    active_at: float = 0.0
-    """The last time a leader had anything to do; hibernation counts from here."""
-    is_hibernating: bool = False
     is_broadcast_wanted: bool = False
     """The next `take` sends new entries or a new commit index to the followers."""
     transfer_to: NodeId | None = None
     transfer_until: float = 0.0
-    is_lease_void: bool = False
-    """Another node was told to campaign in spite of leases: they prove nothing in this term."""
     uncommitted_bytes: int = 0
     """Size of the entries that this leader has appended but not returned as committed."""
     messages: list[Message] = attrs.field(factory=list)
     messages_after_save: list[Message] = attrs.field(factory=list)
     accepted: list[Accepted] = attrs.field(factory=list)
     refused: list[Refused] = attrs.field(factory=list)
-    confirmed: list[ReadState] = attrs.field(factory=list)
 
     @property
     def configuration(self) -> Configuration:
@@ -86,7 +77,7 @@ class GroupState:
 
     def has_heard_leader(self) -> bool:
         """Returns whether the leader's lease forbids voting for another node (6, thesis 6.2)."""
-        if self.is_hibernating or self.role is Role.LEADER:
+        if self.role is Role.LEADER:
             return True
         return self.now < self.lease_until
 
@@ -125,20 +116,15 @@ class GroupState:
         self.leader = self.node
         self.configure_progress()
         self.check_quorum_at = self.now + self.options.election_timeout_s
-        self.active_at = self.now
         self.timer = self.now + self.options.heartbeat_interval_s
 
     def _leave_role(self, role: Role) -> None:
         if self.role is Role.LEADER:
-            for read in self.reads.drain():
-                if read.source is None:
-                    self.refuse(read.token, Refusal.LEADERSHIP_LOST)
             self.progress = {}
             self.transfer_to = None
-            self.is_lease_void = self.is_broadcast_wanted = False
+            self.is_broadcast_wanted = False
             self.uncommitted_bytes = 0
         self.votes.clear()
-        self.is_hibernating = False
         self.role = role
 
     def restart_election_timer(self) -> None:
@@ -148,7 +134,6 @@ class GroupState:
 
     def hear_leader(self) -> None:
         """Resets the election timer and extends the leader's lease."""
-        self.is_hibernating = False
         self.lease_until = self.now + self.options.election_timeout_s
         self.restart_election_timer()
 
@@ -194,11 +179,6 @@ class GroupState:
     def refuse(self, token: int, reason: Refusal, detail: str = "") -> None:
         self.refused.append(Refused(token, reason, self.leader, detail))
 
-    def confirm(self, read: PendingRead, index: int) -> None:
-        """Answer a local read."""
-        assert read.source is None
-        self.confirmed.append(ReadState(read.token, index))
-
     def check_invariants(self) -> None:
         self.log.check_invariants()
         self.history.check_invariants()
@@ -210,4 +190,3 @@ class GroupState:
                 progress.check_invariants()
         else:
             assert not self.progress
-            assert not len(self.reads)

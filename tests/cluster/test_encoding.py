@@ -97,7 +97,7 @@ def test_garbage_is_refused(garbage: bytes) -> None:
             decode(garbage, kind)
 
 
-_HEARTBEAT = Heartbeat(source=node_id(0), target=node_id(1), term=1, commit=0, round=0)
+_HEARTBEAT = Heartbeat(source=node_id(0), target=node_id(1), term=1, commit=0)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,11 @@ _HEARTBEAT = Heartbeat(source=node_id(0), target=node_id(1), term=1, commit=0, r
         (encode([[[5, 16384]]]), SlotSet, "16383"),
         (encode([1, [99]]), Proposal, "99"),
         (encode([1, 2, [], b"short"]), Delta, "length >= 16"),
-        (encode([[node_id(0)], [], [node_id(0)], [], False]), Configuration, "do not fit"),
+        (
+            encode([[node_id(0)], [], [node_id(0)], [], False]),
+            Configuration,
+            "invalid configuration",
+        ),
         (encode([1, 1, b"", EntryKind.CONFIGURATION, None]), Entry, "configuration"),
         (encode(msgspec.structs.replace(_HEARTBEAT, term=-1)), Message, ">= 0"),
         (encode(msgspec.structs.replace(_HEARTBEAT, term=NUMBER_MAX + 1)), Message, "<="),

@@ -20,19 +20,17 @@ from cluster.raft import (
     Entry,
     Event,
     HardState,
-    MemoryStableLog,
     Propose,
     RaftGroup,
     RaftOptions,
-    Read,
     Ready,
     Role,
     Saved,
     Snapshot,
     SnapshotReported,
+    StableLog,
     TransferLeadership,
     Transition,
-    Wake,
 )
 from cluster.raft.messages import Message
 from tests.scenario.runner import Command
@@ -48,7 +46,7 @@ def show_entry(entry: Entry) -> str:
 
 
 def show_message(message: Message) -> str:
-    """A message in one line; flags only where they are set, rounds never."""
+    """A message in one line; flags only where they are set."""
     parts = [f"{message.source}->{message.target} {type(message).__name__}"]
     for name in message.__struct_fields__:
         value = getattr(message, name)
@@ -67,7 +65,7 @@ def show_message(message: Message) -> str:
 class Member:
     """One node of a scenario."""
 
-    disk: MemoryStableLog
+    disk: StableLog
     group: RaftGroup | None = None
     hard_state: HardState = HardState()
     applied: int = 0
@@ -90,7 +88,7 @@ class RaftScenario:
     # Setting the scene.
 
     def do_nodes(self, command: Command) -> str:
-        """`nodes 3 [learners=4] [empty=5] [pre_vote=no] [hibernate_after_s=1]`."""
+        """`nodes 3 [learners=4] [empty=5] [pre_vote=no]`."""
         changes: dict[str, Any] = {}
         for name, value in command.options.items():
             if f"is_{name}" in {field.name for field in attrs.fields(RaftOptions)}:
@@ -119,7 +117,7 @@ class RaftScenario:
         return self.do_log(command)
 
     def _add(self, name: str, configuration: Configuration) -> None:
-        self.members[name] = Member(MemoryStableLog(Snapshot(0, 0, configuration)))
+        self.members[name] = Member(StableLog(Snapshot(0, 0, configuration)))
         self._start(name)
 
     def _start(self, name: str) -> None:
@@ -146,10 +144,6 @@ class RaftScenario:
         """`propose 1 text`."""
         return self._tell(command, Propose(self._token(), command.arguments[1].encode()))
 
-    def do_read(self, command: Command) -> str:
-        """`read 1`."""
-        return self._tell(command, Read(self._token()))
-
     def do_change(self, command: Command) -> str:
         """`change 1 [voters=..] [learners=..] [removed=..] [transition=joint]`."""
         change = ChangeMembership(
@@ -164,10 +158,6 @@ class RaftScenario:
     def do_transfer(self, command: Command) -> str:
         """`transfer 1 2`: from 1 to 2."""
         return self._tell(command, TransferLeadership(command.arguments[1]))
-
-    def do_wake(self, command: Command) -> str:
-        """`wake 1`."""
-        return self._tell(command, Wake())
 
     def do_report_snapshot(self, command: Command) -> str:
         """`report-snapshot 1 3 failed`: tell 1 what became of the snapshot for 3."""
@@ -283,10 +273,9 @@ class RaftScenario:
                 self.lines.append(f"{name} is down")
                 continue
             s = group.status()
-            silent = " hibernating" if s.is_hibernating else ""
             self.lines.append(
                 f"{name} {s.role.value} term={s.term} leader={s.leader} last={s.last_index} "
-                f"commit={s.commit} voters={s.configuration}{silent}"
+                f"commit={s.commit} voters={s.configuration}"
             )
             if command.arguments:
                 self.lines += [
@@ -327,7 +316,6 @@ class RaftScenario:
             self.lines.append(f"{name}: {role} in term {ready.leadership.term}")
         self.lines += [f"{name}: accepted {a.index}/{a.term}" for a in ready.accepted]
         self.lines += [f"{name}: refused, {r.reason.value} {r.detail}" for r in ready.refused]
-        self.lines += [f"{name}: read at {read.index}" for read in ready.reads]
         if ready.committed:
             applied = " ".join(map(show_entry, ready.committed))
             self.lines.append(f"{name}: applies {applied}")

@@ -14,7 +14,7 @@ from cluster.metadata.events import Result
 from cluster.metadata.metadata_log import MetadataLog
 from cluster.metadata.records import RecordFold, SavedEntries, recover
 from cluster.metadata.values import ClusterMap
-from cluster.raft import MemoryStableLog
+from cluster.raft import StableLog
 from tests.sim.raft_checkers import Checkers, Violation, terms_of_log
 
 
@@ -94,7 +94,7 @@ class MetadataCheckers:
         state = (group.map.digest(), group.map.applied_ids) if group.map else (b"", ())
         if self._states.setdefault(status.applied, state) != state:
             raise Violation(f"{node} applied entry {status.applied} to another map")
-        stable: MemoryStableLog = group._stable
+        stable: StableLog = group._stable
         first = max(last + 1, stable.first_index)
         if first <= status.applied:
             entries = tuple(stable.entries(first, status.applied + 1, 1 << 62))

@@ -1,4 +1,4 @@
-"""What must hold in every history of a Raft group: figure 3 of the paper, and linearizable reads.
+"""What must hold in every history of a Raft group: figure 3 of the paper.
 
 The checkers see all nodes at once and remember everything, which no node could. Each raises
 `Violation` the moment a promise is broken, with enough words to find the place in the trace.
@@ -80,11 +80,6 @@ class Checkers:
             if known != entry:
                 raise Violation(f"state machine safety: {node} applied {entry}, others {known}")
             self.commit_max = max(self.commit_max, entry.index)
-
-    def see_read(self, node: NodeId, index: int, committed_before: int) -> None:
-        """Check that a read sees all that was applied anywhere before it was asked for."""
-        if index < committed_before:
-            raise Violation(f"stale read on {node}: {index} < {committed_before}")
 
 
 def terms_of_log(group: RaftGroup, stable_first: int) -> dict[int, int]:

@@ -15,12 +15,12 @@ from cluster.raft import (
     Entry,
     Event,
     HardState,
-    MemoryStableLog,
     RaftGroup,
     RaftOptions,
     Ready,
     Saved,
     Snapshot,
+    StableLog,
 )
 from cluster.raft.messages import (
     AppendReply,
@@ -49,7 +49,7 @@ class LoneMember:
     ) -> None:
         names = [str(number) for number in range(1, voters + 1)]
         self.now = 100.0
-        self.disk = MemoryStableLog(Snapshot(0, 0, Configuration.of(*names)))
+        self.disk = StableLog(Snapshot(0, 0, Configuration.of(*names)))
         self.disk.append([Entry(i, t, b"e%d" % i) for i, t in enumerate(terms, 1)])
         self.hard_state = HardState(term or max(terms, default=0))
         self.options = options
@@ -156,22 +156,19 @@ class LoneMember:
             previous_term=previous[1],
             entries=entries,
             commit=commit,
-            round=1,
         )
 
     def heartbeat(self, term: int, commit: int = 0) -> Heartbeat:
         """A sign of life of the leader "2"."""
-        return Heartbeat(source="2", target="1", term=term, commit=commit, round=1)
+        return Heartbeat(source="2", target="1", term=term, commit=commit)
 
-    def accept(self, source: str, index: int, round_number: int = 0) -> AppendReply:
+    def accept(self, source: str, index: int) -> AppendReply:
         """A follower holds everything up to an index."""
-        return AppendReply(
-            source=source, target="1", term=self.group.term, index=index, round=round_number
-        )
+        return AppendReply(source=source, target="1", term=self.group.term, index=index)
 
-    def beat_back(self, source: str, round_number: int) -> HeartbeatReply:
+    def beat_back(self, source: str) -> HeartbeatReply:
         """A follower answers a heartbeat."""
-        return HeartbeatReply(source=source, target="1", term=self.group.term, round=round_number)
+        return HeartbeatReply(source=source, target="1", term=self.group.term)
 
     def win(self) -> None:
         """Campaign and be elected by as many others as it takes."""

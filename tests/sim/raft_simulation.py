@@ -14,9 +14,7 @@ from cluster.raft import (
     Configuration,
     Propose,
     RaftOptions,
-    Read,
     Snapshot,
-    Wake,
 )
 from tests.sim.raft_checkers import Violation
 from tests.sim.raft_faults import Faults
@@ -57,14 +55,11 @@ class Simulation:
         return RaftOptions(
             is_pre_vote=chance() < 0.7,
             is_check_quorum=is_check_quorum,
-            is_lease_reads=is_check_quorum and chance() < 0.5,
-            is_forwarding=chance() < 0.5,
             append_bytes_max=self.random.choice((60, 400, 1 << 20)),
             inflight_messages_max=self.random.choice((1, 4, 64)),
             uncommitted_bytes_max=self.random.choice((1000, 1 << 20)),
             apply_bytes_max=self.random.choice((60, 1 << 20)),
             snapshot_timeout_s=2.0,
-            hibernate_after_s=0.5 if chance() < 0.3 else None,
         )
 
     def run(self) -> None:
@@ -75,10 +70,8 @@ class Simulation:
             AssertionError: an invariant inside a core was.
         """
         self.world.after(0.1, self._propose)
-        self.world.after(0.2, self._read)
         self.world.after(0.5, self.faults.strike)
         self.world.after(0.3, self._compact)
-        self.world.after(1.0, self._suspect)
         self.world.run_until(TROUBLE_S)
         self._heal()
         self.world.run_until(TROUBLE_S + HEALED_S)
@@ -97,11 +90,6 @@ class Simulation:
             world.tell(name, Propose(token, b"c%d" % token))
         world.after(self.random.uniform(0.01, 0.2), self._propose)
 
-    def _read(self) -> None:
-        world = self.world
-        world.tell(self.random.choice(self.names), Read(world.token()))
-        world.after(self.random.uniform(0.01, 0.1), self._read)
-
     def _compact(self) -> None:
         """Some node makes a snapshot of its state and drops entries before it."""
         node = self.world.nodes[self.random.choice(self.names)]
@@ -113,16 +101,6 @@ class Simulation:
                 disk.set_snapshot(Snapshot(node.applied, term, configuration))
                 disk.compact(node.applied - self.random.choice((0, 3)))
         self.world.after(self.random.uniform(0.1, 1.0), self._compact)
-
-    def _suspect(self) -> None:
-        """What a failure detector does for groups that hibernate."""
-        for name in self.names:
-            group = self.world.nodes[name].group
-            if group is None or group.leader is None:
-                continue
-            if self.world.nodes[group.leader].group is None or self.random.random() < 0.1:
-                self.world.tell(name, Wake())
-        self.world.after(1.0, self._suspect)
 
     # The end.
 
@@ -176,7 +154,7 @@ def run_seed(seed: int, *, is_traced: bool = False) -> str:
     return (
         f"seed {seed}: {len(simulation.names)} nodes, {world.events_count} events, "
         f"{len(leaders)} leaders, commit {world.checkers.commit_max}, "
-        f"{world.reads_count} reads, {world.snapshots_count} snapshots"
+        f"{world.snapshots_count} snapshots"
     )
 
 

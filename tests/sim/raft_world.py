@@ -20,16 +20,15 @@ from cluster.raft import (
     Configuration,
     Event,
     HardState,
-    MemoryStableLog,
     NodeId,
     RaftGroup,
     RaftOptions,
-    Read,
     Ready,
     Role,
     Saved,
     Snapshot,
     SnapshotReported,
+    StableLog,
 )
 from cluster.raft.messages import Message, SnapshotRequest
 from tests.sim.raft_checkers import Checkers, terms_of_log
@@ -53,7 +52,7 @@ class SimulatedNode:
     """One machine: what is on its disk, and the process if it runs."""
 
     name: NodeId
-    disk: MemoryStableLog
+    disk: StableLog
     clock_rate: float = 1.0
     hard_state: HardState = HardState()
     group: RaftGroup | None = None
@@ -61,7 +60,6 @@ class SimulatedNode:
     boot: int = 0
     applied: int = 0
     wake_at: float | None = None
-    reads: dict[int, int] = attrs.field(factory=dict)
 
 
 class World(VirtualTime):
@@ -76,7 +74,6 @@ class World(VirtualTime):
         self.disk_delay_max_s = 0.01
         self.checkers = Checkers()
         self.blocked: set[tuple[NodeId, NodeId]] = set()
-        self.reads_count = 0
         self.snapshots_count = 0
         self.trace: Callable[[str], None] | None = None
         self._token = 0
@@ -91,7 +88,7 @@ class World(VirtualTime):
 
     def add(self, name: NodeId, configuration: Configuration, clock_rate: float = 1.0) -> None:
         """Put a machine there, with an empty disk and its first configuration."""
-        disk = MemoryStableLog(Snapshot(0, 0, configuration))
+        disk = StableLog(Snapshot(0, 0, configuration))
         self.nodes[name] = SimulatedNode(name, disk, clock_rate)
         self.start(name)
 
@@ -121,7 +118,6 @@ class World(VirtualTime):
         for _ in range(kept):
             self._write(node, node.saving.popleft())
         node.saving.clear()
-        node.reads.clear()
         node.group = None
         node.wake_at = None
         self.checkers._tips.pop(name, None)
@@ -131,8 +127,6 @@ class World(VirtualTime):
         node = self.nodes[name]
         if node.group is None:
             return
-        if isinstance(event, Read):
-            node.reads[event.token] = self.checkers.commit_max
         node.group.handle(event, self.local(node))
         self.settle(node)
 
@@ -177,10 +171,6 @@ class World(VirtualTime):
             node.saving.append(ready)
             if len(node.saving) == 1:
                 self._start_saving(node)
-        for read in ready.reads:
-            committed_before = node.reads.pop(read.token, 0)
-            self.reads_count += 1
-            self.checkers.see_read(node.name, read.index, committed_before)
         if ready.committed:
             self.checkers.see_applied(node.name, node.applied, ready.committed)
             node.applied = ready.committed[-1].index

@@ -12,9 +12,10 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
-from cluster.membership.events import ChangeMetadata, MemberChanged
+from cluster.membership.events import MemberChanged
 from cluster.membership.messages import MemberStatus
 from cluster.membership.options import SwimOptions
+from cluster.membership.swim import Swim
 from tests.sim.swim_network import NetworkOptions
 from tests.sim.swim_world import Node, World
 
@@ -90,7 +91,7 @@ def measure_spread(world: World, origin: Node) -> Spread:
 
     others = len(world.up()) - 1
     world.watch = watch
-    world.put(origin, ChangeMetadata(wanted))
+    world.put(origin, Swim.set_metadata, wanted)
     heard.clear()  # the origin itself
     world.run(60.0, lambda: len(heard) >= others)
     world.watch = None

@@ -12,12 +12,9 @@ from cluster.control.options import SEAL_BYTES
 from cluster.encoding import decode, encode
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId, first_generation, new_id
 from cluster.membership.events import (
-    Input,
-    Join,
     LeaveFinished,
     MemberChanged,
     Output,
-    PacketReceived,
     SendPacket,
     SendStream,
 )
@@ -94,7 +91,7 @@ class World:
         made = self._start(node, endpoint, first_generation(self.rng), cluster, metadata)
         self.nodes.append(made)
         if seeds:
-            self.put(made, Join(seeds))
+            self.put(made, Swim.join, seeds)
         return made
 
     def form(self, count: int, *, cluster: ClusterId | None = None) -> None:
@@ -140,12 +137,14 @@ class World:
         made = self._start(node.node, node.machine.endpoint, generation, None, None)
         self.nodes[self.nodes.index(node)] = made
         if seeds:
-            self.put(made, Join(seeds))
+            self.put(made, Swim.join, seeds)
         return made
 
-    def put(self, node: Node, event: Input) -> None:
-        """Give a node an input now."""
-        node.core.handle(event, self.now)
+    def put(
+        self, node: Node, method: Callable[..., None], *args: object, **kwargs: object
+    ) -> None:
+        """Calls a method of `Swim` on a node, with the current time."""
+        method(node.core, *args, now=self.now, **kwargs)
         self._drain(node)
 
     def run(self, duration_s: float, is_done: Callable[[], bool] | None = None) -> bool:
@@ -229,10 +228,15 @@ class World:
             packet = decode(encoded, Packet)
             assert packet == output.packet
         source, target = node.machine, output.endpoint
-        received = PacketReceived(packet, source.endpoint, is_stream)
 
         def deliver() -> None:
-            self.put(self._by_endpoint[target], received)
+            self.put(
+                self._by_endpoint[target],
+                Swim.receive,
+                packet,
+                source.endpoint,
+                is_stream=is_stream,
+            )
 
         self.network.send(
             source, target, size_bytes=len(encoded), is_stream=is_stream, deliver=deliver

@@ -9,7 +9,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId, Precedence, new_id
-from cluster.membership.events import MemberChanged, Output, PacketReceived, SendPacket, SendStream
+from cluster.membership.events import MemberChanged, Output, SendPacket, SendStream
 from cluster.membership.messages import Alive, MemberStatus, Message, Packet
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.options import SwimOptions
@@ -74,8 +74,7 @@ class LoneNode:
     ) -> None:
         """Take a packet."""
         packet = Packet(cluster, sender, map_epoch, messages)
-        received = PacketReceived(packet, endpoint_of(sender), is_stream)
-        self.core.handle(received, self.now)
+        self.core.receive(packet, endpoint_of(sender), self.now, is_stream=is_stream)
         self.note()
 
     def note(self) -> None:

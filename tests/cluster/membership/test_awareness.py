@@ -3,7 +3,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.membership.awareness import Awareness
+from cluster.membership.local_node import Awareness
 
 
 @given(st.lists(st.integers(-4, 4)))

@@ -6,13 +6,11 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cluster.identity import COUNTER_MAX, Endpoint, Generation
-from cluster.membership.claims import NOBODY_WAITS
+from cluster.membership.claims import UNTRACKED_SEQUENCE
 from cluster.membership.events import (
     IdentityConflict,
-    KnownStarts,
     MemberChanged,
     MemberForgotten,
-    Remove,
     SelfRemoved,
 )
 from cluster.membership.messages import (
@@ -134,7 +132,7 @@ def test_others_are_asked_before_a_suspect_is_held_dead() -> None:
         node.forget()
         node.pass_time(0.1)
         for endpoint, ping, _ in list(node.sent(Ping)):
-            if ping.sequence == NOBODY_WAITS:
+            if ping.sequence == UNTRACKED_SEQUENCE:
                 asked.setdefault(round(node.now - 1000.0, 1), set()).add(endpoint)
                 accusers = {m.accuser for e, m, _ in node.sent(Suspect) if e == endpoint}
                 assert accusers == {B}
@@ -209,7 +207,7 @@ def test_a_newcomer_is_taken_when_the_holder_is_dead() -> None:
     assert (member.status, member.endpoint) == (ALIVE, newcomer.endpoint)
 
 
-def test_the_burial_of_an_earlier_life_makes_a_node_speak_up() -> None:
+def test_the_burial_of_an_earlier_generation_makes_a_node_speak_up() -> None:
     """Those who refused this life, because the earlier one seemed alive, hear of it again."""
     node = LoneNode(2)
     node.pass_time(10.0)
@@ -235,7 +233,7 @@ def test_removed_ids_are_refused_until_the_end_of_quarantine() -> None:
     node = LoneNode(3)
     node.hear(B, Removed(A, 60))
     assert node.status(A) is ALIVE, "another node may be mistaken"
-    node.core.handle(Remove(A, 60.0), node.now)
+    node.core.remove(A, node.now, quarantine_s=60.0)
     node.note()
     assert [f.node for f in node.told(MemberForgotten)] == [A]
     node.hear(B, alive(A, 5, generation=9))
@@ -261,7 +259,7 @@ def test_a_node_that_is_called_removed_reports_it_and_goes_on() -> None:
 def test_two_nodes_that_hold_each_other_for_removed_fall_silent() -> None:
     """They answered each packet of the other with another one."""
     node = LoneNode(2)
-    node.core.handle(Remove(A), node.now)
+    node.core.remove(A, node.now)
     node.forget()
     node.hear(A, Removed(OWN, 60))
     assert not list(node.sent(Removed))
@@ -315,7 +313,7 @@ KNOWN = 77
 def test_a_member_is_replaced_only_by_a_start_that_follows_the_one_in_the_map() -> None:
     """Whatever generation a claim names."""
     node = LoneNode(2)
-    node.core.handle(KnownStarts({A: KNOWN, B: 0}), node.now)
+    node.core.set_starts({A: KNOWN, B: 0}, node.now)
     for follows, nonce, is_taken in ((0, 5, False), (KNOWN, 6, True), (3, KNOWN, True)):
         word = alive(A, 0, generation=9)
         claim = replace(
@@ -329,7 +327,7 @@ def test_a_member_is_replaced_only_by_a_start_that_follows_the_one_in_the_map() 
 def test_a_node_with_a_map_believes_the_map_alone_about_removals() -> None:
     """A mistaken word would end a member; it only makes the accused look for a newer map."""
     node = LoneNode(2)
-    node.core.handle(KnownStarts({OWN: 0, A: 0, B: 0}), node.now)
+    node.core.set_starts({OWN: 0, A: 0, B: 0}, node.now)
     node.hear(B, Removed(A, 1000), Removed(OWN, 1000))
     assert node.status(A) is ALIVE
     assert len(node.told(SelfRemoved)) == 1
@@ -341,7 +339,7 @@ def test_a_node_with_a_map_meets_others_before_it_believes_that_they_exist() -> 
     """Heard of as alive, or as dead first: it must answer at its own endpoint."""
     for status in (ALIVE, DEAD):
         node = LoneNode(1)
-        node.core.handle(KnownStarts({OWN: 0, A: 0}), node.now)
+        node.core.set_starts({OWN: 0, A: 0}, node.now)
         node.hear(A, SyncStates((SyncEntry(alive(B), status, 1),)))
         node.hear(A, alive(B, 3))
         pings = [ping for _, ping, _ in node.sent(Ping) if ping.target == B]
@@ -365,11 +363,11 @@ def test_a_false_word_about_a_later_life_kept_a_node_out(generation: int) -> Non
     assert node.core.start_of(PEERS[4]) == 7
 
 
-def test_a_dead_member_is_not_replaced_by_an_earlier_life() -> None:
+def test_a_dead_member_is_not_replaced_by_an_earlier_generation() -> None:
     """The map names its start."""
     node = LoneNode(3)
     node.hear(A, alive(A, 0, 5, nonce=9))
-    node.core.handle(KnownStarts({A: 9}), node.now)
+    node.core.set_starts({A: 9}, node.now)
     node.hear(B, Dead(A, at(5, 0), B))
     node.hear(A, alive(A))
     assert node.status(A) is DEAD
@@ -378,6 +376,6 @@ def test_a_dead_member_is_not_replaced_by_an_earlier_life() -> None:
 def test_a_claim_about_another_cluster_does_not_evict_a_member() -> None:
     """Only a start that follows the one in the map can say that a member has left."""
     node = LoneNode(1, cluster=MINE)
-    node.core.handle(KnownStarts({OWN: 0, A: KNOWN}), node.now)
+    node.core.set_starts({OWN: 0, A: KNOWN}, node.now)
     node.hear(B, replace(alive(A, 9, generation=9), cluster=THEIRS))
     assert node.status(A) is ALIVE

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.membership.events import ForceSync, Join, JoinFailed, Remove
+from cluster.membership.events import JoinFailed
 from cluster.membership.exchange import sync_pause_s
 from cluster.membership.messages import (
     Dead,
@@ -26,7 +26,7 @@ def test_pause_grows_with_the_logarithm(nodes: int, pause: float) -> None:
 def test_a_join_asks_for_everything_and_is_repeated_until_answered() -> None:
     """With growing pauses; after eight attempts it is reported as failed."""
     node = LoneNode()
-    node.core.handle(Join((endpoint_of(A), HOME)), node.now)
+    node.core.join((endpoint_of(A), HOME), node.now)
     node.note()
     assert list(node.sent(SyncDigest)) == [(endpoint_of(A), SyncDigest(()), True)]
     node.pass_time(4.0)
@@ -38,7 +38,7 @@ def test_a_join_asks_for_everything_and_is_repeated_until_answered() -> None:
 def test_an_answered_join_is_over() -> None:
     """The rows are taken, and nothing more is asked."""
     node = LoneNode()
-    node.core.handle(Join((endpoint_of(A),)), node.now)
+    node.core.join((endpoint_of(A),), node.now)
     rows = tuple(SyncEntry(alive(peer), MemberStatus.ALIVE, 0) for peer in (A, B))
     node.hear(A, SyncStates(rows, wanted=tuple(range(32))), is_stream=True)
     assert {node.status(A), node.status(B)} == {MemberStatus.ALIVE}
@@ -52,7 +52,7 @@ def test_an_answered_join_is_over() -> None:
 def test_equal_tables_exchange_nothing() -> None:
     """Checksums agree: the answer is empty."""
     node = LoneNode(4)
-    node.core.handle(ForceSync(), node.now)
+    node.core.force_sync(node.now)
     node.note()
     digests = list(node.sent(SyncDigest))
     assert {endpoint for endpoint, _, _ in digests} == {endpoint_of(p) for p in PEERS[:4]}
@@ -72,7 +72,7 @@ def test_only_buckets_that_differ_are_sent() -> None:
     assert A in {entry.alive.node for entry in answer.entries}
     assert len(answer.entries) < 5
     node.forget()
-    node.core.handle(Remove(C, 100.0), node.now)
+    node.core.remove(C, node.now, quarantine_s=100.0)
     node.hear(B, SyncDigest(tuple(own)), is_stream=True)
     (answer,) = [m for _, m, _ in node.sent(SyncStates)]
     assert answer.removed == (Removed(C, 100),)
@@ -97,13 +97,13 @@ def test_long_dead_nodes_are_forgotten() -> None:
 def test_a_node_that_is_alone_does_not_call_back_whom_it_removed() -> None:
     """In a cluster of two the one that stays is alone, and its seed is where the other one was."""
     node = LoneNode(1)
-    node.core.handle(Join((endpoint_of(PEERS[0]),)), node.now)
+    node.core.join((endpoint_of(PEERS[0]),), node.now)
     node.hear(PEERS[0], SyncStates((), (), ()), is_stream=True)
-    node.core.handle(Remove(PEERS[0]), node.now)
+    node.core.remove(PEERS[0], node.now)
     node.note()
     node.forget()
     node.pass_time(200.0)
     assert [to for to, _, _ in node.sent(SyncDigest) if to == endpoint_of(PEERS[0])] == []
-    node.core.handle(Join((endpoint_of(PEERS[0]),)), node.now)
+    node.core.join((endpoint_of(PEERS[0]),), node.now)
     node.note()
     assert [to for to, _, _ in node.sent(SyncDigest)] == [endpoint_of(PEERS[0])]

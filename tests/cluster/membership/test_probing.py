@@ -115,7 +115,7 @@ def test_without_an_answer_three_others_and_the_stream_are_tried() -> None:
 
 
 def test_missing_nacks_are_held_against_oneself() -> None:
-    """Three silent relays cost three points of local health; three that complain none."""
+    """Three silent relays cost three points of local health; three that send_nack none."""
     for nacks, expected in ((0, 3), (3, 0)):
         node = LoneNode(6)
         ping = first_ping(node)

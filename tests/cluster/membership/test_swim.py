@@ -5,18 +5,10 @@ from msgspec.structs import replace
 
 from cluster.identity import Endpoint
 from cluster.membership.events import (
-    AdoptCluster,
-    AdvertiseEpoch,
-    ChangeEndpoint,
-    ChangeMetadata,
     EpochSeen,
     ForeignCluster,
-    Leave,
     LeaveFinished,
     MemberForgotten,
-    PacketReceived,
-    Remove,
-    ScaleSuspicions,
     SendPacket,
 )
 from cluster.membership.messages import (
@@ -70,7 +62,7 @@ def test_adopting_a_cluster_forgets_the_members_of_others() -> None:
     node = LoneNode(0)
     node.hear(A, replace(alive(A), cluster=MINE))
     node.hear(B, replace(alive(B), cluster=THEIRS))
-    node.core.handle(AdoptCluster(MINE), node.now)
+    node.core.set_cluster(MINE, node.now)
     node.note()
     assert node.told(MemberForgotten) == [MemberForgotten(B, is_removed=False)]
     node.pass_time(0.3)
@@ -81,9 +73,9 @@ def test_adopting_a_cluster_forgets_the_members_of_others() -> None:
 def test_a_node_that_left_its_cluster_says_so() -> None:
     """It is unformed again, and the epochs of the cluster that it left count no more."""
     node = LoneNode(0)
-    node.core.handle(AdoptCluster(MINE), node.now)
-    node.core.handle(AdvertiseEpoch(7), node.now)
-    node.core.handle(AdoptCluster(None), node.now)
+    node.core.set_cluster(MINE, node.now)
+    node.core.advertise_epoch(7)
+    node.core.set_cluster(None, node.now)
     node.note()
     node.hear(A, replace(alive(A), cluster=THEIRS), Ping(1, OWN), map_epoch=3)
     packets = [out.packet for out in node.told(SendPacket) if Ack(1) in out.packet.messages]
@@ -94,7 +86,7 @@ def test_a_node_that_left_its_cluster_says_so() -> None:
 def test_epochs_travel_with_every_packet() -> None:
     """A newer map elsewhere is reported with where to fetch it; ours is told to all."""
     node = LoneNode(1)
-    node.core.handle(AdvertiseEpoch(5), node.now)
+    node.core.advertise_epoch(5)
     node.hear(A, Ping(1, OWN), map_epoch=5)
     assert node.told(EpochSeen) == []
     node.hear(A, map_epoch=6)
@@ -106,7 +98,7 @@ def test_epochs_travel_with_every_packet() -> None:
 def test_changed_facts_are_told() -> None:
     """By a new incarnation, so that they hold over the old ones."""
     node = LoneNode(2)
-    node.core.handle(ChangeMetadata(NodeMetadata(capacity_weight=2.5)), node.now)
+    node.core.set_metadata(NodeMetadata(capacity_weight=2.5), node.now)
     node.note()
     node.pass_time(0.3)
     told = [m for _, m, _ in node.sent(Alive) if m.node == OWN and m.incarnation == 1]
@@ -118,7 +110,7 @@ def test_the_time_to_refute_can_be_changed(scale: float) -> None:
     """An operator who expects long pauses gives suspected nodes more than the usual 4 to 24 s."""
     node = LoneNode(4)
     node.hear(A, alive(A, generation=2), alive(B))
-    node.core.handle(ScaleSuspicions(scale), node.now)
+    node.core.scale_suspicions(scale)
     node.hear(B, Suspect(A, at(2, 0), B))
     node.pass_time(3.9 * scale)
     assert node.status(A) is MemberStatus.SUSPECTED
@@ -129,7 +121,7 @@ def test_the_time_to_refute_can_be_changed(scale: float) -> None:
 def test_a_leaving_node_says_so_and_refutes_nothing() -> None:
     """The leave ends when it was told often enough; alone it ends at once."""
     node = LoneNode(3)
-    node.core.handle(Leave(), node.now)
+    node.core.leave(node.now)
     node.hear(A, Suspect(OWN, at(2, 0), A))
     node.pass_time(6.0)
     assert node.told(LeaveFinished) == [LeaveFinished()]
@@ -141,7 +133,7 @@ def test_a_leaving_node_says_so_and_refutes_nothing() -> None:
 def test_removing_a_node_spreads() -> None:
     """An operator's word on one node is told to the others."""
     node = LoneNode(3)
-    node.core.handle(Remove(A, 100.0), node.now)
+    node.core.remove(A, node.now, quarantine_s=100.0)
     node.note()
     assert node.told(MemberForgotten) == [MemberForgotten(A, is_removed=True)]
     node.pass_time(0.3)
@@ -152,14 +144,9 @@ def test_packets_under_the_own_id_are_dropped() -> None:
     """A clone, or a way that leads back: nothing it says is believed."""
     node = LoneNode(1)
     node.hear(A)
-    node.core._receive(node_packet(), node.now)
+    node.core.receive(Packet(None, OWN, 0, (alive(B),)), endpoint_of(A), node.now)
     assert node.status(B) is None
     assert node.core.statistics().counts["packets_own"] == 1
-
-
-def node_packet() -> PacketReceived:
-    """A packet that claims to come from the node itself."""
-    return PacketReceived(Packet(None, OWN, 0, (alive(B),)), endpoint_of(A))
 
 
 def test_an_idle_node_alone_says_nothing() -> None:
@@ -201,7 +188,7 @@ def test_a_changed_endpoint_is_told() -> None:
     """As a new incarnation, so that it replaces the former one."""
     node = LoneNode(1)
     endpoint = Endpoint("10.1.1.1", 7400)
-    node.core.handle(ChangeEndpoint(endpoint), node.now)
+    node.core.set_endpoint(endpoint, node.now)
     node.pass_time(0.3)
     own = [claim for _, claim, _ in node.sent(Alive) if claim.node == OWN]
     assert (own[-1].endpoint, own[-1].incarnation) == (endpoint, 1)

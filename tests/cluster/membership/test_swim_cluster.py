@@ -5,15 +5,8 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from cluster.identity import ClusterId, new_id
-from cluster.membership.events import (
-    AdoptCluster,
-    ChangeMetadata,
-    Join,
-    Leave,
-    PacketReceived,
-    Remove,
-)
 from cluster.membership.messages import MemberStatus, Packet, Suspect
+from cluster.membership.swim import Swim
 from tests.sim.swim_experiments import formed, measure_calm, measure_death, measure_spread
 from tests.sim.swim_network import NetworkOptions
 from tests.sim.swim_world import World
@@ -58,11 +51,11 @@ def test_a_refutation_that_missed_a_node_reaches_it_before_the_verdict(seed: int
     assert held is not None
     stale = Suspect(suspect.node, held.precedence, world.nodes[1].node)
     world.network.divide([[deaf.machine], [n.machine for n in world.nodes if n is not deaf]])
-    world.put(suspect, ChangeMetadata(replace(held.metadata, software_version="0.2.0")))
+    world.put(suspect, Swim.set_metadata, replace(held.metadata, software_version="0.2.0"))
     world.run(3.0)
     world.network.heal()
     packet = Packet(None, world.nodes[1].node, 0, (stale,))
-    world.put(deaf, PacketReceived(packet, world.nodes[1].machine.endpoint))
+    world.put(deaf, Swim.receive, packet, world.nodes[1].machine.endpoint)
     assert deaf.status_of(suspect.node) is MemberStatus.SUSPECTED
     told = measure_calm(world, 28.0)
     assert told.false_deaths == 0
@@ -111,7 +104,7 @@ def test_a_node_that_leaves_is_left_and_not_dead() -> None:
     """All know it at once, and nobody suspects it."""
     world = formed(10, 2)
     leaver = world.nodes[3]
-    world.put(leaver, Leave())
+    world.put(leaver, Swim.leave)
     world.run(10.0)
     assert leaver.has_left
     assert {n.status_of(leaver.node) for n in world.up()} == {MemberStatus.LEFT}
@@ -158,13 +151,13 @@ def test_two_formed_clusters_never_merge() -> None:
         sides.append([first, *others])
     world.run(10.0)
     bridge = world.add(seeds=tuple(side[0].machine.endpoint for side in sides))
-    world.put(sides[0][1], Join((sides[1][1].machine.endpoint,)))
+    world.put(sides[0][1], Swim.join, (sides[1][1].machine.endpoint,))
     world.run(60.0)
     world.check_invariants()
     for side, other in (sides, sides[::-1]):
         assert all(node.status_of(stranger.node) is None for node in side for stranger in other)
         assert all(node.status_of(bridge.node) is MemberStatus.ALIVE for node in side)
-    world.put(bridge, AdoptCluster(ids[0]))
+    world.put(bridge, Swim.set_cluster, ids[0])
     world.run(20.0)
     assert MemberStatus.ALIVE not in {n.status_of(bridge.node) for n in sides[1]}
 
@@ -175,7 +168,7 @@ def test_a_removed_node_does_not_come_back() -> None:
     victim = world.nodes[5]
     others = [node for node in world.nodes if node is not victim]
     for node in others:
-        world.put(node, Remove(victim.node, 3600.0))
+        world.put(node, Swim.remove, victim.node, quarantine_s=3600.0)
     world.run(60.0)
     assert {node.status_of(victim.node) for node in others} == {None}
     again = world.restart(victim, seeds=(world.nodes[1].machine.endpoint,))

@@ -202,7 +202,6 @@ def append(previous: int, *entries: Entry, commit: int = 0) -> AppendRequest:
         previous_term=min(previous, 1),
         entries=entries,
         commit=commit,
-        round=1,
     )
 
 
@@ -214,9 +213,7 @@ def test_a_new_member_waits_for_a_snapshot() -> None:
     (reply,) = lone.said()
     assert isinstance(reply, AppendReply) and reply.is_rejected
     assert lone.group.map is None
-    request = SnapshotRequest(
-        source=N2, target=N1, term=5, snapshot=Snapshot(8, 4, VOTERS), round=1
-    )
+    request = SnapshotRequest(source=N2, target=N1, term=5, snapshot=Snapshot(8, 4, VOTERS))
     lone.receive(request, lone.first)
     lone.receive(request, lone.first)
     (save,) = lone.save()
@@ -237,9 +234,7 @@ def test_messages_that_do_not_fit_are_dropped() -> None:
     """Another sender than it says, and a snapshot without a map, or with a damaged one."""
     lone = LoneGroup(DurableGroup(CLUSTER))
     lone.receive(append(8), source=N3)
-    request = SnapshotRequest(
-        source=N2, target=N1, term=5, snapshot=Snapshot(8, 4, VOTERS), round=1
-    )
+    request = SnapshotRequest(source=N2, target=N1, term=5, snapshot=Snapshot(8, 4, VOTERS))
     lone.receive(request)
     lone.receive(request, replace(lone.first, replicas=0))
     assert (lone.said(), lone.saves.take()) == ([], [])
@@ -271,7 +266,6 @@ def test_a_member_that_lags_is_sent_the_map() -> None:
             target=N1,
             term=first.term,
             index=first.previous_index,
-            round=0,
             is_rejected=True,
         )
     )

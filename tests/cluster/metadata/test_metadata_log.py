@@ -316,7 +316,7 @@ def test_messages_of_another_cluster_s_group_are_dropped() -> None:
     log.handle(Hold(initial_of(1, 1)), 100.0)
     drive(log)
     term = log.status.term
-    beat = Heartbeat(source=N2, target=N1, term=99, commit=0, round=1)
+    beat = Heartbeat(source=N2, target=N1, term=99, commit=0)
     message = RaftMessage(ClusterId(N1), beat)
     log.handle(MessageReceived(N2, endpoint_of(N2), message), 100.0)
     stolen = RaftMessage(CLUSTER, beat)
@@ -328,7 +328,7 @@ def test_messages_of_another_cluster_s_group_are_dropped() -> None:
 def test_a_node_without_a_map_ignores_the_log() -> None:
     """It cannot know that the sender's cluster is its own."""
     log = fresh_log()
-    beat = Heartbeat(source=N2, target=N1, term=5, commit=0, round=1)
+    beat = Heartbeat(source=N2, target=N1, term=5, commit=0)
     message = RaftMessage(CLUSTER, beat)
     log.handle(MessageReceived(N2, endpoint_of(N2), message), 100.0)
     assert (log.take(), log.cluster) == ([], None)
@@ -348,7 +348,7 @@ def test_a_learner_that_was_removed_got_each_new_map_two_seconds_late() -> None:
     log = fresh_log()
     log.handle(Hold(initial_of(1, 2)), 100.0)
     drive(log)
-    beat = Heartbeat(source=N2, target=N1, term=99, commit=0, round=1)
+    beat = Heartbeat(source=N2, target=N1, term=99, commit=0)
     message = RaftMessage(CLUSTER, beat)
     log.handle(MessageReceived(N2, endpoint_of(N2), message), 100.0)
     assert log.status.leader == N2

@@ -9,10 +9,7 @@ from cluster.raft import Configuration, Entry, EntryKind, Snapshot
 from cluster.raft.admission import TERM_STEP_MAX
 from cluster.raft.messages import (
     AppendRequest,
-    ForwardedProposal,
     Message,
-    ReadReply,
-    ReadRequest,
     SnapshotRequest,
     TimeoutNow,
 )
@@ -43,7 +40,7 @@ def append(*entries: Entry, term: int = 2) -> AppendRequest:
 def snapshot(index: int, term: int, members: Configuration) -> SnapshotRequest:
     """A snapshot from the leader."""
     held = Snapshot(index, term, members)
-    return SnapshotRequest(source="2", target="1", term=2, snapshot=held, round=1)
+    return SnapshotRequest(source="2", target="1", term=2, snapshot=held)
 
 
 ASKED = LoneMember(terms=(1, 1, 2))
@@ -68,9 +65,6 @@ TO_FOLLOWER: dict[str, tuple[Message, str]] = {
     ),
     "a snapshot of a later term": (snapshot(9, 3, MEMBERS), "index"),
     "a snapshot without voters": (snapshot(9, 2, Configuration()), "configuration"),
-    "a command of a stranger": (ForwardedProposal(source="9", target="1", data=b""), "member"),
-    "a read of a stranger": (ReadRequest(source="9", target="1", token=1), "member"),
-    "an answer of a stranger": (ReadReply(source="9", target="1", token=1, index=1), "member"),
 }
 
 
@@ -86,12 +80,10 @@ def test_a_follower_drops_what_nobody_could_have_sent(case: str) -> None:
 
 
 def test_a_leader_drops_answers_about_what_it_never_sent() -> None:
-    """An index behind its log would count as replicated, a later round as confirmed."""
+    """An index behind its log would count as replicated."""
     member = leader()
     for message, flaw in (
         (member.accept("2", 5), "index"),
-        (member.beat_back("2", 99), "round"),
-        (member.accept("2", 4, round_number=99), "round"),
         (replace(member.heartbeat(3), source="2"), "leader"),
         (member.append(3, (4, 3), (3,)), "leader"),
     ):

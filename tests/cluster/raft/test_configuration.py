@@ -31,5 +31,5 @@ def test_members_are_sorted_and_complete() -> None:
 )
 def test_contradictions_are_refused(wrong: dict[str, Any]) -> None:
     """No change leads to such a configuration."""
-    with pytest.raises(ValueError, match="do not fit together"):
+    with pytest.raises(ValueError, match="invalid configuration"):
         Configuration(**wrong)

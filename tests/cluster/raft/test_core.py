@@ -13,7 +13,6 @@ from cluster.raft import (
     Entry,
     EntryKind,
     HardState,
-    MemoryStableLog,
     Propose,
     RaftGroup,
     RaftOptions,
@@ -21,6 +20,7 @@ from cluster.raft import (
     Role,
     Saved,
     Snapshot,
+    StableLog,
 )
 from cluster.raft.messages import HeartbeatReply, VoteReply
 from tests.sim.raft_member import PLAIN, LoneMember, last
@@ -44,7 +44,7 @@ def test_wrong_options_are_refused_at_the_start() -> None:
 
 def test_restart_finds_members_term_and_place() -> None:
     """What was saved is all that counts: configuration entries, term, vote, applied index."""
-    disk = MemoryStableLog(Snapshot(4, 1, Configuration.of("1", "2")))
+    disk = StableLog(Snapshot(4, 1, Configuration.of("1", "2")))
     members = Configuration.of("1", "2", "3")
     disk.append([Entry(5, 2), Entry(6, 2, b"", EntryKind.CONFIGURATION, members), Entry(7, 2)])
     group = RaftGroup(
@@ -79,7 +79,7 @@ def test_messages_of_the_past_are_answered_or_dropped() -> None:
 def test_answers_to_somebody_who_no_longer_leads_are_dropped() -> None:
     """An acceptance of this term can only be for this term's leader."""
     member = LoneMember(term=5)
-    assert member.tell(member.accept("2", 9), member.beat_back("3", 4)) == []
+    assert member.tell(member.accept("2", 9), member.beat_back("3")) == []
 
 
 def test_changes_are_the_leaders_business() -> None:

@@ -87,13 +87,3 @@ def test_timeout_now_skips_the_pre_vote() -> None:
     member.tell(member.heartbeat(1))
     requests = only(member.tell(TimeoutNow(source="2", target="1", term=1)), VoteRequest)
     assert [(r.term, r.is_pre, r.is_transfer) for r in requests] == [(2, False, True)] * 2
-
-
-def test_with_leases_nobody_campaigns_against_a_living_leader() -> None:
-    """A lease is a promise not to start an election either, unless one is alone."""
-    leased = RaftOptions(is_lease_reads=True)
-    member = LoneMember(options=leased)
-    assert member.tell(Campaign()) == []
-    alone = LoneMember(voters=1, options=leased)
-    alone.tell(Campaign())
-    assert alone.group.role is Role.LEADER

@@ -1,18 +1,14 @@
 from __future__ import annotations
 
-import attrs
 from msgspec.structs import replace
 
-from cluster.raft import Propose, Read, Refusal, Snapshot
+from cluster.raft import Propose, Refusal, Snapshot
 from cluster.raft.messages import (
     AppendReply,
-    ForwardedProposal,
     HeartbeatReply,
-    ReadReply,
-    ReadRequest,
     SnapshotRequest,
 )
-from tests.sim.raft_member import PLAIN, LoneMember, last, only
+from tests.sim.raft_member import LoneMember, last, only
 
 
 def test_messages_before_the_commit_index_are_answered_with_it() -> None:
@@ -55,7 +51,7 @@ def test_old_snapshots_are_answered_with_what_is_there() -> None:
     member = LoneMember()
     member.tell(member.append(2, (0, 0), (1, 1, 2), commit=3))
     snapshot = Snapshot(2, 1, member.group.configuration)
-    old = SnapshotRequest(source="2", target="1", term=2, snapshot=snapshot, round=1)
+    old = SnapshotRequest(source="2", target="1", term=2, snapshot=snapshot)
     assert last(member.tell(old), AppendReply).index == 3
     assert member.terms() == [1, 1, 2]
 
@@ -67,29 +63,17 @@ def test_snapshot_replaces_what_was_being_written() -> None:
     member.tell(member.append(1, (0, 0), (1, 1)))
     members = member.group.configuration
     snapshot = Snapshot(6, 1, members)
-    member.tell(SnapshotRequest(source="2", target="1", term=1, snapshot=snapshot, round=1))
+    member.tell(SnapshotRequest(source="2", target="1", term=1, snapshot=snapshot))
     member.finish_disk()
     assert (member.disk.first_index, member.disk.last_index) == (7, 6)
     member.tell(member.append(1, (6, 1), (1,), commit=7))
     assert [entry.index for entry in member.applied] == [7]
 
 
-def test_requests_go_to_the_leader_or_are_refused() -> None:
-    """Without a leader nobody is asked; without forwarding the leader is named."""
+def test_a_follower_refuses_proposals_and_names_the_leader() -> None:
     member = LoneMember()
-    member.tell(Propose(1, b"x"), Read(2))
-    refused = [r for ready in member.readies for r in ready.refused]
-    assert [(r.token, r.reason) for r in refused] == [
-        (1, Refusal.NO_LEADER),
-        (2, Refusal.NO_LEADER),
-    ]
-    member.tell(member.heartbeat(1))
-    sent = member.tell(Propose(3, b"x"), Read(4))
-    assert only(sent, ForwardedProposal)[0].data == b"x"
-    assert only(sent, ReadRequest)[0].token == 4
-    member.tell(ReadReply(source="2", target="1", token=4, index=9))
-    assert member.readies[-1].reads[0].index == 9
-    strict = LoneMember(options=attrs.evolve(PLAIN, is_forwarding=False))
-    strict.tell(strict.heartbeat(1), Propose(5, b"x"))
-    [refusal] = strict.readies[-1].refused
+    member.tell(Propose(1, b"x"))
+    assert member.readies[-1].refused[0].reason is Refusal.NO_LEADER
+    member.tell(member.heartbeat(1), Propose(2, b"x"))
+    [refusal] = member.readies[-1].refused
     assert (refusal.reason, refusal.leader) == (Refusal.NOT_LEADER, "2")

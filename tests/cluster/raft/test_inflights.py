@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.raft.inflights import Inflights
+from cluster.raft.progress import Inflights
 
 
 def test_full_by_number_and_by_bytes() -> None:

@@ -13,7 +13,7 @@ from cluster.raft import (
     TransferLeadership,
     Unreachable,
 )
-from cluster.raft.messages import AppendRequest, ForwardedProposal, TimeoutNow
+from cluster.raft.messages import AppendRequest, TimeoutNow
 from cluster.raft.progress import ProgressState
 from tests.sim.raft_member import PLAIN, LoneMember, only
 
@@ -98,7 +98,7 @@ def test_transfer_waits_until_the_target_has_everything() -> None:
     assert len(only(member.tell(member.accept("2", 2)), TimeoutNow)) == 1
     for _ in range(8):
         member.wait(0.15)
-        member.tell(member.beat_back("2", 0))
+        member.tell(member.beat_back("2"))
     member.tell(Propose(4, b"z"))
     assert member.disk.last_index == 3
 
@@ -128,13 +128,6 @@ def test_lost_messages_lead_back_to_probing() -> None:
 def test_answers_of_strangers_and_reports_without_cause_are_ignored() -> None:
     """Nodes that were removed may still talk."""
     member = leader()
-    member.tell(member.accept("9", 1), member.beat_back("9", 1), Unreachable("9"))
+    member.tell(member.accept("9", 1), member.beat_back("9"), Unreachable("9"))
     member.tell(SnapshotReported("9", True), SnapshotReported("2", True))
     assert member.group.role is Role.LEADER
-
-
-def test_forwarded_proposals_are_appended() -> None:
-    """A command that another node's user gave is worth the same."""
-    member = leader()
-    member.tell(ForwardedProposal(source="3", target="1", data=b"theirs"))
-    assert member.disk.entries(2, 3, 100)[0].data == b"theirs"

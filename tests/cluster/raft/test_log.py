@@ -8,7 +8,7 @@ from cluster.errors import LogCompactedError
 from cluster.raft.configuration import Configuration
 from cluster.raft.entries import Entry, Snapshot
 from cluster.raft.log import RaftLog
-from cluster.raft.stable_log import MemoryStableLog
+from cluster.raft.stable_log import StableLog
 
 ALL = 1 << 30
 
@@ -18,9 +18,9 @@ def entries(first: int, *terms: int) -> list[Entry]:
     return [Entry(index, term, b"x") for index, term in enumerate(terms, first)]
 
 
-def filled(*terms: int) -> tuple[RaftLog, MemoryStableLog]:
+def filled(*terms: int) -> tuple[RaftLog, StableLog]:
     """A log whose entries are all saved."""
-    disk = MemoryStableLog(Snapshot(0, 0, Configuration.of("1")))
+    disk = StableLog(Snapshot(0, 0, Configuration.of("1")))
     disk.append(entries(1, *terms))
     return RaftLog(disk, 0, 0), disk
 

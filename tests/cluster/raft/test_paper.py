@@ -313,7 +313,7 @@ def test_5_3_leader_steps_back_until_logs_match() -> None:
     first = [r for r in only(member.sent, AppendRequest) if r.target == "3"][-1]
     assert first.previous_index == 5
     rejection = AppendReply(
-        source="3", target="1", term=5, index=5, round=0,
+        source="3", target="1", term=5, index=5,
         is_rejected=True, hint_index=4, hint_term=1,
     )  # fmt: skip
     retry = last(member.tell(rejection), AppendRequest)
@@ -389,7 +389,7 @@ def test_5_5_unanswered_entries_are_sent_again() -> None:
     member.tell(Propose(1, b"x"))
     for _ in range(3):
         member.wait(0.2)
-        sent = member.tell(member.beat_back("3", 0))
+        sent = member.tell(member.beat_back("3"))
         assert [entry.term for entry in last(sent, AppendRequest).entries] == [1, 1]
 
 

@@ -15,14 +15,12 @@ from cluster.raft import (
     EntryKind,
     Propose,
     RaftOptions,
-    Read,
     Role,
     Snapshot,
 )
 from cluster.raft.messages import (
     AppendReply,
     AppendRequest,
-    Heartbeat,
     SnapshotRequest,
     VoteReply,
     VoteRequest,
@@ -135,7 +133,7 @@ def test_7_follower_installs_a_snapshot() -> None:
     """
     member = LoneMember(terms=(1, 1))
     snapshot = Snapshot(5, 2, Configuration.of("1", "2"))
-    request = SnapshotRequest(source="2", target="1", term=3, snapshot=snapshot, round=1)
+    request = SnapshotRequest(source="2", target="1", term=3, snapshot=snapshot)
     reply = last(member.tell(request), AppendReply)
     assert (reply.index, reply.is_rejected) == (5, False)
     assert (member.disk.first_index, member.disk.last_index) == (6, 5)
@@ -149,7 +147,7 @@ def test_7_snapshot_of_a_known_prefix_keeps_what_follows() -> None:
     """
     member = LoneMember(terms=(1, 1, 2))
     snapshot = Snapshot(2, 1, Configuration.of("1", "2", "3"))
-    member.tell(SnapshotRequest(source="2", target="1", term=3, snapshot=snapshot, round=1))
+    member.tell(SnapshotRequest(source="2", target="1", term=3, snapshot=snapshot))
     assert member.terms() == [1, 1, 2]
     assert [entry.index for entry in member.applied] == [1, 2]
 
@@ -162,24 +160,6 @@ def test_8_new_leader_commits_an_empty_entry() -> None:
     member.win()
     [entry] = last(member.sent, AppendRequest).entries
     assert (entry.data, entry.term, entry.index) == (b"", 2, 2)
-
-
-def test_8_reads_wait_for_a_round_and_an_own_commit() -> None:
-    """8: a leader must "check whether it has been deposed before processing a read-only request
-    ... by having the leader exchange heartbeat messages with a majority of the cluster", and
-    "must have the latest information on which entries are committed".
-    """
-    member = LoneMember()
-    member.win()
-    member.tell(Read(7))
-    member.wait(0.2)
-    member.tell(member.beat_back("2", 1))
-    assert member.readies[-1].reads == ()  # nothing of its own term is committed
-    sent = member.tell(member.accept("2", 1))
-    last_round = max(beat.round for beat in only(sent, Heartbeat))
-    assert not any(ready.reads for ready in member.readies)
-    member.tell(member.beat_back("2", last_round))
-    assert [(r.token, r.index) for ready in member.readies for r in ready.reads] == [(7, 1)]
 
 
 def test_thesis_9_6_pre_vote_leaves_no_trace() -> None:

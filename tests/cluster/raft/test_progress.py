@@ -3,8 +3,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from cluster.raft.inflights import Inflights
-from cluster.raft.progress import Progress, ProgressState
+from cluster.raft.progress import Inflights, Progress, ProgressState
 
 
 def make(next_index: int = 5) -> Progress:
@@ -62,19 +61,6 @@ def test_snapshot_stops_everything_until_it_is_in_or_failed() -> None:
     progress.become_snapshot(30, 2.0)
     progress.fail_snapshot()
     assert (progress.next, progress.is_paused) == (1, True)
-
-
-def test_rounds_only_rise() -> None:
-    """A late answer does not take a confirmation back."""
-    progress = make()
-    progress.start_activity_check()
-    assert not progress.is_recently_active
-    progress.record_activity(4)
-    progress.record_activity(3)
-    assert (progress.acknowledged_round, progress.is_recently_active) == (4, True)
-    progress.start_activity_check()
-    progress.assume_active()
-    assert progress.is_recently_active
 
 
 class ProgressMachine(RuleBasedStateMachine):

@@ -29,7 +29,6 @@ def rejection(member: LoneMember, index: int, hint: tuple[int, int]) -> AppendRe
         target="1",
         term=member.group.term,
         index=index,
-        round=0,
         is_rejected=True,
         hint_index=hint[0],
         hint_term=hint[1],
@@ -95,9 +94,9 @@ def test_a_snapshot_without_answer_is_tried_again() -> None:
     member = compacted()
     member.tell(rejection(member, 3, (1, 1)))
     member.wait(1.0)
-    assert only(member.tell(member.beat_back("3", 0)), SnapshotRequest) == []
+    assert only(member.tell(member.beat_back("3")), SnapshotRequest) == []
     member.wait(5.0)
-    assert len(only(member.tell(member.beat_back("3", 0)), SnapshotRequest)) == 1
+    assert len(only(member.tell(member.beat_back("3")), SnapshotRequest)) == 1
 
 
 def test_a_failed_snapshot_is_tried_again_after_a_sign_of_life() -> None:
@@ -105,7 +104,7 @@ def test_a_failed_snapshot_is_tried_again_after_a_sign_of_life() -> None:
     member = compacted()
     member.tell(rejection(member, 3, (1, 1)))
     assert member.tell(SnapshotReported("3", False)) == []
-    assert len(only(member.tell(member.beat_back("3", 0)), SnapshotRequest)) == 1
+    assert len(only(member.tell(member.beat_back("3")), SnapshotRequest)) == 1
 
 
 def test_silent_members_get_no_snapshot() -> None:

@@ -5,12 +5,12 @@ import pytest
 from cluster.errors import LogCompactedError
 from cluster.raft.configuration import Configuration
 from cluster.raft.entries import Entry, EntryKind, Snapshot
-from cluster.raft.stable_log import MemoryStableLog, StableLog, limited
+from cluster.raft.stable_log import StableLog, limited
 
 
-def filled(*terms: int) -> MemoryStableLog:
+def filled(*terms: int) -> StableLog:
     """A log of entries of these terms, from index 1."""
-    log = MemoryStableLog(Snapshot(0, 0, Configuration.of("1")))
+    log = StableLog(Snapshot(0, 0, Configuration.of("1")))
     log.append([Entry(index, term, b"abc") for index, term in enumerate(terms, 1)])
     return log
 

@@ -26,14 +26,14 @@ def test_granting_a_vote_restarts_the_timer() -> None:
 
 
 def test_the_end_of_a_leadership_leaves_nothing_behind() -> None:
-    """Progress, reads and limits belong to one leadership."""
+    """Progress and limits belong to one leadership."""
     member = LoneMember()
     member.win()
     member.tell(Propose(1, b"x"))
     member.tell(member.append(9, (0, 0)))
     state = member.group._state
     assert member.group.role is Role.FOLLOWER
-    assert (state.progress, len(state.reads), state.uncommitted_bytes) == ({}, 0, 0)
+    assert (state.progress, state.uncommitted_bytes) == ({}, 0)
     state.check_invariants()
 
 

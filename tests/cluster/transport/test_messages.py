@@ -40,7 +40,7 @@ def test_every_message_has_a_tag_of_its_own() -> None:
     [
         ClaimsReply(7, Claim(N1, SlotSet.parse("0-100 200"), 3), has_data=True, is_bound=False),
         ProposalReply(1 << 62, 2, "not the leader", 12, N1),
-        RaftMessage(CLUSTER, Heartbeat(source=N1, target=N1, term=1, commit=2, round=3)),
+        RaftMessage(CLUSTER, Heartbeat(source=N1, target=N1, term=1, commit=2)),
         MapReply(CLUSTER, None, first_map(3), [N1]),
         Forward(1, 2, 3, 5000, 3, "QUORUM", [[b"SET", b"k", b"v"]], True, [(b"k", 9)], 12),
     ],
