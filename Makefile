@@ -18,7 +18,7 @@ MESSAGES ?= 10000
 SECONDS ?= 60
 
 .DEFAULT_GOAL := help
-.PHONY: help install run check test test-quick system-packages lint format docs bench clean simulate simulate-hostile simulate-swim
+.PHONY: help install run check test test-long test-quick system-packages lint format docs bench clean simulate simulate-hostile simulate-swim
 
 help: ## list the targets
 	@printf 'Meridian: make TARGET\n\n'
@@ -57,6 +57,9 @@ test: $(STAMP) system-packages ## run all tests (options for pytest in PYTEST_AR
 		touch $(VENV)/.installed-applications; } || \
 		printf 'meridian: the tests of some applications are SKIPPED; all others run.\n'
 	$(BIN)/python -m pytest $(PYTEST_ARGS)
+
+test-long: ## run all tests with more seeds, examples and crash points
+	LONG_TESTS=1 $(MAKE) test PYTEST_ARGS="$(PYTEST_ARGS) --timeout 1200"
 
 test-quick: $(STAMP) ## run the tests that take less than a second each
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m 'not slow'

@@ -7,6 +7,7 @@ further, at other examples each time; a failure prints the blob that replays it.
 
 from __future__ import annotations
 
+import gc
 import os
 
 from hypothesis import HealthCheck, settings
@@ -22,3 +23,13 @@ settings.register_profile(
 settings.register_profile("deep", settings.get_profile("ci"), max_examples=5000)
 settings.register_profile("default", settings.get_profile("ci"), max_examples=40, derandomize=True)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+
+
+def pytest_configure() -> None:
+    # The default of 700 makes simulations spend much of their time in the garbage collector.
+    gc.set_threshold(50_000, 20, 20)
+
+
+def pytest_collection_finish() -> None:
+    """Keeps the garbage collector from visiting ten thousand test items again and again."""
+    gc.freeze()
