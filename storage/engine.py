@@ -123,7 +123,10 @@ class Engine:
             options, tables, executor, installer, clock, sync, live_keyspaces=self._live_keyspaces,
             on_expired=self._note_expired, on_compacted=self._note_compaction,
         )  # fmt: skip
-        self.snapshots = Snapshots(store, groups, tables, compactor, installer, self.flush, sync)
+        self.snapshots = Snapshots(
+            store, groups, tables, compactor, installer, run_blocking, self.flush, sync,
+            on_waiters=self._share_out,
+        )  # fmt: skip
         self._durations = Durations()
         self._lock: DirectoryLock | None = None
         self._recovered_batches = 0
@@ -304,10 +307,10 @@ class Engine:
         gentle = self._flusher.gentle_percent
         flush = pressure.flush_percent(self._flusher.waiting(), gentle, self.store.options)
         is_hurried = self._flusher.waiters > 0 or self.refusal is not None
-        self._executor.shares.set(
-            WHOLE_PERCENT if is_hurried else flush,
-            pressure.compaction_percent(self._level0_tables(), self.store.options),
-        )
+        compaction = pressure.compaction_percent(self._level0_tables(), self.store.options)
+        if self.snapshots.waiters:
+            compaction = max(compaction, pressure.SNAPSHOT_PERCENT)
+        self._executor.shares.set(WHOLE_PERCENT if is_hurried else flush, compaction)
 
     def reconfigure(self, options: StorageOptions) -> None:
         """Takes over the options that may change while running; others stay as they were.
@@ -329,7 +332,7 @@ class Engine:
 
     def _keeps_copies(self) -> bool:
         """Returns whether what is not synced is kept, to be written again after a failed sync."""
-        return self.store.options.fsync is not FsyncPolicy.NO or bool(self.groups.logs)
+        return self.store.options.fsync is not FsyncPolicy.NO or self.store.group_logs.is_used
 
     def statistics(self) -> StorageStatistics:
         """Returns the current statistics."""

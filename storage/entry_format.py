@@ -2,7 +2,7 @@
 
     payload := format u8 = 2 | entry*
     entry   := length u32 | kind u8 | group u32 | term u32 | index u64 | version u64 | body
-    effects := databases u8 | (keyspace id u32 | keys u64 | expiring u64)* | count u32 | effect*
+    effects := databases u8 | (keyspace id u32 | keys i64 | expiring i64)* | count u32 | effect*
     effect  := key length u32 | value length u32 | key | value
 
 An entry is encoded once, by the node that creates it. `length` covers the whole entry, so that it
@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from attrs import frozen
 
 from storage.errors import CorruptionError, FormatVersionError
+from storage.keys import SLOT_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -31,14 +32,17 @@ FORMAT_BYTE = bytes((FORMAT,))
 HEADER = struct.Struct(">IBIIQQ")
 HEADER_BYTES = HEADER.size  # 29
 ENTRY_BYTES_MAX = (1 << 32) - 1
-#: Keyspace id, keys, expiring.
-COUNTS = struct.Struct(">IQQ")
+#: Keyspace id, keys, expiring. Signed, because an estimate can fall below 0.
+COUNTS = struct.Struct(">Iqq")
 
 _EFFECT = struct.Struct(">II")
 _NUMBER = struct.Struct(">I")
 _POSITION = struct.Struct(">IQ")
 _pack_effect = _EFFECT.pack
 _unpack_effect = _EFFECT.unpack_from
+_unpack_effect_and_slot = struct.Struct(">IIH").unpack_from
+_KEY_BYTES_MIN = 8  # slot, keyspace id, terminator
+_RECORD_BYTES_MIN = 9  # flags, version
 
 
 class EntryKind(enum.IntEnum):
@@ -50,8 +54,16 @@ class EntryKind(enum.IntEnum):
     """Nothing: the first entry of each leader."""
     CONFIGURATION = 2
     """Which nodes have replicas, as `cluster/replication` encodes it."""
+    RECOUNT = 3
+    """Exact key counts, as `COUNTS`, which replace estimated ones."""
+    SPLIT = 4
+    """Slots go to new groups (`group_state.encode_split`)."""
     COMMITTED = 5
     """Up to which index groups are committed. In the WAL only, not in the log of a group."""
+    CREATED = 6
+    """This node begins a copy of a group with a `GroupState`. In the WAL only."""
+    DROPPED = 7
+    """This node has dropped its copy of a group. In the WAL only."""
 
 
 @frozen
@@ -74,6 +86,15 @@ class KeyCounts(NamedTuple):
     expiring: int
 
 
+def next_keyspace(keyspace: int) -> int:
+    """Returns the keyspace id of a partition after FLUSHALL.
+
+    The highest bit is set, because the engine may have records of the small ids that the node used
+    before it was in a cluster.
+    """
+    return (keyspace + 1) & 0xFFFFFFFF | 0x80000000
+
+
 def encode_effects(
     group: int,
     term: int,
@@ -86,7 +107,7 @@ def encode_effects(
 
     Args:
         version: the highest one in the group's log up to here.
-        counts: of all databases of the partition, if any has changed.
+        counts: those of the partition if they have changed, otherwise empty.
     """
     parts = [b"", bytes((len(counts),))]
     for count in counts:
@@ -104,13 +125,11 @@ def encode_empty(group: int, term: int, index: int, version: int) -> bytes:
     return HEADER.pack(HEADER_BYTES, EntryKind.EMPTY, group, term, index, version)
 
 
-def encode_configuration(
-    group: int, term: int, index: int, version: int, configuration: bytes
+def encode_entry(
+    kind: EntryKind, group: int, term: int, index: int, version: int, body: bytes
 ) -> bytes:
-    """Returns the entry with a configuration; it is the entry from `HEADER_BYTES` on."""
-    length = HEADER_BYTES + len(configuration)
-    head = HEADER.pack(length, EntryKind.CONFIGURATION, group, term, index, version)
-    return head + configuration
+    """Returns an entry of any kind; the body is the entry from `HEADER_BYTES` on."""
+    return HEADER.pack(HEADER_BYTES + len(body), kind, group, term, index, version) + body
 
 
 def encode_committed(positions: Mapping[int, int]) -> bytes:
@@ -182,6 +201,29 @@ def decode_effects(entry: bytes) -> list[tuple[bytes, bytes]]:
     if offset != size:
         raise CorruptionError("", offset, "the effects of a log entry do not end with it")
     return effects
+
+
+def check_effects(entry: bytes) -> None:
+    """Checks that an entry of kind EFFECTS from another node can be applied.
+
+    Raises:
+        CorruptionError: the body does not fit the entry, or has something else than data records.
+    """
+    try:
+        offset = HEADER_BYTES + 5 + entry[HEADER_BYTES] * COUNTS.size
+        for _ in range(_NUMBER.unpack_from(entry, offset - 4)[0]):
+            key_length, value_length, slot = _unpack_effect_and_slot(entry, offset)
+            if (
+                slot >= SLOT_COUNT
+                or key_length < _KEY_BYTES_MIN
+                or value_length < _RECORD_BYTES_MIN
+            ):
+                raise CorruptionError("", offset, "a log entry has a malformed record")
+            offset += 8 + key_length + value_length
+    except (IndexError, struct.error) as error:
+        raise CorruptionError("", len(entry), "a log entry ends inside its body") from error
+    if offset != len(entry):
+        raise CorruptionError("", offset, "the effects of a log entry do not end with it")
 
 
 def decode_counts(entry: bytes) -> list[KeyCounts]:

@@ -15,6 +15,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from storage.entry_format import COUNTS, HEADER, HEADER_BYTES, EntryKind, KeyCounts
+from storage.group_state import GroupState, decode_split, share_counts
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,6 +24,8 @@ _unpack = HEADER.unpack_from
 _EFFECTS = int(EntryKind.EFFECTS)
 _CONFIGURATION = int(EntryKind.CONFIGURATION)
 _COUNTS_AT = HEADER_BYTES + 1
+_COUNTS_END = _COUNTS_AT + COUNTS.size
+_EMPTY = GroupState()
 
 
 class GroupLog:
@@ -33,6 +36,10 @@ class GroupLog:
 
     Attributes:
         group: number of the group, the same on all nodes.
+        cluster: id of the cluster in which the group was created.
+        slots: those of the partition after `applied`.
+        is_estimate: `counts` is not exact, because the keys were not counted since a split.
+        children: groups that were split off by `take`. The caller removes them from the list.
         start: the entries after this index can be read; the term of this one is known.
         applied: the last entry whose effects the storage engine has.
         last: the last entry appended to the write-ahead log.
@@ -49,71 +56,70 @@ class GroupLog:
         "_indexes",
         "_terms",
         "applied",
+        "children",
+        "cluster",
         "group",
+        "is_estimate",
         "last",
         "last_term",
         "offset",
+        "slots",
         "start",
         "version",
         "waiting",
         "waiting_bytes",
     )
 
-    def __init__(
-        self,
-        group: int,
-        applied: int = 0,
-        terms: Sequence[tuple[int, int]] = ((0, 0),),
-        version: int = 0,
-        counts: Sequence[KeyCounts] = (),
-        offset: int = 0,
-        configuration: tuple[int, bytes] = (0, b""),
-    ) -> None:
-        """Begins with the state in the manifest. The default is a new group.
-
-        Args:
-            applied: the last applied entry, which is the last one so far.
-            terms: (index, term) where each term begins; the first one is where the log starts.
-            version: the highest version in the log.
-            counts: of the databases that have keys.
-            offset: as the attribute.
-            configuration: the newest one up to `applied`, as the property.
-        """
+    def __init__(self, group: int, state: GroupState = _EMPTY) -> None:
         self.group = group
-        self.start = terms[0][0]
-        self.applied = self.last = applied
-        self.last_term = terms[-1][1]
-        self.version = version
-        self.offset = offset
+        self.cluster = state.cluster
+        self.slots = state.slots
+        self.is_estimate = state.is_estimate
+        self.children: list[GroupLog] = []
+        self.start = state.terms[0][0]
+        self.applied = self.last = state.applied
+        self.last_term = state.terms[-1][1]
+        self.version = state.version
+        self.offset = state.offset
         self.waiting: deque[bytes] = deque()
         self.waiting_bytes = 0
         #: Encoded, because they change in most entries and are seldom read.
-        self._counts = b"".join([COUNTS.pack(*count) for count in counts])
-        self._indexes = [index for index, _ in terms]
-        self._terms = [term for _, term in terms]
+        self._counts = COUNTS.pack(*state.counts)
+        self._indexes = [index for index, _ in state.terms]
+        self._terms = [term for _, term in state.terms]
         #: The newest one up to `applied`, perhaps earlier ones, and all after it.
-        self._configurations = [configuration]
+        self._configurations = [state.configuration]
+
+    def state(self) -> GroupState:
+        """Returns the log up to `applied`."""
+        count = bisect_right(self._indexes, self.applied)
+        return GroupState(
+            cluster=self.cluster,
+            slots=self.slots,
+            counts=self.counts,
+            is_estimate=self.is_estimate,
+            configuration=self._configuration_at(self.applied),
+            version=self.version,
+            applied=self.applied,
+            terms=tuple(zip(self._indexes[:count], self._terms[:count], strict=True)),
+            offset=self.offset,
+        )
 
     @property
-    def counts(self) -> dict[int, KeyCounts]:
-        """How many keys each database has in the partition after `applied`, by keyspace id.
-
-        Records of other keyspace ids are obsolete.
-        """
-        return {row[0]: KeyCounts(*row) for row in COUNTS.iter_unpack(self._counts)}
+    def counts(self) -> KeyCounts:
+        """The partition's keys after `applied`. Records of other keyspace ids are obsolete."""
+        return KeyCounts(*COUNTS.unpack(self._counts))
 
     @property
     def configuration(self) -> tuple[int, bytes]:
-        """Index and content of the newest configuration; (0, b"") if no entry has one.
+        """Index and content of the newest configuration; the first one has index 0.
 
         It takes effect when it is appended, and no longer when it is replaced.
         """
         return self._configurations[-1]
 
-    @property
-    def applied_configuration(self) -> tuple[int, bytes]:
-        """The same up to `applied`."""
-        return next(row for row in reversed(self._configurations) if row[0] <= self.applied)
+    def _configuration_at(self, index: int) -> tuple[int, bytes]:
+        return next(row for row in reversed(self._configurations) if row[0] <= index)
 
     def add(self, entry: bytes) -> None:
         """Adds an appended entry. It replaces the entries from its index on."""
@@ -144,10 +150,42 @@ class GroupLog:
             self.waiting_bytes -= sum(map(len, entries))
         self.applied = index
         for entry in entries:
-            if entry[4] == _EFFECTS and entry[HEADER_BYTES]:
-                end = _COUNTS_AT + entry[HEADER_BYTES] * COUNTS.size
-                self._counts = entry[_COUNTS_AT:end]
+            if entry[4] == _EFFECTS:
+                if entry[HEADER_BYTES]:
+                    self._counts = entry[_COUNTS_AT:_COUNTS_END]
+            elif entry[4] == EntryKind.SPLIT:
+                self._split(entry)
+            elif entry[4] == EntryKind.RECOUNT:
+                self._counts, self.is_estimate = entry[HEADER_BYTES:], False
         return entries
+
+    def last_counts(self) -> KeyCounts:
+        """Returns the counts after `last`. No split and no recount may be waiting."""
+        for entry in reversed(self.waiting):
+            if entry[4] == _EFFECTS and entry[HEADER_BYTES]:
+                return KeyCounts(*COUNTS.unpack_from(entry, _COUNTS_AT))
+        return self.counts
+
+    def _split(self, entry: bytes) -> None:
+        """The logs of the new groups begin at this entry, with the same voters and records."""
+        _, _, _, term, index, version = _unpack(entry)
+        parts = decode_split(self.group, entry[HEADER_BYTES:])
+        shares = share_counts(self.counts, [part.slots for part in parts])
+        self.is_estimate = self.is_estimate or self.counts.keys != 0
+        self.slots, self._counts = parts[0].slots, COUNTS.pack(*shares[0])
+        for part, counts in zip(parts[1:], shares[1:], strict=True):
+            state = GroupState(
+                cluster=self.cluster,
+                slots=part.slots,
+                counts=counts,
+                is_estimate=self.is_estimate,
+                configuration=(0, self._configuration_at(index)[1]),
+                version=version,
+                applied=index,
+                terms=((index, term),),
+                offset=self.offset,
+            )
+            self.children.append(GroupLog(part.group, state))
 
     def _truncate(self, index: int) -> None:
         assert self.applied < index <= self.last, (self.applied, index, self.last)
@@ -165,12 +203,6 @@ class GroupLog:
         if self.last > max(index, self.applied):
             self._truncate(max(index, self.applied) + 1)
 
-    def restart(self, other: GroupLog) -> None:
-        """Copies the state of another log, which has no waiting entries."""
-        assert not other.waiting
-        for name in GroupLog.__slots__:
-            setattr(self, name, getattr(other, name))
-
     def forget(self, index: int) -> None:
         """Must be called when the entries up to `index` can no longer be read."""
         assert self.start <= index <= self.applied, (self.start, index, self.applied)
@@ -186,11 +218,6 @@ class GroupLog:
     def terms(self, count_max: int) -> list[tuple[int, int]]:
         """Returns (index, term) where each term begins, of the newest terms."""
         return list(zip(self._indexes[-count_max:], self._terms[-count_max:], strict=True))
-
-    def applied_terms(self) -> list[tuple[int, int]]:
-        """Returns (index, term) where each term begins, up to `applied`."""
-        count = bisect_right(self._indexes, self.applied)
-        return list(zip(self._indexes[:count], self._terms[:count], strict=True))
 
     def find_match(self, terms: Sequence[tuple[int, int]], last: int) -> int | None:
         """Returns the last index up to which both logs are equal.

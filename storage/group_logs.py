@@ -5,26 +5,27 @@ sealed memtable has all entries up to `applied`, whatever is in its segment. Thr
 that each entry is in a table or in a segment that is replayed at a start:
 
 * A segment begins with the committed positions of all groups, and the entries not applied yet.
-* The state of each group (`encode_log`) goes to the manifest with the table of a memtable, as it
+* The state of each group (`GroupState`) goes to the manifest with the table of a memtable, as it
   was when the memtable was sealed.
 * The table replaces the segment only when the beginning of the next segment is fsynced.
 
 A start reads the states, and then the segments. The positions at the beginning of a segment are
 those at which the memtable before was sealed, so they are applied to that memtable.
+
+Groups begin and end in the log, too: by a record that creates or drops one, and by a committed
+split. Positions are replayed in the order of the groups, so a split comes before its new groups.
 """
 
 from __future__ import annotations
 
-import struct
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from storage.entry_format import (
-    COUNTS,
     FORMAT,
     HEADER,
+    HEADER_BYTES,
     EntryKind,
-    KeyCounts,
     decode_committed,
     decode_effects,
     decode_payload,
@@ -33,6 +34,7 @@ from storage.entry_format import (
 )
 from storage.errors import CorruptionError
 from storage.group_log import GroupLog
+from storage.group_state import decode_state, encode_state
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -40,8 +42,7 @@ if TYPE_CHECKING:
     from storage.memtable import Memtable
 
 _VALUE_NAME: Final = "group/"  # what the names of manifest values for groups begin with
-_HEAD: Final = struct.Struct(">QQQQII")
-_TERM: Final = struct.Struct(">QI")
+_DROPPED: Final = b""  # the value of a group that this node had
 _EFFECTS: Final = int(EntryKind.EFFECTS)
 
 
@@ -64,6 +65,10 @@ class GroupLogs:
             set would have another order in each process.
         replaced: a log that is being replaced by a snapshot. Its position must not be written
             again.
+        is_used: this node has or had a group, so segments may contain log entries.
+        has_dropped: tables may have records of slots that no group here has any more.
+        reshaped_offset: a group was created, split or dropped before this offset in the
+            write-ahead log.
     """
 
     def __init__(self, values: Mapping[str, bytes] | None = None) -> None:
@@ -75,27 +80,46 @@ class GroupLogs:
         self.logs: dict[int, GroupLog] = {}
         self.unwritten: dict[GroupLog, None] = {}
         self.replaced: GroupLog | None = None
-        self._changed: dict[GroupLog, None] = {}
+        self.is_used = self.has_dropped = False
+        self.reshaped_offset = 0
+        self._changed: dict[int, None] = {}
         for name, value in (values or {}).items():
             if name.startswith(_VALUE_NAME):
+                self.is_used = True
                 number = int(name.removeprefix(_VALUE_NAME))
-                self.logs[number] = decode_log(number, value)
+                if value == _DROPPED:
+                    self.has_dropped = True
+                else:
+                    self.logs[number] = GroupLog(number, decode_state(value))
 
-    def add(self, number: int) -> GroupLog:
-        """Adds a group without entries."""
-        log = self.logs[number] = GroupLog(number)
-        self._changed[log] = None
-        return log
+    def add(self, log: GroupLog, offset: int) -> None:
+        """Adds a group that begins in the write-ahead log, before an offset."""
+        self.logs[log.group] = log
+        self._changed[log.group] = None
+        self.is_used, self.reshaped_offset = True, offset
+
+    def add_children(self, log: GroupLog, offset: int) -> list[GroupLog]:
+        """Adds the groups that were split off a group, and returns them."""
+        children = [child for child in log.children if child.group not in self.logs]
+        log.children = []
+        for child in children:
+            self.add(child, offset)
+        return children
+
+    def remove(self, log: GroupLog, offset: int) -> None:
+        """Removes a group that ends in the write-ahead log, before an offset."""
+        del self.logs[log.group]
+        self.unwritten.pop(log, None)
+        self._changed[log.group] = None
+        self.has_dropped, self.reshaped_offset = True, offset
 
     def note_applied(self, log: GroupLog) -> None:
         """Marks the position and the state of a group as changed."""
-        self.unwritten[log] = self._changed[log] = None
+        self.unwritten[log] = self._changed[log.group] = None
 
-    def take_unwritten(self) -> bytes:
-        """Returns the record with the positions that have changed."""
-        positions = {log.group: log.applied for log in self.unwritten}
-        self.unwritten.clear()
-        return encode_payload([encode_committed(positions)])
+    def encode_unwritten(self) -> bytes:
+        """Returns the entry with the positions that have changed."""
+        return encode_committed({log.group: log.applied for log in self.unwritten})
 
     def opening(self, payloads: Iterable[bytes] = ()) -> bytes:
         """Returns the first record of a new segment; empty without groups.
@@ -104,13 +128,13 @@ class GroupLogs:
             payloads: records that follow in the segment, because a sync of them has failed. What
                 they have is left out: the positions are those at which they begin.
         """
-        if not self.logs:
+        if not self.is_used:
             return b""
         begins: dict[int, int] = {}
         for payload in filter(has_entries, payloads):
             for entry in decode_payload(payload):
                 _, kind, number, _, index, _ = HEADER.unpack_from(entry)
-                if kind != EntryKind.COMMITTED:
+                if kind < EntryKind.COMMITTED:
                     begins[number] = min(index, begins.get(number, index))
         positions: dict[int, int] = {}
         waiting: list[bytes] = []
@@ -124,15 +148,18 @@ class GroupLogs:
 
     def take_states(self) -> dict[str, bytes]:
         """Returns the manifest's values of the groups that have changed since the last call."""
-        states = {value_name(log.group): encode_log(log) for log in self._changed}
+        states = {}
+        for number in self._changed:
+            log = self.logs.get(number)
+            states[value_name(number)] = _DROPPED if log is None else encode_state(log.state())
         self._changed.clear()
         return states
 
-    def restart(self, log: GroupLog, state: GroupLog) -> None:
-        """Must be called when the manifest has another state of a group."""
-        log.restart(state)
-        self.unwritten.pop(log, None)
-        self._changed.pop(log, None)
+    def install(self, log: GroupLog) -> None:
+        """Adds or replaces a group whose state was stored in the manifest."""
+        self.logs[log.group] = log
+        self._changed.pop(log.group, None)
+        self.is_used = True
 
     def keyspaces(self, values: Mapping[str, bytes]) -> frozenset[int]:
         """Returns the keyspace ids whose records are needed, now or after a power loss.
@@ -140,16 +167,16 @@ class GroupLogs:
         Args:
             values: those in the manifest. They are as new as the tables; the log may not be.
         """
-        found = {keyspace for log in self.logs.values() for keyspace in log.counts}
+        found = {log.counts.keyspace for log in self.logs.values()}
         for name, value in values.items():
-            if name.startswith(_VALUE_NAME):
-                found.update(decode_log(0, value).counts)
+            if name.startswith(_VALUE_NAME) and value != _DROPPED:
+                found.add(decode_state(value).counts.keyspace)
         return frozenset(found)
 
     def return_states(self, states: Iterable[str]) -> None:
         """Must be called if the values could not be stored in the manifest."""
         for name in states:
-            self._changed[self.logs[int(name.removeprefix(_VALUE_NAME))]] = None
+            self._changed[int(name.removeprefix(_VALUE_NAME))] = None
 
     def replay(self, payload: bytes, offset: int, memtable: Memtable) -> None:
         """Replays a record at a start; adds committed entries to the memtable.
@@ -160,64 +187,35 @@ class GroupLogs:
         Raises:
             CorruptionError, FormatVersionError: the record is malformed or does not fit.
         """
+        self.is_used = True
         for entry in decode_payload(payload):
             _, kind, number, _, index, _ = HEADER.unpack_from(entry)
-            if kind == EntryKind.COMMITTED:
-                for group, committed in decode_committed(entry).items():
-                    self._replay_position(group, committed, offset, memtable)
-                continue
             log = self.logs.get(number)
+            if kind == EntryKind.COMMITTED:
+                for group, committed in sorted(decode_committed(entry).items()):
+                    self._replay_position(group, committed, offset, memtable)
+            elif kind == EntryKind.CREATED:
+                if log is None:
+                    self.add(GroupLog(number, decode_state(entry[HEADER_BYTES:])), offset)
+            elif log is None or offset <= log.offset:
+                continue
+            elif kind == EntryKind.DROPPED:
+                self.remove(log, offset)
             # After a failed sync, the log may go on with entries that are replaced further on,
             # and whose predecessors were replaced, too.
-            if log and offset > log.offset and log.applied < index <= log.last + 1:
+            elif log.applied < index <= log.last + 1:
                 log.add(entry)
 
     def _replay_position(self, number: int, index: int, offset: int, memtable: Memtable) -> None:
         log = self.logs.get(number)
-        if log and offset <= log.offset:
+        # After a failed sync, a segment may begin with groups that are created further on.
+        if log is None or offset <= log.offset:
             return
-        if log is None and index == 0:
-            log = self.add(number)
-        if log is None or index > log.last:
+        if index > log.last:
             raise CorruptionError("", None, f"entry {index} of group {number} is missing")
         if index > log.applied:
             for entry in log.take(index):
                 if entry[4] == _EFFECTS:
                     memtable.apply_logged(decode_effects(entry), len(entry))
-            self._changed[log] = None
-
-
-def encode_log(log: GroupLog) -> bytes:
-    """Returns what the manifest stores of a group: its log up to `applied`.
-
-    state := applied u64 | version u64 | offset u64
-           | configuration index u64 | length u32 | count u32 | configuration
-           | (index u64 | term u32)* | (keyspace id u32 | keys u64 | expiring u64)*
-    """
-    terms = log.applied_terms()
-    index, configuration = log.applied_configuration
-    lengths = len(configuration), len(terms)
-    parts = [_HEAD.pack(log.applied, log.version, log.offset, index, *lengths), configuration]
-    parts += [_TERM.pack(*term) for term in terms]
-    parts += [COUNTS.pack(*count) for count in log.counts.values()]
-    return b"".join(parts)
-
-
-def decode_log(number: int, data: bytes) -> GroupLog:
-    """Returns a log without waiting entries.
-
-    Raises:
-        CorruptionError: the bytes are not from `encode_log`.
-    """
-    try:
-        applied, version, offset, index, length, count = _HEAD.unpack_from(data)
-        start = _HEAD.size + length
-        end = start + count * _TERM.size
-        configuration = index, data[_HEAD.size : start]
-        terms = list(_TERM.iter_unpack(data[start:end]))
-        counts = [KeyCounts(*row) for row in COUNTS.iter_unpack(data[end:])]
-    except struct.error as error:
-        raise CorruptionError("manifest", None, f"the state of group {number} is cut") from error
-    if len(terms) != count or not terms:
-        raise CorruptionError("manifest", None, f"the state of group {number} is cut")
-    return GroupLog(number, applied, terms, version, counts, offset, configuration)
+            self._changed[number] = None
+            self.add_children(log, offset)

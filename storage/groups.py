@@ -6,23 +6,29 @@ write-ahead log; group_logs.py describes how they survive a restart.
 
 from __future__ import annotations
 
-import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import trio
+from msgspec.structs import replace
 
-from storage.entry_format import EntryKind, decode_effects, encode_committed, encode_payload
+from storage.entry_format import (
+    EntryKind,
+    decode_effects,
+    encode_entry,
+    encode_payload,
+)
 from storage.errors import StorageError
+from storage.group_log import GroupLog
+from storage.group_state import GroupState, encode_state
 from storage.wakeup import Wakeup
 from storage.wal.backlog import Backlog
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from storage.group_log import GroupLog
     from storage.store import Store
 
-logger = logging.getLogger(__name__)
 
 #: Least time between two records of committed positions.
 POSITIONS_INTERVAL_S: Final = 0.25
@@ -40,6 +46,7 @@ class Groups:
         self.backlog = Backlog(store)
         self._store = store
         self._wakeup = Wakeup()
+        self._is_split_unwritten = False
 
     @property
     def logs(self) -> Mapping[int, GroupLog]:
@@ -56,17 +63,30 @@ class Groups:
         """Up to where the write-ahead log is known to be fsynced."""
         return self._store.log.synced_offset
 
-    def create(self, number: int) -> GroupLog:
-        """Adds a group without entries. The log has a record of it when this returns.
+    def create(self, states: Mapping[int, GroupState]) -> None:
+        """Adds groups without entries, by number, with one record in the log.
 
         Raises:
-            StorageError: nothing was written, and there is no such group.
+            StorageError: nothing was written, and there are no such groups.
         """
-        assert number not in self.logs, number
-        # After a failed fsync, the entries are written again from these copies.
-        self._store.log.keep_copies(True)
-        self._store.append(encode_payload([encode_committed({number: 0})]))
-        return self._store.group_logs.add(number)
+        assert not states.keys() & self.logs.keys()
+        states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
+        kind = EntryKind.CREATED
+        entries = [encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()]
+        end_offset = self._append_with_positions(entries)
+        for number, state in states.items():
+            log = GroupLog(number, state)
+            self._store.group_logs.add(log, end_offset)
+            self.backlog.note_restarted(log)
+
+    def drop(self, log: GroupLog) -> None:
+        """Removes a group. Its records stay until `Snapshots.reclaim` removes them.
+
+        Raises:
+            StorageError: nothing was written, and the group is still there.
+        """
+        entry = encode_entry(EntryKind.DROPPED, log.group, 0, 0, 0, b"")
+        self._store.group_logs.remove(log, self._append_with_positions([entry]))
 
     def append(self, logs: Sequence[GroupLog], entries: Sequence[bytes]) -> None:
         """Writes the entries as one record, then adds each to the log at the same place.
@@ -78,8 +98,11 @@ class Groups:
         Raises:
             StorageError: nothing was written, and the logs have not changed.
         """
-        payload = encode_payload(entries)
-        end_offset = self._store.append(payload)
+        if self._is_split_unwritten:
+            # Otherwise, a start would find entries of groups that do not exist yet.
+            end_offset = self._append_with_positions(entries)
+        else:
+            end_offset = self._store.append(encode_payload(entries))
         for log, entry in zip(logs, entries, strict=True):
             last = log.last
             log.add(entry)
@@ -88,7 +111,10 @@ class Groups:
         self.backlog.note(end_offset)
 
     def apply(self, log: GroupLog, index: int) -> None:
-        """Stores the effects of the waiting entries up to `index` in the memtable."""
+        """Stores the effects of the waiting entries up to `index` in the memtable.
+
+        A split among them adds its new groups to `logs`.
+        """
         store = self._store
         for entry in log.take(index):
             if entry[4] == _EFFECTS:
@@ -96,6 +122,10 @@ class Groups:
         if not store.group_logs.unwritten:
             self._wakeup.ring()
         store.group_logs.note_applied(log)
+        if log.children:
+            for child in store.group_logs.add_children(log, self.appended_offset + 1):
+                self.backlog.note_restarted(child)
+            self._is_split_unwritten = True
 
     def read_tail(self, positions: Mapping[GroupLog, int], bytes_max: int) -> list[bytes]:
         """Returns entries of several groups, in the order of each group's log.
@@ -120,10 +150,26 @@ class Groups:
         """Writes the committed positions that have changed. Without them, entries are unapplied
         after a restart.
         """
+        if self._store.group_logs.unwritten:
+            with suppress(StorageError):
+                self.mark()
+
+    def mark(self) -> None:
+        """Writes a record of positions, so that the next flush covers all that is applied.
+
+        Raises:
+            StorageError: nothing was written.
+        """
+        self._append_with_positions(())
+
+    def _append_with_positions(self, entries: Sequence[bytes]) -> int:
         group_logs = self._store.group_logs
-        if group_logs.unwritten:
-            changed = list(group_logs.unwritten)
-            try:
-                self._store.append(group_logs.take_unwritten())
-            except StorageError:
-                group_logs.unwritten.update(dict.fromkeys(changed))
+        if not group_logs.is_used:
+            # After a failed fsync, the entries are written again from these copies.
+            self._store.log.keep_copies(True)
+            self.backlog.begin()
+        end_offset = self._store.append(encode_payload([group_logs.encode_unwritten(), *entries]))
+        group_logs.unwritten.clear()
+        group_logs.is_used = True
+        self._is_split_unwritten = False
+        return end_offset

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import struct
 from binascii import crc_hqx
-from collections.abc import Iterable
 
 from attrs import frozen
 
@@ -167,17 +166,6 @@ def parse_key(key: bytes) -> ParsedKey:
 def slot_range(slot: int) -> tuple[bytes, bytes]:
     """Returns (start, exclusive end) of all data of a slot."""
     return slot.to_bytes(2, "big"), (slot + 1).to_bytes(2, "big")
-
-
-def slot_ranges(slots: Iterable[int]) -> tuple[KeyRange, ...]:
-    """Returns the key ranges of all data of some slots, one for each row of neighbours."""
-    ranges: list[KeyRange] = []
-    for slot in sorted(slots):
-        start, end = slot_range(slot)
-        if ranges and ranges[-1].end == start:
-            start = ranges.pop().start
-        ranges.append(KeyRange(start, end))
-    return tuple(ranges)
 
 
 def keyspace_range(slot: int, keyspace_id: int) -> tuple[bytes, bytes]:

@@ -1,35 +1,57 @@
-"""Partition snapshots: all committed data of a replicated partition as a few tables.
+"""Work on all records of a partition: snapshots, counting its keys, and freeing its space.
 
-The leader's node makes one (`make`). The receiver copies its files into its own directory and
-exchanges them for what it has of the partition (`install`). The manifest does not list the files
-before that, so after a crash the next start removes them.
+A partition snapshot is the committed data of a partition as a few tables. The leader's node makes
+one (`make`). The receiver copies the files into its own directory and exchanges them for what it
+has of the partition (`install`). The manifest does not list the files before that, so after a
+crash the next start removes them.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from contextlib import asynccontextmanager
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final
 
 import trio
 from attrs import evolve, frozen
+from msgspec.structs import replace
 
 from storage.compaction.job import CompactionJob, InputTable
 from storage.compaction.merge import KeyRanges
 from storage.compaction.picker import clear
+from storage.entry_format import KeyCounts
+from storage.errors import CorruptionError, WriteRefusedError
 from storage.filenames import table_name
-from storage.group_logs import decode_log, encode_log, value_name
+from storage.group_log import GroupLog
+from storage.group_logs import value_name
+from storage.group_state import (
+    GroupState,
+    Slots,
+    decode_state,
+    encode_state,
+    key_ranges,
+    other_slots,
+)
+from storage.iterators import merge_chunks
+from storage.keys import PREFIX_BYTES, is_metadata_key
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
+from storage.records import HAS_EXPIRY, TOMBSTONE
+from storage.sstable.reader import Table
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
+    from storage.blocking import BlockingRunner
     from storage.compaction.compactor import Compactor
     from storage.compaction.installer import Installer
-    from storage.group_log import GroupLog
     from storage.groups import Groups
     from storage.keys import KeyRange
     from storage.sstable.metadata import TableMetadata
     from storage.store import Store
     from storage.table_set import TableSet
+
+#: With more of the log outside of tables, a flush is cheaper than searching it for a log tail.
+_TAIL_BYTES_MAX: Final = 4 << 20
 
 
 @frozen
@@ -37,16 +59,33 @@ class PartitionSnapshot:
     """Files in the data directory, and the state of the group that belongs to them.
 
     Attributes:
-        state: as in the manifest (docs/formats/manifest.md).
         tables: sorted and disjoint; their names are `table_name(table.number)`.
     """
 
-    state: bytes
+    state: GroupState
     tables: tuple[TableMetadata, ...]
 
 
+@frozen
+class Checkpoint:
+    """Tables that have exactly the records of a group at `state.applied`, besides other ones.
+
+    Attributes:
+        inputs: newest first.
+    """
+
+    state: GroupState
+    inputs: tuple[InputTable, ...]
+
+
 class Snapshots:
-    """Makes and installs the snapshots of one engine."""
+    """Makes and installs the snapshots of one engine.
+
+    All methods that wait may raise `StorageError` and `OSError`.
+
+    Attributes:
+        waiters: number of snapshots that wait for the compaction worker or use it.
+    """
 
     def __init__(
         self,
@@ -55,147 +94,273 @@ class Snapshots:
         tables: TableSet,
         compactor: Compactor,
         installer: Installer,
+        run_blocking: BlockingRunner,
         flush: Callable[[], Awaitable[None]],
         sync: Callable[[], Awaitable[None]],
+        on_waiters: Callable[[], None],
     ) -> None:
+        self.waiters = 0
         self._store = store
         self._groups = groups
         self._tables = tables
         self._compactor = compactor
         self._installer = installer
-        self._flush = flush
+        self._run_blocking = run_blocking
+        self._flush_log = flush
         self._sync = sync
+        self._on_waiters = on_waiters
 
-    async def make(self, group: int, keys: Sequence[KeyRange]) -> PartitionSnapshot:
-        """Writes what tables have of a group. `remove` the files when they are sent.
+    def size_bytes(self, slots: Slots) -> int:
+        """Returns about how much the tables have of some slots. Memtables are left out."""
+        size = 0
+        for part in key_ranges(slots):
+            for metadata in self._tables.version.tables():
+                if metadata.overlaps(part.start, part.end):
+                    table = self._tables.table(metadata.number)
+                    if isinstance(table, Table):
+                        size += table.size_between(part.start, part.end)
+        return size
 
-        Later entries are in the log (`Groups.read_tail`).
+    @asynccontextmanager
+    async def checkpoint(self, log: GroupLog, index: int = 0) -> AsyncIterator[Checkpoint]:
+        """Holds the tables of a group, with its present slots and at least up to an index."""
+        name = value_name(log.group)
 
-        Args:
-            keys: of the partition (`slot_ranges`).
+        def find(value: bytes | None) -> GroupState | None:
+            state = decode_state(value) if value else None
+            if state and (state.offset, state.slots) == (log.offset, log.slots):
+                return state if state.applied >= max(index, log.start) else None
+            return None
 
-        Raises:
-            StorageError, OSError: a table is damaged, or there is no room.
-        """
-        name = value_name(group)
-        if name not in self._tables.state.values:
+        if find(self._tables.state.values.get(name)) is None:
             await self._flush()
         pin, manifest = await self._installer.pin()
         try:
-            ranges = KeyRanges(keys)
+            state = find(manifest.values.get(name))
+            if state is None:
+                raise WriteRefusedError(f"partition {log.group} has changed during the flush")
+            ranges = KeyRanges(key_ranges(state.slots))
             inputs = [
                 InputTable(level, table)
                 for level, tables in enumerate(pin.version.levels)
                 for table in tables
                 if ranges.overlaps(table.smallest, table.end)
             ]
-            written: tuple[TableMetadata, ...] = ()
-            if inputs:
-                async with self._compactor.lock:
-                    written = (await self._compactor.merge(self._job(inputs, keys))).tables
+            yield Checkpoint(state, tuple(inputs))
         finally:
             pin.release()
-        return PartitionSnapshot(manifest.values[name], written)
 
-    def _job(self, inputs: Sequence[InputTable], keys: Sequence[KeyRange]) -> CompactionJob:
+    async def count_error(self, log: GroupLog) -> KeyCounts:
+        """Counts the keys of a group; returns what must be added to its estimated counts.
+
+        Later writes change the estimate and the true number alike, so the difference stays.
+        """
+        async with self.checkpoint(log) as checkpoint:
+            keyspace, keys, expiring = checkpoint.state.counts
+            prefix = keyspace.to_bytes(4, "big")
+            tables = [self._tables.table(part.table.number) for part in checkpoint.inputs]
+            for part in key_ranges(checkpoint.state.slots):
+                sources = [table.chunks(part.start, part.end, keep=False) for table in tables]
+                for chunk in merge_chunks(sources):
+                    for key, record in zip(*chunk, strict=True):
+                        is_live = not record[0] & TOMBSTONE and key[2:PREFIX_BYTES] == prefix
+                        if is_live and is_metadata_key(key):
+                            keys -= 1
+                            expiring -= bool(record[0] & HAS_EXPIRY)
+                    await trio.lowlevel.checkpoint()
+        return KeyCounts(keyspace, -keys, -expiring)
+
+    # The sender.
+
+    async def make(self, log: GroupLog) -> PartitionSnapshot:
+        """Writes what tables have of a group. `remove` the files when they are sent.
+
+        Later entries are in the log (`Groups.read_tail`), which is fsynced: the receiver may give
+        up its own.
+        """
+        await self._sync()
+        is_tail_long = self._store.log.appended_offset - self._flushed_offset > _TAIL_BYTES_MAX
+        async with self.checkpoint(log, log.applied if is_tail_long else 0) as checkpoint:
+            if not checkpoint.inputs:
+                return PartitionSnapshot(checkpoint.state, ())
+            async with self._worker():
+                result = await self._compactor.merge(self._job(checkpoint))
+        return PartitionSnapshot(checkpoint.state, result.tables)
+
+    def _job(self, checkpoint: Checkpoint) -> CompactionJob:
         """Returns the job that merges a partition's records; tombstones are not needed."""
         options = self._store.options
         level = options.levels_max - 1
-        size = sum(source.table.size for source in inputs)
+        keys = key_ranges(checkpoint.state.slots)
+        size = sum(source.table.size for source in checkpoint.inputs)
         return CompactionJob(
             directory=options.directory,
-            inputs=tuple(inputs),
+            inputs=checkpoint.inputs,
             output_level=level,
             options=options.table_options(level),
             table_bytes=options.table_bytes,
-            live_keyspaces=self._compactor.live_keyspaces(),
+            live_keyspaces=frozenset([checkpoint.state.counts.keyspace]),
             outputs_max=len(keys) + 4 * (size // options.table_bytes + 1),
-            keys=tuple(keys),
+            keys=keys,
         )
 
+    async def read(self, table: TableMetadata, offset: int, length: int) -> bytes:
+        """Returns a piece of a snapshot's file."""
+        name = table_name(table.number)
+        return await self._run_blocking(self._store.files.read, name, offset, length)
+
     async def remove(self, snapshot: PartitionSnapshot) -> None:
-        """Removes the files of a snapshot that was not installed."""
-        await self._installer.unlink([table_name(table.number) for table in snapshot.tables])
+        """Removes the files of a snapshot that was not installed. Cannot be cancelled."""
+        with trio.CancelScope(shield=True):
+            await self._installer.unlink([table_name(table.number) for table in snapshot.tables])
+
+    # The receiver.
 
     async def receive(self, snapshot: PartitionSnapshot) -> PartitionSnapshot:
         """Returns the snapshot of another node with file numbers for this directory.
 
-        The caller writes and fsyncs the files, and then calls `install` or `remove`.
-
-        Raises:
-            OSError: the numbers could not be reserved.
+        The caller writes the files, and then calls `install` or `remove`.
         """
-        number = await self._installer.new_numbers(len(snapshot.tables) + 1)
-        tables = [evolve(table, number=number + n) for n, table in enumerate(snapshot.tables)]
-        return evolve(snapshot, tables=tuple(tables))
+        store, tables = self._store, snapshot.tables
+        keys = key_ranges(snapshot.state.slots)
+        if any(one.end > other.smallest for one, other in pairwise(tables)) or not all(
+            any(part.start <= table.smallest < table.end <= part.end for part in keys)
+            for table in tables
+        ):
+            raise CorruptionError("", None, "the tables of a snapshot do not fit its slots")
+        size = sum(table.size for table in tables)
+        if size + 2 * store.options.segment_bytes > await self._run_blocking(
+            store.files.free_bytes
+        ):
+            raise WriteRefusedError(f"the disk has no room for a snapshot of {size} bytes")
+        number = await self._installer.new_numbers(len(tables) + 1)
+        tables = tuple([evolve(table, number=number + n) for n, table in enumerate(tables)])
+        return evolve(snapshot, tables=tables)
 
-    async def install(
-        self, log: GroupLog, keys: Sequence[KeyRange], snapshot: PartitionSnapshot
-    ) -> None:
-        """Exchange what this node has of a partition for a snapshot, in one step.
+    async def write(self, table: TableMetadata, offset: int, data: bytes) -> None:
+        """Writes the next piece of a received file. The last one makes the file durable."""
+        files, name = self._store.files, table_name(table.number)
 
-        Until then, the old copy is complete, and a crash leaves one or the other. Meanwhile, the
-        caller neither appends entries to the group nor applies any. The log must not have the last
-        entry of the snapshot in the same term: it would lose entries that this node has
-        acknowledged.
-
-        Raises:
-            StorageError, OSError: the old copy is in use as before.
-        """
-        state = decode_log(log.group, snapshot.state)
-        state.forget(state.applied)
-        # The history after this entry is another one, so these entries can't be committed.
-        log.drop_after(state.applied)
-        group_logs = self._store.group_logs
-        async with self._compactor.lock:
-            group_logs.replaced = log
-            group_logs.unwritten.pop(log, None)
+        def write() -> None:
+            file = files.open_append(name) if offset else files.create(name)
             try:
-                await self._exchange(log, state, keys, snapshot)
+                file.append(data)
+                if offset + len(data) == table.size:
+                    file.sync()
+                    files.sync_dir()
+            finally:
+                file.close()
+
+        await self._run_blocking(write)
+
+    async def install(self, number: int, snapshot: PartitionSnapshot) -> None:
+        """Exchanges what this node has in the slots of a group for a snapshot, in one step.
+
+        The group has a new log afterwards. Until then, and after an error, the old copy is
+        complete. A crash leaves one or the other. Meanwhile, the caller neither appends entries to
+        the group nor applies any, and no other group has these slots.
+        """
+        group_logs = self._store.group_logs
+        keys = key_ranges(snapshot.state.slots)
+        # A start skips the group's earlier records in the log, so no split may be among them.
+        if group_logs.reshaped_offset > self._flushed_offset or self._is_in_memory(keys):
+            await self._flush()
+        async with self._worker():
+            self._groups.mark()
+            old = group_logs.replaced = group_logs.logs.get(number)
+            if old is not None:
+                # The next segment would repeat them, and they would follow the snapshot.
+                old.drop_after(snapshot.state.applied)
+            try:
+                await self._exchange(number, keys, snapshot)
             finally:
                 group_logs.replaced = None
 
-    def _is_in_memory(self, keys: Sequence[KeyRange]) -> bool:
-        """Returns whether a memtable has records of key ranges."""
-        store = self._store
-        return any(
-            next(memtable.scan(part.start, part.end), None) is not None
-            for memtable in store.memtables()
-            for part in keys
-        )
-
     async def _exchange(
-        self,
-        log: GroupLog,
-        state: GroupLog,
-        keys: Sequence[KeyRange],
-        snapshot: PartitionSnapshot,
+        self, number: int, keys: Sequence[KeyRange], snapshot: PartitionSnapshot
     ) -> None:
-        if self._is_in_memory(keys):
-            await self._flush()
-        state.offset = self._store.log.appended_offset
-        store, options = self._store, self._store.options
-        live = self._compactor.live_keyspaces()
+        store, version = self._store, self._tables.version
+        log = GroupLog(number, replace(snapshot.state, offset=store.log.appended_offset))
+        log.forget(log.applied)
+        deepest = store.options.levels_max - 1
+        jobs = clear(version, store.options, keys, self._compactor.live_keyspaces())
         removed: list[RemovedTable] = []
         added: list[AddedTable] = []
         try:
-            for job in clear(self._tables.version, options, keys, live):
-                result = await self._compactor.merge(job)
-                removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
-                added += [AddedTable(job.output_level, table) for table in result.tables]
+            for job in jobs:
+                if job.output_level >= deepest or self._has_records(job, keys):
+                    result = await self._compactor.merge(job)
+                    removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
+                    added += [AddedTable(job.output_level, table) for table in result.tables]
             await self._sync()
         except BaseException:
             with trio.CancelScope(shield=True):
                 await self._installer.unlink([table_name(part.table.number) for part in added])
             raise
-        added += [AddedTable(options.levels_max - 1, table) for table in snapshot.tables]
-        name = value_name(log.group)
-        edit = VersionEdit(tuple(added), tuple(removed), values={name: encode_log(state)})
+        added += [AddedTable(deepest, table) for table in snapshot.tables]
+        name = value_name(number)
+        edit = VersionEdit(tuple(added), tuple(removed), values={name: encode_state(log.state())})
 
         def finish() -> None:
             for seal in store.seals:
                 seal.groups = {key: value for key, value in seal.groups.items() if key != name}
-            store.group_logs.restart(log, state)
+            store.group_logs.install(log)
             self._groups.backlog.note_restarted(log)
 
         await self._installer.install(lambda: edit, finish)
+
+    async def reclaim(self) -> bool:
+        """Removes records of dropped groups from some tables; returns whether there were any."""
+        store, logs = self._store, self._store.group_logs.logs
+        if self._is_in_memory(key_ranges(other_slots(log.slots for log in logs.values()))):
+            await self._flush()
+        async with self._compactor.lock:
+            keys = key_ranges(other_slots(log.slots for log in logs.values()))
+            jobs = clear(
+                self._tables.version, store.options, keys, self._compactor.live_keyspaces()
+            )
+            for job in jobs:
+                await trio.lowlevel.checkpoint()
+                if self._has_records(job, keys):
+                    break
+            else:
+                return False
+            edit = job.edit(await self._compactor.merge(job))
+            await self._installer.install(lambda: edit, self._compactor.wakeup.ring)
+            return True
+
+    @property
+    def _flushed_offset(self) -> int:
+        return self._store.log_state(self._store.seals).base_offset
+
+    async def _flush(self) -> None:
+        self._groups.mark()
+        await self._flush_log()
+
+    @asynccontextmanager
+    async def _worker(self) -> AsyncIterator[None]:
+        self.waiters += 1
+        self._on_waiters()
+        try:
+            async with self._compactor.lock:
+                yield
+        finally:
+            self.waiters -= 1
+            self._on_waiters()
+
+    def _is_in_memory(self, keys: Sequence[KeyRange]) -> bool:
+        """Returns whether a memtable has records in key ranges."""
+        return any(
+            next(memtable.scan(part.start, part.end), None) is not None
+            for memtable in self._store.memtables()
+            for part in keys
+        )
+
+    def _has_records(self, job: CompactionJob, keys: Sequence[KeyRange]) -> bool:
+        """Returns whether an input has records in key ranges, and does not just span them."""
+        return any(
+            next(self._tables.table(source.table.number).chunks(part.start, part.end), None)
+            for source in job.inputs
+            for part in keys
+            if source.table.overlaps(part.start, part.end)
+        )

@@ -304,7 +304,7 @@ class Store:
 
     def _make_seal(self, header: SegmentHeader, end_offset: int) -> Seal:
         groups = self.group_logs
-        return Seal(header, end_offset, self._memtable, groups.take_states(), bool(groups.logs))
+        return Seal(header, end_offset, self._memtable, groups.take_states(), groups.is_used)
 
     def _start_memtable(self, memtable: Memtable) -> None:
         self._memtable = memtable
@@ -395,7 +395,7 @@ class Store:
             current = segments.pop()
         elif segments:
             segments[-1].groups = self.group_logs.take_states()
-        has_entries = bool(recovered.groups.logs)
+        has_entries = recovered.groups.is_used
         for found in segments:
             seal = Seal(found.header, found.end_offset, found.memtable, found.groups, has_entries)
             self.seals.append(seal)
@@ -539,7 +539,7 @@ class Store:
         else:
             memtables.append(self._memtable)
         memtable = Memtable()
-        if self.group_logs.logs:
+        if self.group_logs.is_used:
             # The log does not say everywhere which entries are committed.
             for seal in forgotten:
                 self.group_logs.return_states(seal.groups)

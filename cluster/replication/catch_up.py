@@ -15,8 +15,16 @@ from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import LaterTerm, LogTail, Match, Probe
 from cluster.replication.state import NodeState
-from storage.entry_format import HEADER, HEADER_BYTES, EntryKind, split_entries
+from storage.entry_format import (
+    COUNTS,
+    HEADER,
+    HEADER_BYTES,
+    EntryKind,
+    check_effects,
+    split_entries,
+)
 from storage.errors import CorruptionError
+from storage.group_state import decode_split
 
 # The leader's side.
 
@@ -45,8 +53,10 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
     if link.probes.get(match.group) != match.tick:
         return  # the answer to an earlier probe
     if match.index is None or not group.log.start <= match.index <= group.log.last:
+        link.awaits_snapshot.add(match.group)
         link.start_probe(match.group)
         return
+    link.awaits_snapshot.discard(match.group)
     del link.probes[match.group]
     link.tails[match.group] = match.index + 1
 
@@ -95,9 +105,11 @@ def take_in_sync(state: NodeState, link: Link, number: int, term: int) -> None:
     group = state.groups.get(number)
     if group is None or group.role is not Role.LEADER or group.term != term:
         return
-    if link in group.receivers and link not in group.in_sync:
-        group.in_sync.append(link)
+    links = group.in_sync if link.peer in group.replicas else group.learners_in_sync
+    if link in group.receivers and link not in links:
+        links.append(link)
         group.in_sync_at = state.now
+        state.review()
 
 
 def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> None:
@@ -105,7 +117,10 @@ def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> No
     group = state.groups.get(number)
     if group is not None and group.role is Role.LEADER and group.term == term:
         state.drop_link(group, link)
-        link.start_probe(number)
+        if number in link.awaits_snapshot:
+            link.probed_at.pop(number, None)  # it has a copy now
+        if link.peer in group.members:
+            link.start_probe(number)
 
 
 # The follower's side.
@@ -113,7 +128,7 @@ def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> No
 
 def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     """Accept the leader of this term, and tell it where the logs match."""
-    group = state.groups.get(probe.group)
+    group = state.find(probe.group)
     if group is None:
         return
     state.append_received()
@@ -131,12 +146,18 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     # The leader knows that this replica does not follow: no report is needed.
     state.joining.pop(group, None)
     group.follows = group.matched = None
+    group.probed_by, group.is_released = link, False
+    state.commits.pop(group, None)
     log = group.log
-    index = log.find_match(probe.terms, probe.last)
+    is_usable = group.has_copy and group.number not in state.installing
+    index = log.find_match(probe.terms, probe.last) if is_usable else None
     if index is not None and index >= log.applied:
         group.matched, group.next = link, index + 1
+        state.needing.pop(group, None)
     else:
         index, group.next = None, log.last + 1
+        state.needing[group] = None
+        state.wake_background()
     # The term must be saved before it is followed, or a power loss could bring the earlier
     # leader back.
     state.send_after_save(link, Match(group.number, group.term, probe.tick, index))
@@ -155,29 +176,58 @@ def take_log_tail(state: NodeState, link: Link, tail: LogTail) -> None:
         if group is not None and group.matched is link and group.term == term:
             accepted[number] = group
     logs, entries = [], []
+    ends = {
+        n: (group.next - 1, group.log.term_at(group.next - 1)) for n, group in accepted.items()
+    }
     for entry in split_entries(tail.entries):
-        _, kind, number, _, index, _ = HEADER.unpack_from(entry)
+        _, _, number, term, index, _ = HEADER.unpack_from(entry)
         group = accepted.get(number)
         if group is not None:
-            if kind == EntryKind.CONFIGURATION:
-                decode_configuration(entry[HEADER_BYTES:])
-            if index != group.next:
-                raise CorruptionError("", None, f"entry {index} comes instead of {group.next}")
-            group.next = index + 1
+            last, last_term = ends[number]
+            if index != last + 1 or not last_term <= term <= group.term:
+                raise CorruptionError("", None, f"entry {index} cannot follow entry {last}")
+            check_entry(entry)
+            ends[number] = index, term
             logs.append(group.log)
             entries.append(entry)
+    for number, group in accepted.items():
+        group.next = ends[number][0] + 1
     if entries:
         state.append(logs, entries)
         for group in accepted.values():
             group.configure()
+        state.review(state.options.keepalive_s)
     for number, _, committed in tail.groups:
         group = accepted.get(number)
         if group is not None and group.matched is link:
-            state.commits[group] = committed
+            state.commits[group] = min(committed, group.next - 1)
     for number in tail.complete:
         group = accepted.get(number)
         if group is not None and group.matched is link:
-            _follow(state, group, link)
+            if group.next == group.log.last + 1:
+                _follow(state, group, link)
+            else:
+                state.stop_following(group)
+
+
+def check_entry(entry: bytes) -> None:
+    """Check an entry from a peer. Once it is in the log, it is applied at every start.
+
+    Raises:
+        CorruptionError: it is malformed.
+    """
+    length, kind, number, _, _, _ = HEADER.unpack_from(entry)
+    if kind == EntryKind.EFFECTS:
+        check_effects(entry)
+    elif kind == EntryKind.CONFIGURATION:
+        decode_configuration(entry[HEADER_BYTES:])
+    elif kind == EntryKind.SPLIT:
+        decode_split(number, entry[HEADER_BYTES:])
+    elif (kind, length - HEADER_BYTES) not in (
+        (EntryKind.EMPTY, 0),
+        (EntryKind.RECOUNT, COUNTS.size),
+    ):
+        raise CorruptionError("", None, f"a log entry of kind {kind} cannot have {length} bytes")
 
 
 def _follow(state: NodeState, group: Group, link: Link) -> None:

@@ -9,36 +9,51 @@ Learners are in no configuration: they receive the log, but count for nothing.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
+import attrs
 import msgspec
 
 from cluster.raft.quorum import majority_of
 from storage.errors import CorruptionError
+from storage.group_state import Index
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
     """The voters of a group."""
 
     voters: tuple[str, ...]
-    """The preferred leader first."""
     outgoing: tuple[str, ...] = ()
     """The former voters, while the configuration is joint."""
+    number: Index = 0
+    """Rises with each change. Unlike an index, it also rises after the loss of a majority."""
+
+
+@attrs.frozen
+class Quorum:
+    """Sets of voters that decide together, each with the number of them that is enough."""
+
+    sets: tuple[tuple[tuple[str, ...], int], ...]
+    has_lost_majority: bool = False
+
+    @staticmethod
+    def of(configuration: Configuration, lost: Collection[str] = ()) -> Quorum:
+        """Return the quorum without nodes that never return.
+
+        It stays a majority of all voters while so many are left. Then it is all that are left.
+        """
+        sets, has_lost_majority = [], False
+        for voters in filter(None, (configuration.voters, configuration.outgoing)):
+            left = tuple([name for name in voters if name not in lost])
+            majority = majority_of(len(voters))
+            has_lost_majority |= len(left) < majority
+            if left:
+                sets.append((left, min(majority, len(left))))
+        return Quorum(tuple(sets), has_lost_majority)
 
     @property
-    def sets(self) -> tuple[tuple[str, ...], ...]:
-        """The sets of voters that decide together."""
-        return (self.voters, self.outgoing) if self.outgoing else (self.voters,)
-
-    @property
-    def replicas(self) -> tuple[str, ...]:
-        """All voters."""
-        return tuple(dict.fromkeys(self.voters + self.outgoing))
-
-    @property
-    def majority(self) -> int:
-        """How many voters are a majority, in the larger set."""
-        return max([majority_of(len(voters)) for voters in self.sets])
+    def voters(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys([name for voters, _ in self.sets for name in voters]))
 
     def reached(self, values: Mapping[str, int], needed: int = 0) -> int:
         """Return the highest value that enough voters of each set have reached.
@@ -49,8 +64,8 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
                 majority of each set.
         """
         result = []
-        for voters in self.sets:
-            count = min(needed, len(voters)) or majority_of(len(voters))
+        for voters, majority in self.sets:
+            count = min(needed, len(voters)) or majority
             result.append(sorted([values.get(name, 0) for name in voters])[-count])
         return min(result)
 
@@ -72,7 +87,7 @@ def decode_configuration(data: bytes) -> Configuration:
     """
     try:
         configuration = _decoder.decode(data)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CorruptionError("", None, f"a configuration cannot be read: {error}") from error
     if not configuration.voters:
         raise CorruptionError("", None, "a configuration has no voters")

@@ -7,22 +7,27 @@ are marked, and no entries are sent here.
 from __future__ import annotations
 
 from cluster.raft import Role
-from cluster.raft.quorum import majority_of
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import (
     LaterTerm,
     Leaderships,
     Message,
+    Release,
     TakeOver,
     Vote,
     VoteRequest,
 )
 from cluster.replication.state import NodeState
+from cluster.slots import SLOT_COUNT
+from storage.errors import CorruptionError
 
 
 def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> None:
     """Ask for pre-votes; for votes at once if the leader wants this replica to lead."""
+    if not _may_campaign(state, group):
+        state.leaderless.pop(group, None)
+        return
     if is_hand_over:
         _stand(state, group, is_hand_over=True)
         return
@@ -31,7 +36,18 @@ def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> N
     state.leaderless[group] = state.now + delay
     group.role, group.votes = Role.PRE_CANDIDATE, {}
     _ask(state, group, group.term + 1, is_pre_vote=True)
-    _count(state, group, state.name, state.is_recovering(group))
+    _count(state, group, state.name, group.is_recovering)
+
+
+def _may_campaign(state: NodeState, group: Group) -> bool:
+    log = group.log
+    if not group.has_copy or group.number in state.installing or state.is_resigning:
+        return False
+    if group.floor > (log.last_term, log.last):
+        return False
+    # A removed voter may be the only node that has the entry which removes it.
+    is_needed = group.configuration_index > log.applied or group.quorum.has_lost_majority
+    return is_needed or state.name in group.replicas
 
 
 def _stand(state: NodeState, group: Group, *, is_hand_over: bool) -> None:
@@ -39,7 +55,7 @@ def _stand(state: NodeState, group: Group, *, is_hand_over: bool) -> None:
     _wait_for_votes(state, group)
     group.role, group.vote = Role.CANDIDATE, state.name
     _ask(state, group, group.term, is_hand_over=is_hand_over)
-    vote = Vote(group.number, group.term, False, state.is_recovering(group))
+    vote = Vote(group.number, group.term, False, group.is_recovering)
     state.send_after_save(None, vote)
 
 
@@ -59,7 +75,7 @@ def _ask(
 ) -> None:
     log = group.log
     request = VoteRequest(group.number, term, log.last, log.last_term, is_pre_vote, is_hand_over)
-    for name in group.replicas:
+    for name in group.members:
         link = state.links.get(name)
         if link is None:
             continue
@@ -71,23 +87,26 @@ def _ask(
 
 def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> None:
     """Give the vote or not; there is no answer if not, except to an earlier term."""
-    group = state.groups.get(request.group)
+    group = state.find(request.group)
     if group is None:
-        return  # a candidate may be a voter by entries that this node does not have
+        return
     state.append_received()
+    if group.is_settled and link.peer not in group.members:
+        state.drop_link(group, link)
+        link.messages.append(Release(group.number, group.term))
+        return
     if request.term < group.term or (request.is_pre_vote and request.term == group.term):
         link.messages.append(LaterTerm(group.number, group.term))
         return
     if not request.is_hand_over and _has_leader(state, group):
         return
-    log = group.log
-    is_granted = (request.last_term, request.last) >= (log.last_term, log.last)
+    is_granted = (request.last_term, request.last) >= group.end
     if request.is_pre_vote:
         if is_granted:
             if group.role is Role.PRE_CANDIDATE and _outranks(state, group, link.peer, request):
                 # Two campaigns at the same time would split the votes.
                 group.role = Role.FOLLOWER
-            vote = Vote(group.number, request.term, True, state.is_recovering(group))
+            vote = Vote(group.number, request.term, True, group.is_recovering)
             link.messages.append(vote)
         return
     if request.term > group.term:
@@ -95,7 +114,7 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
     if is_granted and group.leader is None and group.vote in (None, link.peer):
         group.role, group.vote = Role.FOLLOWER, link.peer
         state.save(group)
-        vote = Vote(group.number, group.term, False, state.is_recovering(group))
+        vote = Vote(group.number, group.term, False, group.is_recovering)
         state.send_after_save(link, vote)
         _wait_for_votes(state, group)
 
@@ -105,7 +124,7 @@ def _outranks(state: NodeState, group: Group, name: str, request: VoteRequest) -
     log, replicas = group.log, group.replicas
     if (request.last_term, request.last) != (log.last_term, log.last) or name not in replicas:
         return True
-    return replicas.index(name) < replicas.index(state.name)
+    return state.name not in replicas or replicas.index(name) < replicas.index(state.name)
 
 
 def _has_leader(state: NodeState, group: Group) -> bool:
@@ -116,7 +135,7 @@ def _has_leader(state: NodeState, group: Group) -> bool:
 def take_vote(state: NodeState, voter: str, vote: Vote) -> None:
     """Count a vote for this node. Its own vote comes here as well, after it was saved."""
     group = state.groups.get(vote.group)
-    if group is None or voter not in group.replicas:
+    if group is None:
         return
     if vote.is_pre_vote:
         if group.role is Role.PRE_CANDIDATE and vote.term == group.term + 1:
@@ -140,12 +159,15 @@ def has_won(group: Group) -> bool:
 
     A committed entry is on a majority. Recovering voters may have lost it, so they do not count,
     unless all voters are there: then the longest log wins. Both sets of a joint configuration must
-    agree.
+    agree. After the loss of a majority, the learners must agree, too: they may have more entries,
+    or be voters by entries that no former voter has.
     """
     votes = group.votes
-    for voters in group.configuration.sets:
+    if group.quorum.has_lost_majority and not votes.keys() >= set(group.members):
+        return False
+    for voters, majority in group.quorum.sets:
         unmarked = sum([not votes.get(name, True) for name in voters])
-        if unmarked < majority_of(len(voters)) and not votes.keys() >= set(voters):
+        if unmarked < majority and not votes.keys() >= set(voters):
             return False
     return True
 
@@ -153,12 +175,13 @@ def has_won(group: Group) -> bool:
 def _lead(state: NodeState, group: Group) -> None:
     """Lead the term; commands run when the first entry of this term is committed."""
     group.role, group.leader, group.votes = Role.LEADER, state.name, {}
+    group.is_released = False
     state.end_recovery(group)
     state.leaderless.pop(group, None)
     state.elected[group] = None
     state.won[group] = None
     state.learn_leader(group.number, group.term, state.name)
-    for name in group.replicas:
+    for name in group.members:
         link = state.links.get(name)
         if link is not None:
             link.probed_at.pop(group.number, None)
@@ -182,9 +205,22 @@ def take_take_over(state: NodeState, link: Link, message: TakeOver) -> None:
     campaign(state, group, is_hand_over=True)
 
 
+def take_release(state: NodeState, link: Link, message: Release) -> None:
+    """Stop following: this node is no member. It drops its copy when the map agrees."""
+    group = state.groups.get(message.group)
+    if group is None or group.leader not in (None, link.peer):
+        return
+    state.append_received()
+    if group.log.last_term <= message.term and not group.is_released:
+        state.step_down(group, message.term)
+        group.is_released = True
+
+
 def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None:
     """Elect new leaders for the groups that the peer leads no longer."""
     led, lost = dict(message.led), dict(message.lost)
+    if max(len(led), len(lost)) > SLOT_COUNT:
+        raise CorruptionError("", None, "a node cannot lead so many partitions")
     for number, term in message.led:
         state.learn_leader(number, term, link.peer)
     for number, term in message.lost:

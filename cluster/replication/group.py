@@ -5,14 +5,16 @@ from __future__ import annotations
 import attrs
 
 from cluster.raft import Role
-from cluster.replication.configuration import Configuration, decode_configuration
+from cluster.replication.configuration import Configuration, Quorum, decode_configuration
+from cluster.replication.layout import Target
 from cluster.replication.link import Link
+from cluster.slots import SlotSet
 from storage.group_log import GroupLog
 
 
 @attrs.define(eq=False)
 class Group:
-    """A replica on this node.
+    """This node's part in a group. Without a copy of the data, it only votes.
 
     Invariants (`check_invariants`): a leader follows no link; at most one of `matched` and
     `follows` is set; `in_sync` is a part of `receivers`; outside of a tick's messages, `next` is
@@ -20,21 +22,35 @@ class Group:
     """
 
     number: int
+    name: str
+    """Id of this node."""
     log: GroupLog
-    initial: Configuration
-    """In force while the log has no other one."""
+    """Empty, and unknown to the store, while there is no copy."""
+    target: Target
+    has_copy: bool = False
+    slots: SlotSet = attrs.field(factory=SlotSet)
+    """Those of the copy."""
     configuration: Configuration = attrs.field(init=False)
     """The newest one in the log."""
     configuration_index: int = 0
+    quorum: Quorum = attrs.field(init=False)
     is_joint: bool = False
+    """The voters are changing: `quorum` decides, and counting `in_sync` is not enough."""
     replicas: tuple[str, ...] = ()
     """All voters, the preferred leader first."""
+    members: tuple[str, ...] = ()
+    """The voters and the learners."""
     majority: int = 0
-    """How many voters are a majority, in the larger set of a joint configuration."""
+    """How many voters a reply at QUORUM waits for. At least 2 while `is_joint`."""
     term: int = 0
     vote: str | None = None
-    boot: str = ""
-    """Id of the boot during which the replica was last in sync."""
+    is_recovering: bool = False
+    """A power loss may have taken entries that this node has acknowledged."""
+    floor: tuple[int, int] = (0, 0)
+    """(term, index) at which the log ended when it was dropped or replaced by a snapshot.
+
+    Until it is in sync again, the node votes as if it still had that log.
+    """
     role: Role = Role.FOLLOWER
     leader: str | None = None
     """Leader of `term`, as far as it is known."""
@@ -44,18 +60,24 @@ class Group:
     """The log was in sync with the last known leader, so this replica is a good successor."""
 
     # Follower.
+    probed_by: Link | None = None
+    """The leader has asked for this replica on this link."""
     matched: Link | None = None
     """Log tails are accepted from this link."""
     follows: Link | None = None
     """The entries of each tick are accepted from this link."""
     next: int = 0
     """Index of the next entry to be accepted or created."""
+    is_released: bool = False
+    """The leader does not need this copy."""
 
     # Leader.
     receivers: list[Link] = attrs.field(factory=list)
     """Get the entries of each tick."""
     in_sync: list[Link] = attrs.field(factory=list)
-    """Their acknowledgements count."""
+    """Voters whose acknowledgements count."""
+    learners_in_sync: list[Link] = attrs.field(factory=list)
+    """The same for nodes that do not vote."""
     in_sync_at: float = 0.0
     """When the last of them got in sync."""
     ends: list[int] = attrs.field(factory=list)
@@ -63,21 +85,64 @@ class Group:
     last_tick: int = 0
     """The last tick that wrote something."""
     first: int = 0
-    """Index of the first entry of this leadership; 0 until it is appended."""
+    """Commands run when this entry is applied, without values that were cached before it.
+
+    It is the first entry of this leadership, or a later split or recount; 0 until it is appended.
+    """
+    fsync_tick: int = 0
+    """This tick is committed only when a majority has fsynced it; 0 if there is none."""
     successor: Link | None = None
     """The leadership is being handed over, and no command may run."""
 
     def __attrs_post_init__(self) -> None:
-        self.next = self.log.last + 1
+        self.use_log(self.log, has_copy=False)
+
+    def use_log(self, log: GroupLog, *, has_copy: bool) -> None:
+        self.log, self.has_copy = log, has_copy
+        self.slots, self.next = SlotSet(log.slots), log.last + 1
         self.configure()
 
     def configure(self) -> None:
-        """Use the newest configuration in the log."""
+        """Derive the voters and learners from the log and the map."""
         index, data = self.log.configuration
-        configuration = decode_configuration(data) if index else self.initial
-        self.configuration, self.configuration_index = configuration, index
-        self.is_joint = bool(configuration.outgoing)
-        self.replicas, self.majority = configuration.replicas, configuration.majority
+        self.configuration = decode_configuration(data) if data else Configuration(())
+        self.configuration_index = index
+        quorum = self.quorum = self._find_quorum()
+        self.members = tuple(dict.fromkeys(self.target.wanted + quorum.voters))
+        self.replicas = tuple([name for name in self.members if name in quorum.voters])
+        self.is_joint = (
+            len(quorum.sets) > 1 or index > self.log.applied or self.name not in self.replicas
+        )
+        self.majority = max([1 + self.is_joint, *[majority for _, majority in quorum.sets]])
+        links = self.in_sync + self.learners_in_sync
+        self.in_sync = [link for link in links if link.peer in self.replicas]
+        self.learners_in_sync = [link for link in links if link.peer not in self.replicas]
+
+    def _find_quorum(self) -> Quorum:
+        target = self.target
+        if self.is_outdated:
+            quorum = Quorum.of(Configuration(target.reported), target.removed)
+            if not quorum.has_lost_majority:
+                # Former voters may have left in good order. The rest must not go on without them.
+                return Quorum.of(self.configuration)
+        else:
+            quorum = Quorum.of(self.configuration, target.removed)
+        return quorum if quorum.sets else Quorum((((self.name,), 1),), has_lost_majority=True)
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the map has a newer configuration than the log."""
+        return self.configuration.number < self.target.configuration
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether this node leads the group, and no change of voters or slots is under way."""
+        return self.is_serving and not (self.is_joint or self.configuration.outgoing)
+
+    @property
+    def end(self) -> tuple[int, int]:
+        """(term, index) that the log of a candidate must reach to get this node's vote."""
+        return max(self.floor, (self.log.last_term, self.log.last))
 
     @property
     def is_serving(self) -> bool:
@@ -88,12 +153,16 @@ class Group:
         """
         return 0 < self.first <= self.log.applied and self.successor is None
 
+    def is_sent_to(self, link: Link) -> bool:
+        """Whether this leader has the peer in sync, or is bringing it in sync."""
+        return link in self.receivers or self.number in link.probes or self.number in link.tails
+
     def check_invariants(self) -> None:
         """Assert what the class promises."""
         self.log.check_invariants()
         assert self.role is not Role.LEADER or self.follows is self.matched is None
         assert self.follows is None or self.matched is None
-        assert all(link in self.receivers for link in self.in_sync)
+        assert all(link in self.receivers for link in self.in_sync + self.learners_in_sync)
         assert self.role is Role.LEADER or not (self.receivers or self.ends or self.first)
         assert self.next == self.log.last + 1 or self.matched is not None
         assert self.configuration_index == self.log.configuration[0]

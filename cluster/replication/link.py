@@ -50,6 +50,7 @@ class Link:
     """Groups whose log must be compared, with the tick of the last probe, or 0."""
     probed_at: dict[int, float] = attrs.field(factory=dict)
     is_probe_due: bool = False
+    awaits_snapshot: set[int] = attrs.field(factory=set)
     tails: dict[int, int] = attrs.field(factory=dict)
     """The next index to send."""
     tail_tick: int = 0

@@ -11,6 +11,8 @@ from typing import Union
 
 import msgspec
 
+from storage.group_state import GroupNumber, GroupState, Index, Term
+
 
 class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     """What a tick created for the peer, and the acknowledgement of the peer's ticks.
@@ -19,13 +21,13 @@ class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     then `appended` and `fsynced`.
     """
 
-    tick: int
+    tick: Index
     """The sender's tick; 0 if it needs no acknowledgement."""
     is_fsync_wanted: bool
     """The receiver fsyncs its log at once, and reports it."""
-    appended: int
+    appended: Index
     """The receiver's newest tick that the sender has appended."""
-    fsynced: int
+    fsynced: Index
     """The receiver's newest tick that the sender has fsynced."""
     out_of_sync: list[tuple[int, int]]
     """(group, term): the sender no longer follows the receiver there."""
@@ -50,10 +52,10 @@ class LogTail(msgspec.Struct, frozen=True, array_like=True, tag=2):
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
     """A candidate asks for a vote. `last` and `last_term` describe the end of its log."""
 
-    group: int
-    term: int
-    last: int
-    last_term: int
+    group: GroupNumber
+    term: Term
+    last: Index
+    last_term: Term
     is_pre_vote: bool
     """Asks only if the vote would be given. `term` is the one that the candidate would begin."""
     is_hand_over: bool
@@ -63,8 +65,8 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False)
 class Vote(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
     """The vote is given. It is in the sender's journal, unless it is a pre-vote."""
 
-    group: int
-    term: int
+    group: GroupNumber
+    term: Term
     is_pre_vote: bool
     is_recovering: bool
     """The sender may lack entries that it has acknowledged."""
@@ -73,36 +75,36 @@ class Vote(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
 class LaterTerm(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     """The answer to a message of an earlier term."""
 
-    group: int
-    term: int
+    group: GroupNumber
+    term: Term
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """The leader shows itself, and asks up to where the peer's log is the same as its own."""
 
-    group: int
-    term: int
-    terms: list[tuple[int, int]]
+    group: GroupNumber
+    term: Term
+    terms: list[tuple[Index, Term]]
     """(index, term) where each term begins in the leader's log."""
-    last: int
-    tick: int
+    last: Index
+    tick: Index
     """Returned in the answer, so that the leader knows which probe it belongs to."""
 
 
 class Match(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
     """The logs are the same up to `index`; None if entries cannot bring the sender in sync."""
 
-    group: int
-    term: int
-    tick: int
+    group: GroupNumber
+    term: Term
+    tick: Index
     index: int | None
 
 
 class TakeOver(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
     """The leader of this term wants the receiver to lead."""
 
-    group: int
-    term: int
+    group: GroupNumber
+    term: Term
 
 
 class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
@@ -110,12 +112,62 @@ class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
     is_complete: bool
     """`led` has all groups that the sender leads: the first message of each connection."""
-    led: list[tuple[int, int]]
-    lost: list[tuple[int, int]]
+    led: list[tuple[GroupNumber, Term]]
+    lost: list[tuple[GroupNumber, Term]]
 
 
-GroupMessage = Union[VoteRequest, Vote, LaterTerm, Probe, Match, TakeOver]
-Message = Union[Replicate, LogTail, Leaderships, GroupMessage]
+class Release(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
+    """The leader of this term has the receiver neither as a voter nor as a learner."""
+
+    group: GroupNumber
+    term: Term
+
+
+class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True, tag=11):
+    """Asks the leader of a term for a partition snapshot. It is repeated until the offer comes."""
+
+    transfer: Index
+    """A random number that names the transfer."""
+    group: GroupNumber
+    term: Term
+
+
+class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=12):
+    """The files of a snapshot are ready."""
+
+    transfer: Index
+    state: GroupState
+    tables: list[bytes]
+    """The metadata of each file, as in the manifest."""
+
+
+class FileRequest(msgspec.Struct, frozen=True, array_like=True, tag=13):
+    """Asks for a piece of a file, which is named by its place in the offer."""
+
+    transfer: Index
+    file: Index
+    offset: Index
+
+
+class FileData(msgspec.Struct, frozen=True, array_like=True, tag=14):
+    """A piece of a file."""
+
+    transfer: Index
+    file: Index
+    offset: Index
+    checksum: int
+    data: bytes
+
+
+class TransferEnd(msgspec.Struct, frozen=True, array_like=True, tag=15):
+    """The sender of this message has finished or given up the transfer."""
+
+    transfer: Index
+
+
+GroupMessage = Union[VoteRequest, Vote, LaterTerm, Probe, Match, TakeOver, Release]
+TransferMessage = Union[SnapshotRequest, SnapshotOffer, FileRequest, FileData, TransferEnd]
+Message = Union[Replicate, LogTail, Leaderships, GroupMessage, TransferMessage]
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[Message])
@@ -142,8 +194,14 @@ class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     term: int
     vote: str | None
     boot: str
-    """Id of the boot during which the replica was last in sync, or `CLEAN`."""
+    """Id of the boot during which the replica was last in sync, `CLEAN` or `RECOVERING`."""
+    cluster: str = ""
+    """As in `Layout`."""
+    floor: tuple[int, int] = (0, 0)
+    """As in `Group`."""
 
 
 #: Nothing acknowledged can be missing, whatever happened to the machine since.
 CLEAN = "clean"
+#: Acknowledged entries may be missing.
+RECOVERING = ""

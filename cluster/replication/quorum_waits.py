@@ -72,7 +72,7 @@ def _has_joint_quorum(state: NodeState, group: Group, tick: int, need: int) -> b
         return count_replicas(state, group, tick, is_fsynced=False) > 0
     ticks = state.fsynced_ticks(group) if need < 0 else state.appended_ticks(group)
     needed = abs(need) if abs(need) > group.majority else 0
-    return group.configuration.reached(ticks, needed) >= tick
+    return group.quorum.reached(ticks, needed) >= tick
 
 
 class QuorumWaits:
@@ -92,6 +92,10 @@ class QuorumWaits:
 
     def _queues(self) -> tuple[deque[Wait], ...]:
         return (self._local, self._new, *self._blocked.values())
+
+    def groups(self) -> set[Group]:
+        """Return the groups that replies wait for."""
+        return {group for queue in self._queues() for wait in queue for group, _ in wait.needs}
 
     def add(self, wait: Wait, *, is_local: bool) -> None:
         """Take in a reply of the running tick; a local one needs no other replica."""

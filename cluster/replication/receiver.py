@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from cluster.replication.catch_up import take_in_sync, take_out_of_sync
-from cluster.replication.configuration import decode_configuration
+from cluster.replication.catch_up import check_entry, take_in_sync, take_out_of_sync
 from cluster.replication.link import Link
 from cluster.replication.messages import Replicate
 from cluster.replication.state import NodeState
-from storage.entry_format import HEADER, HEADER_BYTES, EntryKind
+from storage.entry_format import HEADER, HEADER_BYTES, EntryKind, check_effects
 from storage.errors import CorruptionError
 
 _unpack = HEADER.unpack_from
@@ -15,11 +14,13 @@ _CONFIGURATION = int(EntryKind.CONFIGURATION)
 
 
 def take_replicate(state: NodeState, link: Link, message: Replicate) -> None:
-    """Take in what the peer's tick created.
+    """Process what the peer's tick created.
 
     Raises:
         CorruptionError: the entries are malformed.
     """
+    if message.appended >= state.tick or message.fsynced >= state.tick:
+        raise CorruptionError("", None, "a tick is acknowledged that was never sent")
     # A peer that has left a group must not count any more when its acknowledgement is read.
     for number, term in message.out_of_sync:
         take_out_of_sync(state, link, number, term)
@@ -61,15 +62,19 @@ def _take_entries(state: NodeState, link: Link, data: bytes) -> None:
         group = groups.get(number)
         if group is not None and group.follows is link:
             if index == group.next and term == group.term:
-                if kind == _CONFIGURATION:
-                    decode_configuration(data[offset + HEADER_BYTES : end])
+                entry = data[offset:end]
+                if kind:
+                    check_entry(entry)
+                else:
+                    check_effects(entry)
                 group.next = index + 1
                 logs.append(group.log)
-                entries.append(data[offset:end])
+                entries.append(entry)
                 if kind == _CONFIGURATION:
                     state.append_received()
                     logs, entries = state.logs, state.entries
                     group.configure()
+                    state.review()
             else:
                 state.append_received()
                 logs, entries = state.logs, state.entries

@@ -1,6 +1,6 @@
 """Replication of partitions on one node, without I/O: the interface for the server.
 
-The server calls, in each tick of its reactor:
+The server calls `place` with each new cluster map, and in each tick of its reactor:
 
 1. `receive` for what each peer has sent. Afterwards, `take_changed` says for which partitions this
    node has begun or ceased to be the leader.
@@ -14,19 +14,23 @@ Time and randomness are arguments. docs/protocols/replication.md describes the p
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from random import Random
 
 import attrs
 
+from cluster.metadata.commands import VoterReport
+from cluster.metadata.values import ClusterMap
 from cluster.raft import Role
-from cluster.replication import catch_up, elections, sender
-from cluster.replication.configuration import Configuration
+from cluster.replication import catch_up, copies, elections, sender
+from cluster.replication.copies import Adopted
 from cluster.replication.group import Group
+from cluster.replication.layout import Layout
 from cluster.replication.leaders import Leaders
 from cluster.replication.link import Link
 from cluster.replication.messages import (
-    CLEAN,
+    FileData,
+    FileRequest,
     JournalRecord,
     LaterTerm,
     Leaderships,
@@ -34,20 +38,24 @@ from cluster.replication.messages import (
     Match,
     Message,
     Probe,
+    Release,
     Replicate,
+    SnapshotOffer,
+    SnapshotRequest,
     TakeOver,
+    TransferEnd,
     Vote,
     VoteRequest,
 )
 from cluster.replication.options import ReplicationOptions
 from cluster.replication.quorum_waits import Failed, Failure, QuorumWaits, Wait
 from cluster.replication.receiver import take_replicate
+from cluster.replication.reconfiguration import reconfigure
 from cluster.replication.sender import Write
 from cluster.replication.state import NodeState, Save
 from cluster.replication.store import GroupStore
 from cluster.replication.timers import run_timers
 from storage.errors import StorageError
-from storage.group_log import GroupLog
 
 
 @attrs.frozen
@@ -64,73 +72,194 @@ class TickResult:
     """To be fsynced in the journal, in the order of the numbers; then call `saved`."""
 
 
+@attrs.frozen
+class GroupStatistics:
+    """The replicas of a group that this node leads."""
+
+    voters: tuple[str, ...]
+    in_sync: tuple[str, ...]
+    """Voters that have all entries and were heard lately, this node included."""
+    learners: tuple[str, ...]
+
+
+@attrs.frozen
+class ReplicationStatistics:
+    led: dict[int, GroupStatistics]
+    copies: int
+    stale_total: int
+    """How often a voter of a group led here got out of sync."""
+
+
 class Replicator:
-    """All replicas on one node."""
+    """All replicas on one node, in one cluster.
+
+    Attributes:
+        state: for the background task (cluster/transfers.py).
+    """
 
     def __init__(
         self,
         name: str,
         options: ReplicationOptions,
         store: GroupStore,
+        records: Mapping[int, JournalRecord],
         *,
         boot: str,
         random: Random,
         now: float,
+        on_background_work: Callable[[], None] | None = None,
     ) -> None:
         """Start without groups and peers.
 
         Args:
             name: id of this node.
+            records: the newest one of each group in the journal.
             boot: id of this boot of the machine, as the kernel gives it.
+            on_background_work: wakes the task that transfers snapshots.
 
         Raises:
             OptionError: the options do not fit.
         """
         options.validate()
-        if options.is_fsync_always:
-            boot = CLEAN
-        self._state = NodeState(name, boot, options, store, random, now)
+        self.state = NodeState(
+            str(name), boot, options, store, random, now, dict(records), on_background_work
+        )
+        self.state.is_clean, self.state.timers_at = options.is_fsync_always, now
         self._waits = QuorumWaits()
-        self._timers_at = now
+        self._adopted: Adopted | None = None
+        #: A change of `is_fsync_always` that is under way: to what, and the offset in the log or
+        #: the number of the save that it waits for.
+        self._fsync_change: tuple[bool, int] | None = None
 
     @property
     def groups(self) -> dict[int, Group]:
         """The replicas on this node, by group number. Do not change it."""
-        return self._state.groups
+        return self.state.copies
 
     @property
     def leaders(self) -> Leaders:
         """Leaders of all groups, also of those without a replica here."""
-        return self._state.leaders
+        return self.state.leaders
 
-    # Groups and peers.
+    @property
+    def peers(self) -> frozenset[str]:
+        """The nodes that share a group with this one. The object stays until they change."""
+        return self.state.peers
 
-    def open(self, log: GroupLog, replicas: Sequence[str], record: JournalRecord | None) -> Group:
-        """Take part in a group.
+    def statistics(self) -> ReplicationStatistics:
+        state, led = self.state, {}
+        for number, group in state.copies.items():
+            if group.role is Role.LEADER:
+                ready = {state.name, *[link.peer for link in group.in_sync]}
+                led[number] = GroupStatistics(
+                    group.replicas,
+                    tuple([n for n in group.replicas if n in ready and state.is_alive(n)]),
+                    tuple([n for n in group.members if n not in group.replicas]),
+                )
+        return ReplicationStatistics(led, len(state.copies), state.stale_total)
+
+    # The cluster map.
+
+    def place(self, cluster_map: ClusterMap, now: float, adopted: Adopted | None = None) -> None:
+        """Follow a new map. Copies are opened and created at once; the ticks do all the rest.
 
         Args:
-            log: of the storage engine, after its recovery.
-            replicas: the first voters of the group, the preferred leader first. They count while
-                the log has no other configuration.
-            record: the last one in the journal; None for a group that never had one.
+            adopted: becomes the data of the first partitions, if this node is their only voter.
         """
-        state = self._state
-        group = Group(log.group, log, Configuration(tuple(replicas)))
-        if record is not None:
-            group.term, group.vote, group.boot = record.term, record.vote, record.boot
-        if record is None or record.boot == CLEAN:
-            group.boot = state.boot
-            state.save(group)
-        group.was_in_sync = not state.is_recovering(group)
-        state.groups[group.number] = group
-        for name in group.replicas:
-            state.heard_at.setdefault(name, state.now)
-        state.lose_leader(group)
-        return group
+        state = self.state
+        layout = Layout(cluster_map, state.name)
+        assert state.layout is None or state.layout.cluster == layout.cluster
+        state.now, state.layout, self._adopted = now, layout, adopted
+        for number, group in state.groups.items():
+            target = layout.target(number)
+            if target != group.target:
+                group.target = target
+                group.configure()
+                if group.leader is None and group not in state.leaderless:
+                    state.lose_leader(group)
+        for partition in layout.own:
+            state.find(partition.number)
+        state.attach_all()
+        copies.create_copies(state, layout, adopted)
+        self._find_peers(layout)
+        state.review()
+        state.wake_background()
+
+    def take_reports(self) -> list[VoterReport]:
+        """Return what must be proposed to the metadata log. It repeats until the map has it."""
+        reports = list(self.state.reports.values())
+        self.state.reports.clear()
+        return reports
+
+    def _review(self, layout: Layout) -> None:
+        state = self.state
+        state.review_at = float("inf")
+        copies.drop_copies(state, layout)
+        copies.create_copies(state, layout, self._adopted)
+        for group in state.copies.values():
+            if group.role is Role.LEADER:
+                reconfigure(state, layout, group)
+        self._find_peers(layout)
+
+    def _find_peers(self, layout: Layout) -> None:
+        state = self.state
+        names: set[str] = set()
+        for group in (*state.copies.values(), *[state.groups[p.number] for p in layout.own]):
+            names.update(group.members, group.target.reported)
+        peers = frozenset(names - layout.removed - {state.name})
+        if peers != state.peers:
+            state.peers = peers
+            for name in sorted(peers):
+                state.heard_at.setdefault(name, state.now)
+
+    # Options and the stop.
+
+    def set_fsync_always(self, is_always: bool) -> None:
+        """Change whether entries are acknowledged only after their fsync.
+
+        The journal says `CLEAN` only while all acknowledged entries are fsynced. So it changes
+        last when the option is switched on, and first when it is switched off.
+        """
+        state = self.state
+        if is_always:
+            state.options = attrs.evolve(state.options, is_fsync_always=True)
+            self._fsync_change = True, state.store.appended_offset
+        elif state.options.is_fsync_always:
+            self._set_clean(False)
+            self._fsync_change = False, state.save_number + bool(state.unsaved)
+
+    def _continue_fsync_change(self, is_always: bool, awaited: int) -> None:
+        state = self.state
+        if awaited <= (state.store.synced_offset if is_always else state.saved_number):
+            self._fsync_change = None
+            self._set_clean(is_always)
+            state.options = attrs.evolve(state.options, is_fsync_always=is_always)
+
+    def _set_clean(self, is_clean: bool) -> None:
+        if is_clean != self.state.is_clean:
+            self.state.is_clean = is_clean
+            self.state.unsaved |= dict.fromkeys(self.state.groups.values())
+
+    def resign(self) -> None:
+        """Hand over all leaderships in the next ticks, and campaign no more."""
+        self.state.is_resigning = True
+        self.state.timers_at = self.state.now
+
+    @property
+    def is_resigned(self) -> bool:
+        """Whether this node leads no group that another one could take over."""
+        return not any(group.in_sync for group in self.state.copies.values())
+
+    def clean_records(self) -> list[JournalRecord]:
+        """Return the records to save at a stop, after the last tick and an fsync of the log."""
+        return [self.state.record(group, is_clean=True) for group in self.state.groups.values()]
+
+    # Peers.
 
     def connect(self, peer: str, now: float) -> Link:
         """Begin to use a new data connection with a peer; the one before was disconnected."""
-        state = self._state
+        state = self.state
+        peer = str(peer)  # subclasses cannot be encoded
         assert peer not in state.links, peer
         state.now = now
         link = state.links[peer] = Link(peer)
@@ -138,21 +267,24 @@ class Replicator:
         led = [group for group in state.groups.values() if group.role is Role.LEADER]
         link.messages.append(Leaderships(True, [(group.number, group.term) for group in led], []))
         for group in led:
-            if peer in group.replicas:
+            if peer in group.members:
                 link.start_probe(group.number)
         return link
 
     def disconnect(self, link: Link, now: float, *, is_refused: bool = False) -> None:
-        """Take in that a data connection has ended.
+        """Note that a data connection has ended.
 
         Args:
             is_refused: no process listens at the peer's address any more.
         """
-        state = self._state
+        state = self.state
         state.now = now
         state.append_received()
         assert state.links.pop(link.peer) is link
+        state.review()
         for group in state.groups.values():
+            if group.probed_by is link:
+                group.probed_by = None
             if link in (group.follows, group.matched):
                 state.joining.pop(group, None)
                 group.follows = group.matched = None
@@ -162,19 +294,19 @@ class Replicator:
             self.refuse(link.peer)
 
     def refuse(self, peer: str) -> None:
-        """Take in that the peer refuses connections: its process has ended."""
-        self._state.heard_at[peer] = float("-inf")
-        self._timers_at = self._state.now
+        """Note that the peer refuses connections: its process has ended."""
+        self.state.heard_at[peer] = float("-inf")
+        self.state.timers_at = self.state.now
 
     # A tick.
 
     def receive(self, link: Link, messages: Sequence[Message], now: float) -> None:
-        """Take in what a peer has sent, in order.
+        """Process what a peer has sent, in order.
 
         Raises:
             CorruptionError: this is not from a correct peer; close the connection.
         """
-        state = self._state
+        state = self.state
         state.now = state.heard_at[link.peer] = now
         for message in messages:
             if type(message) is Replicate:
@@ -183,7 +315,7 @@ class Replicator:
                 self._receive_rare(link, message)
 
     def _receive_rare(self, link: Link, message: Message) -> None:
-        state = self._state
+        state = self.state
         match message:
             case LogTail():
                 catch_up.take_log_tail(state, link, message)
@@ -201,20 +333,29 @@ class Replicator:
                 elections.take_take_over(state, link, message)
             case Leaderships():
                 elections.take_leaderships(state, link, message)
+            case Release():
+                elections.take_release(state, link, message)
+            case SnapshotRequest() | SnapshotOffer() | FileRequest() | FileData() | TransferEnd():
+                state.inbox.append((link.peer, message))
+                state.wake_background()
 
     def saved(self, number: int) -> None:
-        """Take in that a `Save` and all before it are fsynced."""
-        state = self._state
-        self._timers_at = state.now
+        """Note that a `Save` and all before it are fsynced."""
+        state = self.state
+        state.timers_at, state.saved_number = state.now, max(number, state.saved_number)
+        if state.installing:
+            state.wake_background()
+        if state.dropping:
+            state.review()
         while state.saves and state.saves[0][0] <= number:
             _, messages = state.saves.popleft()
             elections.send_withheld(state, messages)
 
     def take_changed(self) -> list[int]:
-        """Return the groups whose leader or `is_serving` has changed since the last call."""
-        changed = list(self._state.changed)
+        """Return the groups whose leader, copy, slots or `is_serving` may have changed."""
+        changed = list(self.state.changed)
         if changed:
-            self._state.changed = {}
+            self.state.changed = {}
         return changed
 
     def wait(self, place: object, needs: list[tuple[Group, int]]) -> None:
@@ -225,7 +366,7 @@ class Replicator:
             needs: how many voters must have appended the tick, for each group that the command
                 has used. A negative number: how many must have fsynced it. The list is kept.
         """
-        state = self._state
+        state = self.state
         is_local = not state.options.is_fsync_always
         for group, need in needs:
             if need != 1:
@@ -244,14 +385,19 @@ class Replicator:
         Args:
             writes: what commands have changed, in groups that this node served at that time.
         """
-        state, waits = self._state, self._waits
+        state, waits = self.state, self._waits
         state.now = now
         failed: list[Failed] = []
         error = sender.append_tick(state, writes)
         if error is not None:
             failed += waits.fail_tick(state.tick)
-        if now >= self._timers_at:
-            self._timers_at = now + run_timers(state)
+        if now >= state.timers_at:
+            if now >= state.review_at and state.layout is not None:
+                self._review(state.layout)
+            if self._fsync_change is not None:
+                self._continue_fsync_change(*self._fsync_change)
+            pause_s = run_timers(state, waits)
+            state.timers_at = min(now + pause_s, state.review_at)
             failed += waits.expire(state)
         # From here on, no replica stops following: what is reported below remains true.
         sender.note_sync(state)
@@ -279,10 +425,10 @@ class Replicator:
     @property
     def deadline(self) -> float:
         """When `finish` must be called at the latest, even if nothing happens."""
-        state = self._state
+        state = self.state
         if state.elected or state.unsaved or state.withheld:
             return state.now
-        deadline = self._timers_at
+        deadline = state.timers_at
         for link in state.links.values():
             deadline = min(deadline, link.sent_at + state.options.keepalive_s)
             if link.committed:

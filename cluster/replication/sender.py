@@ -6,12 +6,16 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from cluster.replication.catch_up import send_probes, send_tails
+from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Leaderships, Message, Replicate
 from cluster.replication.state import NodeState
-from storage.entry_format import KeyCounts, encode_effects, encode_empty
+from cluster.slots import SlotSet
+from storage.entry_format import EntryKind, KeyCounts, encode_effects, encode_empty, encode_entry
 from storage.errors import StorageError
+
+_FSYNCED_KINDS = (EntryKind.CONFIGURATION, EntryKind.SPLIT)
 
 
 class Write(NamedTuple):
@@ -53,6 +57,49 @@ def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | Non
         for group in list(state.elected):
             state.step_down(group, group.term)
         return error
+    _pass_on(state, created)
+    if state.elected:
+        for group in state.elected:
+            group.first = group.log.last
+            if any(entry[4] in _FSYNCED_KINDS for entry in group.log.waiting):
+                require_fsync(state, group)
+        state.elected = {}
+    return None
+
+
+def append_change(state: NodeState, group: Group, kind: EntryKind, body: bytes) -> bool:
+    """Append an entry that changes the group itself, after the writes of the tick.
+
+    Returns:
+        Whether it was appended. If not, the groups are reviewed again later.
+    """
+    entry = encode_entry(kind, group.number, group.term, group.next, group.log.version, body)
+    if state.append([group.log], [entry]) is not None:
+        state.review(state.options.retry_s)
+        return False
+    _pass_on(state, [(group, entry)])
+    if kind in _FSYNCED_KINDS:
+        require_fsync(state, group)
+    if kind == EntryKind.CONFIGURATION:
+        group.configure()
+    else:
+        group.first = group.log.last
+        state.changed[group.number] = None
+    return True
+
+
+def require_fsync(state: NodeState, group: Group) -> None:
+    """Commit the running tick only when a majority has fsynced it.
+
+    Otherwise, a power loss of the former voters could undo a change that the new ones rely on.
+    """
+    group.fsync_tick = state.tick
+    state.is_sync_wanted = True
+    for link in group.receivers:
+        link.is_fsync_wanted = True
+
+
+def _pass_on(state: NodeState, created: list[tuple[Group, bytes]]) -> None:
     tick = state.tick
     for group, entry in created:
         index = group.next
@@ -63,11 +110,6 @@ def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | Non
         for link in group.receivers:
             link.entries.append(entry)
             link.is_ack_wanted = True
-    if state.elected:
-        for group in state.elected:
-            group.first = group.log.last
-        state.elected = {}
-    return None
 
 
 def note_sync(state: NodeState) -> None:
@@ -101,7 +143,24 @@ def apply_commits(state: NodeState) -> None:
         index = min(index, group.log.last)
         if index > group.log.applied:
             state.store.apply(group.log, index)
+            if group.log.slots is not group.slots.ranges:
+                _open_children(state, group)
     state.commits = {}
+
+
+def _open_children(state: NodeState, group: Group) -> None:
+    """Take part in the groups that a split has made. The old group's leader campaigns first."""
+    group.slots = SlotSet(group.log.slots)
+    state.changed[group.number] = None
+    for link in group.receivers:
+        link.is_ack_wanted = True  # they learn of the commit before the new leaders probe them
+    for child in state.attach_all():
+        if child.leader is not None:
+            continue
+        if group.first and child.term == child.log.last_term:
+            campaign(state, child, is_hand_over=True)
+        else:
+            state.leaderless[child] += state.options.election_timeout_s
 
 
 def commit(state: NodeState) -> None:
@@ -112,6 +171,11 @@ def commit(state: NodeState) -> None:
     """
     for group in list(state.uncommitted):
         tick = quorum_tick(state, group)
+        if group.fsync_tick:
+            if min(tick, group.quorum.reached(state.fsynced_ticks(group))) < group.fsync_tick:
+                tick = min(tick, group.fsync_tick - 1)
+            else:
+                group.fsync_tick = 0
         ends = group.ends
         count = 0
         while count < len(ends) and ends[count] <= tick:
@@ -122,9 +186,14 @@ def commit(state: NodeState) -> None:
         del ends[:count]
         if not ends:
             del state.uncommitted[group]
-        if group.log.applied < group.first:
-            state.changed[group.number] = None  # it begins to serve
-        state.store.apply(group.log, index)
+        log = group.log
+        is_changing = log.applied < group.first or log.applied < group.configuration_index
+        state.store.apply(log, index)
+        if is_changing:
+            state.changed[group.number] = None
+            state.review()
+            if log.slots is not group.slots.ranges:
+                _open_children(state, group)
         for link in group.receivers:
             if not link.committed:
                 link.committed_since = state.now
@@ -134,7 +203,7 @@ def commit(state: NodeState) -> None:
 def quorum_tick(state: NodeState, group: Group) -> int:
     """Return the newest tick that a majority of the voters has appended."""
     if group.is_joint:
-        return group.configuration.reached(state.appended_ticks(group))
+        return group.quorum.reached(state.appended_ticks(group))
     majority = group.majority
     if majority == 2 and not state.options.is_fsync_always:
         newest = 0  # the common case: this node and one of the others

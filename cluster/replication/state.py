@@ -1,23 +1,28 @@
 """What one node knows about all its groups, and the steps that several modules need.
 
-The modules `elections`, `catch_up`, `receiver` and `sender` are functions over this state;
-`replicator` is the interface for the server.
+Most other modules of the package are functions over this state; `replicator` is the
+interface for the server.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Mapping
 from random import Random
 
 import attrs
 
+from cluster.metadata.commands import VoterReport
 from cluster.raft import Role
 from cluster.replication.group import Group
+from cluster.replication.layout import Layout
 from cluster.replication.leaders import Leaders
 from cluster.replication.link import Link
-from cluster.replication.messages import JournalRecord, Message
+from cluster.replication.messages import CLEAN, RECOVERING, JournalRecord, Message, TransferMessage
 from cluster.replication.options import ReplicationOptions
 from cluster.replication.store import GroupStore
+from cluster.slots import SLOT_COUNT, SlotSet
+from storage.entry_format import KeyCounts
 from storage.errors import StorageError
 from storage.group_log import GroupLog
 
@@ -43,12 +48,22 @@ class NodeState:
     store: GroupStore
     random: Random
     now: float
+    records: Mapping[int, JournalRecord]
+    """What the journal had at the start."""
+    on_background_work: Callable[[], None] | None
+    layout: Layout | None = None
+    is_clean: bool = False
+    """Only fsynced entries are acknowledged, so a power loss cannot take any."""
+    timers_at: float = float("-inf")
     tick: int = 1
     """Number of the tick that is running."""
     fsynced_tick: int = 0
     """Newest tick whose own entries are fsynced."""
 
     groups: dict[int, Group] = attrs.field(factory=dict)
+    copies: dict[int, Group] = attrs.field(factory=dict)
+    """The groups that have a copy here."""
+    peers: frozenset[str] = frozenset()
     links: dict[str, Link] = attrs.field(factory=dict)
     heard_at: dict[str, float] = attrs.field(factory=dict)
     """When something was last received from a node."""
@@ -79,6 +94,27 @@ class NodeState:
     changed: dict[int, None] = attrs.field(factory=dict)
     """Groups whose leader or `is_serving` has changed since the server last looked."""
 
+    stale_total: int = 0
+    """How often a voter got out of sync."""
+    is_resigning: bool = False
+
+    # Changes of copies, voters and slots.
+    review_at: float = float("inf")
+    """When the groups are compared with the map next."""
+    reports: dict[int, VoterReport] = attrs.field(factory=dict)
+    reported: dict[int, tuple[int, float]] = attrs.field(factory=dict)
+    """By group: the configuration that was last reported, and when."""
+    corrections: dict[Group, KeyCounts] = attrs.field(factory=dict)
+    """What must be added to estimated key counts."""
+    dropping: dict[int, int] = attrs.field(factory=dict)
+    """Groups that are removed from the store when a save is finished, with its number."""
+    needing: dict[Group, None] = attrs.field(factory=dict)
+    """Groups that need a snapshot from their leader."""
+    installing: dict[int, SlotSet] = attrs.field(factory=dict)
+    """Groups whose snapshot the store is installing, with its slots."""
+    inbox: deque[tuple[str, TransferMessage]] = attrs.field(factory=lambda: deque(maxlen=256))
+    """Messages about transfers, with their senders. Those that are lost are sent again."""
+
     # What waits for an fsync of the log.
     is_sync_wanted: bool = False
     syncing: deque[tuple[int, int, list[tuple[Link, int]]]] = attrs.field(factory=deque)
@@ -93,6 +129,69 @@ class NodeState:
     saves: deque[tuple[int, list[tuple[Link | None, Message]]]] = attrs.field(factory=deque)
     """Saves that are not finished, and the messages that rely on them."""
     save_number: int = 0
+    saved_number: int = 0
+
+    def find(self, number: int) -> Group | None:
+        """Return this node's part in a group; None if the cluster can have no such group."""
+        group, layout = self.groups.get(number), self.layout
+        if group is not None or layout is None:
+            return group
+        if layout.is_given_up(number) or number >= layout.map.next_partition + SLOT_COUNT:
+            return None
+        group = Group(number, self.name, GroupLog(number), layout.target(number))
+        record = self.records.get(number)
+        if record is not None and record.cluster == layout.cluster:
+            group.term, group.vote, group.floor = record.term, record.vote, record.floor
+            group.is_recovering = record.boot not in (CLEAN, self.boot)
+        self.groups[number] = group
+        return group
+
+    def attach(self, group: Group, log: GroupLog) -> None:
+        """Begin to use a copy that the store has."""
+        group.use_log(log, has_copy=True)
+        self.copies[group.number] = group
+        self.needing.pop(group, None)
+        self.changed[group.number] = None
+        self.save(group)  # with the running boot, before anything is acknowledged
+        if log.last_term > group.term:
+            self.step_down(group, log.last_term)
+        if group.leader is None:
+            group.was_in_sync = not group.is_recovering
+            self.lose_leader(group)
+        elif group.leader in self.links:
+            self.links[group.leader].out_of_sync.append((group.number, group.term))
+        self.review()
+
+    def attach_all(self) -> list[Group]:
+        """Begin to use the copies that are new in the store, and return their groups."""
+        assert self.layout is not None
+        groups = []
+        for number, log in self.store.logs.items():
+            if number in self.copies or number in self.dropping or number in self.installing:
+                continue
+            group = self.find(number) if log.cluster == self.layout.cluster else None
+            if group is None:
+                self.dropping[number] = 0
+            else:
+                self.attach(group, log)
+                groups.append(group)
+        return groups
+
+    def is_occupied(self, number: int, slots: SlotSet) -> bool:
+        """Whether a copy of a group must wait until another one is split or dropped."""
+        taken = {other: group.slots for other, group in self.copies.items()} | self.installing
+        taken.pop(number, None)
+        return bool(self.dropping) or any((slots & other).ranges for other in taken.values())
+
+    def review(self, after_s: float = 0.0) -> None:
+        """Compare the groups with the map at the end of this tick, or after some time."""
+        self.review_at = min(self.review_at, self.now + after_s)
+        self.timers_at = min(self.timers_at, self.review_at)
+
+    def wake_background(self) -> None:
+        """Wake the task that transfers snapshots and counts keys."""
+        if self.on_background_work is not None:
+            self.on_background_work()
 
     def is_alive(self, peer: str | None) -> bool:
         """Whether a node was heard within the election timeout. This node always is."""
@@ -116,16 +215,18 @@ class NodeState:
         ticks[self.name] = self.fsynced_tick
         return ticks
 
-    def is_recovering(self, group: Group) -> bool:
-        """Whether the replica may lack entries that it has acknowledged."""
-        return group.boot != self.boot
-
     def end_recovery(self, group: Group) -> None:
-        """Take in that the replica has all that it ever acknowledged."""
+        """Note that the replica has all committed entries that it ever acknowledged."""
         group.was_in_sync = True
-        if group.boot != self.boot:
-            group.boot = self.boot
+        if group.is_recovering or group.floor != (0, 0):
+            group.is_recovering, group.floor = False, (0, 0)
             self.save(group)
+
+    def record(self, group: Group, *, is_clean: bool) -> JournalRecord:
+        assert self.layout is not None
+        boot = RECOVERING if group.is_recovering else CLEAN if is_clean else self.boot
+        cluster = self.layout.cluster
+        return JournalRecord(group.number, group.term, group.vote, boot, cluster, group.floor)
 
     def save(self, group: Group) -> None:
         """Save term, vote and boot with the next journal record."""
@@ -143,10 +244,7 @@ class NodeState:
         save = None
         if self.unsaved:
             self.save_number += 1
-            records = [
-                JournalRecord(group.number, group.term, group.vote, group.boot)
-                for group in self.unsaved
-            ]
+            records = [self.record(group, is_clean=self.is_clean) for group in self.unsaved]
             self.unsaved = {}
             save = Save(self.save_number, records)
             self.saves.append((self.save_number, []))
@@ -192,6 +290,9 @@ class NodeState:
             group.receivers.remove(link)
         if link in group.in_sync:
             group.in_sync.remove(link)
+            self.stale_total += 1
+        if link in group.learners_in_sync:
+            group.learners_in_sync.remove(link)
         link.tails.pop(group.number, None)
         link.probes.pop(group.number, None)
         if group.successor is link:
@@ -201,10 +302,11 @@ class NodeState:
         """Serve again, if this node still leads."""
         group.successor = None
         self.hand_overs.pop(group, None)
+        self.review()
         self.changed[group.number] = None
 
     def learn_leader(self, group: int, term: int, leader: str | None) -> None:
-        """Take in who leads a group, or that its leader has stepped down."""
+        """Note which node leads a group, or that its leader has stepped down."""
         if self.leaders.learn(group, term, leader):
             self.changed[group] = None
 
@@ -212,9 +314,12 @@ class NodeState:
         """Become a follower without a leader, in this term or a later one."""
         self.stop_following(group)
         if group.role is Role.LEADER:
+            group.in_sync = []
             for link in self.links.values():
                 self.drop_link(group, link)
-            group.ends, group.first = [], 0
+            group.ends, group.first, group.fsync_tick = [], 0, 0
+            self.corrections.pop(group, None)
+            self.changed[group.number] = None
             self.uncommitted.pop(group, None)
             self.elected.pop(group, None)
             self.won.pop(group, None)
@@ -236,3 +341,5 @@ class NodeState:
         interval = self.options.campaign_interval_s
         self.leaderless[group] = self.now + rank * interval * (1 + self.random.random() / 4)
         group.leader = None
+        self.needing.pop(group, None)
+        self.review()

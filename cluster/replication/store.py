@@ -6,26 +6,31 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from storage.group_log import GroupLog
+from storage.group_state import GroupState
 
 
 class GroupStore(Protocol):
     """The write-ahead log with the entries of all groups, and the engine that applies them.
 
-    The server uses `Engine.groups` once the engine is open. A start opens the replicas so:
-
-        log = store.logs.get(number) or store.create(number)
-        replicator.open(log, replicas, journal_record)
+    The server uses `Engine.groups` once the engine is open.
     """
 
     @property
     def logs(self) -> Mapping[int, GroupLog]:
         """The logs of all groups on this node, by number: found on disk or created since."""
 
-    def create(self, number: int) -> GroupLog:
-        """Add a group without entries. The log has a record of it when this returns.
+    def create(self, states: Mapping[int, GroupState]) -> None:
+        """Add groups without entries, by number, with one record in the log.
 
         Raises:
-            StorageError: nothing was written, and there is no such group.
+            StorageError: nothing was written, and there are no such groups.
+        """
+
+    def drop(self, log: GroupLog) -> None:
+        """Remove a group.
+
+        Raises:
+            StorageError: nothing was written, and the group is still there.
         """
 
     @property
@@ -52,7 +57,10 @@ class GroupStore(Protocol):
         """
 
     def apply(self, log: GroupLog, index: int) -> None:
-        """`take` the waiting entries up to `index` and store their effects in the memtable."""
+        """`take` the waiting entries up to `index` and store their effects in the memtable.
+
+        A split among them adds its new groups to `logs`.
+        """
 
     def read_tail(self, positions: Mapping[GroupLog, int], bytes_max: int) -> list[bytes]:
         """Return entries of several groups, in an order that is right for each group.

@@ -7,10 +7,11 @@ from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import TakeOver
+from cluster.replication.quorum_waits import QuorumWaits
 from cluster.replication.state import NodeState
 
 
-def run_timers(state: NodeState) -> float:
+def run_timers(state: NodeState, waits: QuorumWaits) -> float:
     """Look for silent nodes, start campaigns, repeat what was not answered.
 
     Returns:
@@ -24,12 +25,8 @@ def run_timers(state: NodeState) -> float:
             campaign(state, group)
     for link in state.links.values():
         link.is_probe_due = bool(link.probes)
-    for group, until in list(state.hand_overs.items()):
-        successor = group.successor
-        if until <= state.now or successor is None:
-            state.end_hand_over(group)
-        elif successor.acked >= group.last_tick:
-            successor.messages.append(TakeOver(group.number, group.term))
+    if state.hand_overs:
+        _ask_successors(state, waits.groups())
     _hand_back(state)
     if state.hand_overs:
         return options.commit_delay_s
@@ -41,29 +38,47 @@ def _leave_silent_nodes(state: NodeState) -> None:
     for group in state.groups.values():
         if group.role is Role.LEADER:
             alive = {name: state.is_alive(name) for name in group.replicas}
-            if not group.configuration.reached(alive):
+            if not group.quorum.reached(alive):
                 state.step_down(group, group.term)
         elif group.leader is not None and not state.is_alive(group.leader):
             state.stop_following(group)
             state.lose_leader(group)
 
 
+def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
+    """Let successors campaign. Replies that still wait would fail, so they get some time."""
+    for group, until in list(state.hand_overs.items()):
+        successor = group.successor
+        if until <= state.now or successor is None:
+            state.end_hand_over(group)
+            group.in_sync_at = state.now  # serve for a while before the next attempt
+        elif successor.acked >= group.last_tick and (
+            group not in awaited or state.now >= until - state.options.election_timeout_s / 2
+        ):
+            successor.messages.append(TakeOver(group.number, group.term))
+
+
 def _hand_back(state: NodeState) -> None:
-    """Give leaderships back to the preferred leaders, or away while the log refuses writes."""
+    """Give leaderships back to the preferred leaders, or away if this node should not lead."""
     options, now = state.options, state.now
     refused_since = state.refused_since
     is_refusing = refused_since is not None and now >= refused_since + options.election_timeout_s
-    for group in state.groups.values():
-        if len(state.hand_overs) >= options.hand_overs_max:
+    for group in state.copies.values():
+        if len(state.hand_overs) >= options.hand_overs_max and not state.is_resigning:
             return
-        if not group.is_serving or not group.in_sync:
+        if not group.in_sync or not group.is_serving:
             continue
-        if is_refusing:
-            hand_over(state, group, group.in_sync[0])
-        elif now >= group.in_sync_at + options.hand_back_after_s:
-            link = state.links.get(group.replicas[0])
-            if link in group.in_sync:
+        is_removed = state.name not in group.replicas and not group.fsync_tick
+        if is_refusing or is_removed or state.is_resigning:
+            successors = group.replicas
+        elif now >= group.in_sync_at + options.hand_back_after_s and group.is_settled:
+            successors = group.members[:1]
+        else:
+            continue
+        for link in map(state.links.get, successors):
+            if link in group.in_sync and state.is_alive(link.peer):
                 hand_over(state, group, link)
+                break
 
 
 def hand_over(state: NodeState, group: Group, successor: Link) -> None:

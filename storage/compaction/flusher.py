@@ -226,7 +226,7 @@ class Flusher:
         The next segment repeats the entries that are not applied yet, so it must be durable first.
         """
         store = self._store
-        if not store.group_logs.logs:
+        if not store.group_logs.is_used:
             return store.seals
         seals = list(store.seals)
         await self._sync()

@@ -16,6 +16,8 @@ from storage.options import StorageOptions
 #: CPU share in percent while little work is pending: of a compaction, and the maximum for a flush.
 GENTLE_PERCENT = 10
 GENTLE_FLUSH_PERCENT = 20
+#: CPU share of a compaction that makes a partition snapshot, or that one waits for.
+SNAPSHOT_PERCENT = 50
 #: Minimum CPU share of a flush. A lower share would keep the memtable in memory for longer.
 LEAST_FLUSH_PERCENT = 2
 #: Fraction of the time in which the next memtable fills, within which a flush should end.

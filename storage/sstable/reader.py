@@ -221,6 +221,11 @@ class Table:
             elif low < high:
                 yield keys[low:high], block.records()[low:high]
 
+    def size_between(self, start: bytes, end: bytes) -> int:
+        """Returns the size of the blocks that begin in `[start, end)`, without reading any."""
+        separators, offsets = self._separators, self._offsets
+        return offsets[bisect_left(separators, end)] - offsets[bisect_left(separators, start)]
+
     def verify(self) -> int:
         """Verifies the whole table; returns the number of entries.
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_left
+from contextlib import contextmanager
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Final
 
@@ -45,6 +46,8 @@ MARK_BYTES: Final = 1 << 20
 _PART_BYTES: Final = 1 << 17
 #: Maximum number of parts to read in one call, while no wanted entry is found.
 _PARTS_MAX: Final = 4
+#: A slow transfer must not fill the disk.
+_HELD_BYTES_MAX: Final = 4 << 30
 
 _unpack = HEADER.unpack_from
 
@@ -82,17 +85,33 @@ class Backlog:
         self._next_offset = MARK_BYTES
         #: The newest segment that has a mark.
         self._last_number = 0
+        self._holds: list[int] = []
 
     @property
     def bytes_max(self) -> int:
         """How much of the log is kept after it was flushed to tables."""
-        has_groups = bool(self._store.group_logs.logs)
-        return self._store.options.replication_backlog_mb * MEGABYTE if has_groups else 0
+        if not self._store.group_logs.logs:
+            return 0
+        end = self._store.log.appended_offset
+        held = min(end - min(self._holds, default=end), _HELD_BYTES_MAX)
+        if self._holds:
+            held += 2 * self._store.options.segment_bytes  # files are larger than their records
+        return max(held, self._store.options.replication_backlog_mb * MEGABYTE)
+
+    @contextmanager
+    def hold(self) -> Iterator[None]:
+        """Keeps the entries that are not in tables now, for the receiver of a snapshot."""
+        offset = self._store.log_state(self._store.seals).base_offset
+        self._holds.append(offset)
+        try:
+            yield
+        finally:
+            self._holds.remove(offset)
 
     def open(self) -> None:
         """Finds the segments at a start (blocking), and forgets entries whose segment is gone."""
         self._next_offset = self._store.log.appended_offset + MARK_BYTES
-        if not self._store.group_logs.logs:
+        if not self._store.group_logs.is_used:
             return
         numbers = []
         for name in self._store.files.names():
@@ -106,9 +125,13 @@ class Backlog:
         self._find_segments()
         self.forget_segments(first)
 
+    def begin(self) -> None:
+        """Leaves out the sealed segments of a node that gets its first group."""
+        self._last_number = max(0, self._store.log.last_number - 1)
+
     def segment_ends(self) -> dict[int, int]:
         """Returns the position after the last record of each segment, except for the open one."""
-        if not self._store.group_logs.logs:
+        if not self._store.group_logs.is_used:
             return {}
         self._find_segments()
         firsts = [mark for mark in self._marks if mark.position == HEADER_BYTES]
@@ -204,10 +227,16 @@ class Backlog:
             if not has_entries(payload):
                 continue
             offset, length = 1, len(payload)
+            end_offset = mark.offset + position - mark.position
             while offset < length:
                 entry_bytes, _, number, term, index, _ = _unpack(payload, offset)
                 log = logs.get(number)
-                if log and log.start < index <= log.last and log.term_at(index) == term:
+                if (
+                    log
+                    and end_offset > log.offset
+                    and log.start < index <= log.last
+                    and log.term_at(index) == term
+                ):
                     # After a failed sync, later entries can come first.
                     if index == max(lasts.get(number, 0), log.start) + 1:
                         lasts[number] = index

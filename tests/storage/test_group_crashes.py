@@ -29,6 +29,7 @@ from storage.entry_format import (
     encode_empty,
 )
 from storage.errors import StorageError
+from storage.group_state import GroupState
 from storage.keys import metadata_key
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import encode_string
@@ -109,7 +110,7 @@ class Workload:
         self.applied[number] = 0
         self.states.append({**self.states[-1], number: []})
         try:
-            engine.groups.create(number)
+            engine.groups.create({number: GroupState()})
         except StorageError:
             self.states.pop()
             self.refused += 1
@@ -217,7 +218,7 @@ def check(engine: Engine, workload: Workload, where: str) -> Logs:
         for entry in state[number][: log.applied]:
             if entry[4] == EntryKind.EFFECTS:
                 expected.update(decode_effects(entry))
-                assert log.counts[0].keys >= decode_counts(entry)[0].keys
+                assert log.counts.keys >= decode_counts(entry)[0].keys
     assert dict(engine.store.scan(b"", b"\xff")) == expected, f"{where}: other records"
     return state
 

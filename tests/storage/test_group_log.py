@@ -3,9 +3,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from storage.entry_format import encode_configuration, encode_empty
+from storage.entry_format import EntryKind, encode_empty, encode_entry
 from storage.group_log import GroupLog
-from storage.group_logs import decode_log, encode_log
+from storage.group_state import decode_state, encode_state
 
 TERMS = st.lists(st.integers(1, 5), max_size=12).map(sorted)
 
@@ -56,14 +56,14 @@ def test_the_newest_configuration_is_in_force(kinds: list[bool], data: st.DataOb
     expected = [(0, b"")]
     for index, is_configuration in enumerate(kinds, 1):
         content = b"%d" % index
-        entry = encode_configuration(1, 1, index, 0, content)
+        entry = encode_entry(EntryKind.CONFIGURATION, 1, 1, index, 0, content)
         log.add(entry if is_configuration else encode_empty(1, 1, index, 0))
         expected.append((index, content) if is_configuration else expected[-1])
         log.take(data.draw(st.integers(log.applied, log.last)))
         log.check_invariants()
     assert log.configuration == expected[-1]
-    assert log.applied_configuration == expected[log.applied]
-    restarted = decode_log(1, encode_log(log))
+    assert log.state().configuration == expected[log.applied]
+    restarted = GroupLog(1, decode_state(encode_state(log.state())))
     restarted.check_invariants()
     assert restarted.configuration == expected[log.applied]
     if log.last > log.applied:

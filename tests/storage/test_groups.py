@@ -11,6 +11,7 @@ import trio.testing
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import KeyCounts, encode_effects
+from storage.group_state import GroupState
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string
 from storage.wal import backlog
@@ -57,7 +58,8 @@ async def test_an_entry_is_visible_when_it_is_applied() -> None:
     """Before, neither reads nor tables have it; a restart keeps it waiting."""
     files = CrashableFileSystem()
     engine = open_engine(files)
-    log = engine.groups.create(5)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
     append(engine, 5, b"one")
     append(engine, 5, b"two")
     engine.groups.apply(log, 1)
@@ -68,7 +70,7 @@ async def test_an_entry_is_visible_when_it_is_applied() -> None:
     assert dict(engine.store.scan(b"", b"\xff")) == {KEYS[0]: encode_string(1, b"one")}
     engine = open_engine(files.process_clone())
     log = engine.groups.logs[5]
-    assert (log.applied, log.last, log.counts) == (1, 2, {0: KeyCounts(0, 1, 0)})
+    assert (log.applied, log.last, log.counts) == (1, 2, KeyCounts(0, 1, 0))
     assert engine.store.get(KEYS[0]) == encode_string(1, b"one")
     engine.groups.apply(log, 2)
     assert engine.store.get(KEYS[0]) == encode_string(2, b"two")
@@ -78,7 +80,8 @@ async def test_batches_and_entries_share_a_log() -> None:
     """A node commits records of its own beside the entries."""
     files = CrashableFileSystem()
     engine = open_engine(files)
-    log = engine.groups.create(5)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
     append(engine, 5, b"one")
     engine.groups.apply(log, 1)
     batch = WriteBatch()
@@ -97,7 +100,8 @@ async def test_entries_that_left_the_backlog_are_forgotten() -> None:
     """The log says where it starts, before and after a restart."""
     files = CrashableFileSystem()
     engine = open_engine(files, backlog_mb=0)
-    log = engine.groups.create(5)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
     for _ in range(3):
         append(engine, 5, b"")
     engine.groups.apply(log, 2)
@@ -113,7 +117,8 @@ async def test_segments_in_the_backlog_take_what_they_contain() -> None:
     """A segment that was sealed early has reserved space that counts no longer."""
     files = CrashableFileSystem()
     engine = open_engine(files, segment_bytes=3 << 20)
-    log = engine.groups.create(5)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
     for _ in range(3):
         append(engine, 5, b"")
         engine.groups.apply(log, log.last)
@@ -128,7 +133,8 @@ async def test_a_damaged_backlog_ends_before_the_damage() -> None:
     """Replicas that need older entries get a snapshot; all others are served."""
     files = CrashableFileSystem()
     engine = open_engine(files)
-    log = engine.groups.create(5)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
     for _ in range(2):
         append(engine, 5, b"")
     engine.groups.apply(log, 2)
@@ -150,7 +156,8 @@ async def test_log_tails_of_several_groups(
     monkeypatch.setattr(backlog, "MARK_BYTES", 300)
     files = CrashableFileSystem()
     engine = open_engine(files)
-    logs = [engine.groups.create(number) for number in (1, 2)]
+    engine.groups.create({1: GroupState(), 2: GroupState()})
+    logs = list(engine.groups.logs.values())
     for number in range(120):
         log = logs[number % 3 == 0]
         term = number // 10
@@ -191,7 +198,7 @@ async def test_a_requested_sync_ignores_the_policy(
     async with trio.open_nursery() as nursery:
         await nursery.start(engine.run)
         groups = engine.groups
-        groups.create(5)
+        groups.create({5: GroupState()})
         append(engine, 5, b"")
         await trio.sleep(10)
         assert groups.synced_offset < groups.appended_offset
@@ -210,7 +217,8 @@ async def test_committed_positions_are_written_from_time_to_time(
     engine = Engine(options, files, run_blocking=run_inline)
     async with trio.open_nursery() as nursery:
         await nursery.start(engine.run)
-        log = engine.groups.create(5)
+        engine.groups.create({5: GroupState()})
+        log = engine.groups.logs[5]
         for _ in range(100):
             append(engine, 5, b"")
             engine.groups.apply(log, log.last)
@@ -229,7 +237,8 @@ async def test_a_replaced_keyspace_is_dropped_when_that_is_in_the_manifest() -> 
     engine = open_engine(files)
     engine.live_keyspaces = lambda: frozenset((100,))
     live = engine._live_keyspaces
-    log = engine.groups.create(5)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
     append(engine, 5, b"one")
     engine.groups.apply(log, 1)
     await seal(engine)
@@ -238,10 +247,10 @@ async def test_a_replaced_keyspace_is_dropped_when_that_is_in_the_manifest() -> 
     engine.groups.append([log], [entry])
     assert live() == {0, 100}
     engine.groups.apply(log, 2)
-    assert log.counts == {7: KeyCounts(7, 0, 0)}
+    assert log.counts == KeyCounts(7, 0, 0)
     assert live() == {0, 7, 100}
     await seal(engine)
     await engine.background_step()
     assert live() == {7, 100}
     found = open_engine(files.process_clone()).groups.logs[5]
-    assert found.counts == {7: KeyCounts(7, 0, 0)}
+    assert found.counts == KeyCounts(7, 0, 0)

@@ -14,14 +14,16 @@ from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import KeyCounts, encode_effects
 from storage.filenames import table_name
-from storage.keys import PACK_SHORT_KEY, slot_ranges
+from storage.group_state import GroupState, key_ranges
+from storage.keys import PACK_SHORT_KEY
 from storage.options import StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
 from storage.snapshots import PartitionSnapshot
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import crash_at
 
-GROUPS = {1: slot_ranges([0, 1, 2]), 2: slot_ranges([3, 5, 6]), 3: slot_ranges([4, 7])}
+SLOTS = {1: ((0, 2),), 2: ((3, 3), (5, 6)), 3: ((4, 4), (7, 7))}
+GROUPS = {number: key_ranges(slots) for number, slots in SLOTS.items()}
 
 
 @asynccontextmanager
@@ -59,7 +61,9 @@ async def write(engine: Engine, rng: Random, groups: list[int], count: int, term
     """Append entries with random keys and apply them."""
     for number in range(count):
         group = rng.choice(groups)
-        log = engine.groups.logs.get(group) or engine.groups.create(group)
+        if group not in engine.groups.logs:
+            engine.groups.create({group: GroupState(slots=SLOTS[group])})
+        log = engine.groups.logs[group]
         effects = []
         for _ in range(3):
             part = rng.choice(GROUPS[group])
@@ -81,12 +85,8 @@ async def install(engine: Engine, snapshot: PartitionSnapshot, contents: list[by
     """Write the files of a snapshot and exchange the old copy of group 2 for them."""
     received = await engine.snapshots.receive(snapshot)
     for table, content in zip(received.tables, contents, strict=True):
-        file = engine.store.files.create(table_name(table.number))
-        file.append(content)
-        file.sync()
-        file.close()
-    engine.store.files.sync_dir()
-    await engine.snapshots.install(engine.groups.logs[2], GROUPS[2], received)
+        await engine.snapshots.write(table, 0, content)
+    await engine.snapshots.install(2, received)
 
 
 def catch_up(source: Engine, target: Engine) -> None:
@@ -100,7 +100,7 @@ def catch_up(source: Engine, target: Engine) -> None:
 
 async def make(engine: Engine) -> tuple[PartitionSnapshot, list[bytes]]:
     """Return a snapshot of group 2 and its files, which are removed."""
-    snapshot = await engine.snapshots.make(2, GROUPS[2])
+    snapshot = await engine.snapshots.make(engine.groups.logs[2])
     contents = [engine.store.files.read(table_name(table.number)) for table in snapshot.tables]
     await engine.snapshots.remove(snapshot)
     return snapshot, contents
@@ -124,6 +124,7 @@ async def test_a_snapshot_replaces_an_old_copy(
         entry = encode_effects(2, 1, log.last + 1, 9, [(b"\0\3old", encode_string(9, b""))])
         target.groups.append([log], [entry])
         await install(target, snapshot, contents)
+        log = target.groups.logs[2]
         last = log.last
         catch_up(source, target)
         expected = live(source, 2)
@@ -138,7 +139,7 @@ async def test_a_snapshot_replaces_an_old_copy(
             log = target.groups.logs[2]
             end = source.groups.logs[2].last
             assert (log.start, log.applied, log.last) == (last, end, end)
-            assert log.counts == {0: KeyCounts(0, end - 1, 0)}
+            assert log.counts == KeyCounts(0, end - 1, 0)
             assert live(target, 2) == expected
             assert live(target, 1) | live(target, 3) == others
             await write(target, rng, [2], 30, term=3)

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from cluster.replication.configuration import (
     Configuration,
+    Quorum,
     decode_configuration,
     encode_configuration,
 )
@@ -25,15 +26,15 @@ def test_a_majority_of_each_set_has_reached_the_value(
         return all(2 * sum(values.get(n, 0) >= value for n in part) > len(part) for part in sets)
 
     expected = max(value for value in range(10) if has_majorities(value))
-    assert configuration.reached(values) == expected
+    assert Quorum.of(configuration).reached(values) == expected
     assert decode_configuration(encode_configuration(configuration)) == configuration
 
 
 def test_more_than_a_majority_may_be_needed() -> None:
     """A set that has fewer voters needs all of them."""
     configuration = Configuration(("A", "B"), ("A", "B", "C", "D"))
-    assert configuration.reached({"A": 3, "B": 3, "C": 2, "D": 1}, 3) == 2
-    assert configuration.reached({"A": 3, "B": 1, "C": 3, "D": 3}, 3) == 1
+    assert Quorum.of(configuration).reached({"A": 3, "B": 3, "C": 2, "D": 1}, 3) == 2
+    assert Quorum.of(configuration).reached({"A": 3, "B": 1, "C": 3, "D": 3}, 3) == 1
 
 
 @pytest.mark.parametrize("data", [b"", b"\x92\x90\x90", b"\x90", b"\x91\xa1A"])

@@ -12,6 +12,7 @@ from meridian_resp.keyspace.scanning import count_keys, random_key, scan, walk_i
 from meridian_resp.types import collection_classes
 from storage.entry_format import EntryKind, KeyCounts, decode_effects, encode_effects
 from storage.group_log import GroupLog
+from storage.group_state import GroupState
 from storage.keys import slot_of
 from tests.harness.memory_store import MemoryStore
 
@@ -34,14 +35,16 @@ class Node:
         self.keyspace.open(NOW_MS)
         self.partitions = self.keyspace.divide()
         self.databases: dict[int, Database] = {}
-        self.logs = {number: GroupLog(number) for number in SLOTS}
+        self.logs = {
+            number: GroupLog(number, GroupState(counts=KeyCounts(1, 0, 0))) for number in SLOTS
+        }
         for number in SLOTS:
             self.lead(number)
 
     def lead(self, number: int) -> None:
         """Begin to serve a partition."""
         log = self.logs[number]
-        (counts,) = log.counts.values() or [KeyCounts(1, 0, 0)]
+        counts = log.counts
         database = self.partitions.open(log, counts)
         self.partitions.serve(database, SLOTS[number])
         self.databases[number] = database
@@ -178,7 +181,7 @@ def test_flushing_gives_each_partition_a_new_keyspace(node: Node) -> None:
     node.append()
     node.apply()
     assert node.all_keys() == {b"1"}
-    assert sorted(count for log in node.logs.values() for count in log.counts.values()) == [
+    assert sorted(log.counts for log in node.logs.values()) == [
         KeyCounts(2, 0, 0),
         KeyCounts(2, 1, 0),
     ]

@@ -20,6 +20,7 @@ from cluster.replication.options import ReplicationOptions
 from cluster.replication.replicator import Replicator, TickResult
 from cluster.replication.sender import Write
 from tests.sim.replication.disk import Disk, MemoryStore
+from tests.sim.replication.maps import Maps
 
 NAMES = ("A", "B", "C")
 GROUPS = range(1, 129)
@@ -36,9 +37,8 @@ class Cluster:
         for name in NAMES:
             store = self.stores[name] = MemoryStore(Disk())
             options = ReplicationOptions()
-            core = Replicator(name, options, store, boot="1", random=Random(name), now=0.0)
-            for group in GROUPS:
-                core.open(store.create(group), NAMES, None)
+            core = Replicator(name, options, store, {}, boot="1", random=Random(name), now=0.0)
+            core.place(Maps(dict.fromkeys(GROUPS, NAMES)).newest, 0.0)
             self.cores[name] = core
         for name in NAMES:
             for peer in NAMES:
@@ -81,7 +81,7 @@ def measure(sets_per_tick: int, rounds: int = 20, ticks: int = 100) -> float:
         cluster.now += 0.0005
         writes = []
         for group in random.sample(groups, sets_per_tick):
-            writes.append(Write(group, number + 1, [(b"key:%012d" % number, b"x" * 64)]))
+            writes.append(Write(group, number + 1, [(b"\0\0key:%012d" % number, b"x" * 64)]))
             core.wait(number, [(group, 2)])
         released += len(cluster.tick("A", writes).released)
         cluster.tick("B")

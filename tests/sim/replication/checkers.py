@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping
+from itertools import pairwise
 
+from cluster.replication.configuration import Quorum, decode_configuration
+from storage.group_log import GroupLog
 from tests.sim.replication.disk import Disk, Store
 from tests.sim.replication.server import Process, Request
 
@@ -26,22 +30,26 @@ class Checkers:
 
     def __init__(
         self,
-        replicas: Mapping[int, tuple[str, ...]],
         disks: Mapping[str, Disk],
         stores: Mapping[str, Store],
         *,
         is_committed_kept: bool,
     ) -> None:
-        self._replicas = replicas
+        self.owners: dict[int, int] = defaultdict(int)
+        """The newest group that has answered a command, by slot."""
         self._disks = disks
         self._stores = stores
         self._is_committed_kept = is_committed_kept
-        self.acknowledged: dict[int, Position] = dict.fromkeys(replicas, (0, 0))
+        self.acknowledged: dict[int, Position] = defaultdict(lambda: (0, 0))
         """The newest entry that an answered command has seen, by group."""
         self.leaders: dict[tuple[int, int], str] = {}
         """By group and term."""
         self._applied: dict[tuple[int, int], int] = {}
         self._votes: dict[tuple[int, int, str], str] = {}
+
+    def logs(self, group: int) -> dict[str, GroupLog]:
+        """Return the copies of a group, by node."""
+        return {name: s.logs[group] for name, s in self._stores.items() if group in s.logs}
 
     def see_answer(self, request: Request) -> None:
         """No reply shows an older state than one that was sent before the command was."""
@@ -51,6 +59,9 @@ class Checkers:
                 f"{request.operation} saw group {request.group} up to entry {index}, but "
                 f"{request.floor} was acknowledged before"
             )
+        if request.group < request.owner:
+            raise Violation(f"groups {request.group} and {request.owner} own slot {request.slot}")
+        self.owners[request.slot] = max(request.group, self.owners[request.slot])
         if request.need == -1:
             self._check_fsynced(request)
         known = self.acknowledged[request.group]
@@ -63,7 +74,12 @@ class Checkers:
             if self._votes.setdefault(key, candidate) != candidate:
                 raise Violation(f"{process.name} votes twice in term {term} of group {number}")
         process.votes = []
+        ranges = sorted([span for log in process.store.logs.values() for span in log.slots])
+        if any(one[1] >= other[0] for one, other in pairwise(ranges)):
+            raise Violation(f"two copies on {process.name} share a slot: {ranges}")
         for group in process.core.groups.values():
+            if group.number in process.core.state.installing:
+                continue
             group.check_invariants()
             number, log = group.number, group.log
             if group.first:
@@ -72,7 +88,7 @@ class Checkers:
                     raise Violation(f"{leader} and {process.name} lead {number} in {group.term}")
             if group.is_serving and number not in process.caches:
                 index, term = self.acknowledged[number]
-                if term <= group.term and (index > log.last or log.term_at(index) != term):
+                if term <= group.term and not _has(log, index, term):
                     raise Violation(
                         f"{process.name} serves group {number} in term {group.term} without "
                         f"the acknowledged entry {index} of term {term}"
@@ -92,14 +108,21 @@ class Checkers:
 
         This finds in any history what would otherwise need a rare sequence of kills.
         """
-        logs = {name: self._stores[name].logs[group] for name in self._replicas[group]}
-        ends = {name: (log.last_term, log.last) for name, log in logs.items()}
-        recovering = {name for name in logs if self._disks[name].is_recovering(group)}
+        logs = self.logs(group)
+        ends = dict.fromkeys(self._disks, (0, 0))
+        ends |= {name: (log.last_term, log.last) for name, log in logs.items()}
+        for name, disk in self._disks.items():
+            if group in disk.journal:
+                ends[name] = max(ends[name], disk.journal[group].floor)
+        recovering = {name for name, disk in self._disks.items() if disk.is_recovering(group)}
         for name, log in logs.items():
-            if log.last >= index and log.term_at(index) == term:
+            if _has(log, index, term) or ends[name] > (log.last_term, log.last):
                 continue
-            voters = {voter for voter, end in ends.items() if end <= ends[name]}
-            if 2 * len(voters - recovering) > len(ends) or len(voters) == len(ends):
+            votes = {voter for voter, end in ends.items() if end <= ends[name]}
+            if all(
+                len((votes - recovering).intersection(voters)) >= majority or votes >= set(voters)
+                for voters, majority in quorum_of(log).sets
+            ):
                 raise Violation(
                     f"entry {index} of group {group} was committed in term {term}, but {name} "
                     f"could be elected without it"
@@ -107,10 +130,21 @@ class Checkers:
 
     def _check_fsynced(self, request: Request) -> None:
         """A majority has fsynced the last entry that the command has seen."""
-        replicas = self._replicas[request.group]
+        logs = list(self.logs(request.group).values())
+        if any(log.start or log.configuration[0] or log.offset for log in logs):
+            return  # which nodes must have the entry is not that simple; power losses check it
+        replicas = quorum_of(logs[0]).voters
         synced = [name for name in replicas if self._disks[name].has(request.group, *request.end)]
         if 2 * len(synced) <= len(replicas):
             raise Violation(
                 f"{request.operation} was acknowledged as fsynced up to {request.end}, but only "
                 f"{synced} of {replicas} have fsynced it"
             )
+
+
+def quorum_of(log: GroupLog) -> Quorum:
+    return Quorum.of(decode_configuration(log.configuration[1]))
+
+
+def _has(log: GroupLog, index: int, term: int) -> bool:
+    return index < log.start or (index <= log.last and log.term_at(index) == term)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Callable, Sequence
 from random import Random
 
 from tests.sim.replication.checkers import Violation
@@ -20,15 +21,15 @@ class Clients:
         self._clients: dict[int, Request | None] = dict.fromkeys(range(count))
         self._next_client = count
         self._histories: list[list[Operation]] = [[] for _ in self._workload.objects]
-        self._unanswered: dict[int, list[Request]] = {group: [] for group in groups}
+        self._unanswered: dict[int, list[Request]] = defaultdict(list)
 
     def choose(self) -> tuple[int, int, Operation] | None:
         """Return the next command of a random client, if it has no reply to wait for."""
         client = self._random.choice(list(self._clients))
         if self._clients[client] is not None:
             return None
-        number, group, command = self._workload.next()
-        return number, group, Operation(client, command, 0.0)
+        number, slot, command = self._workload.next()
+        return number, slot, Operation(client, command, 0.0)
 
     def send(self, number: int, request: Request, now: float) -> None:
         """Take in that the command was sent."""
@@ -71,6 +72,13 @@ class Clients:
         for request in list(self._clients.values()):
             if request is not None and request.operation.start < started_before:
                 self.give_up(request)
+
+    def read_all(self, read: Callable[[int, bytes], bytes | None], now: float) -> None:
+        """End each history with the values that the replicas have, by slot and key."""
+        for history, (slot, _, keys) in zip(self._histories, self._workload.objects, strict=True):
+            operation = Operation(-1, ("MULTI", *[("GET", key) for key in keys]), now + 1)
+            operation.result, operation.end = tuple([read(slot, key) for key in keys]), now + 2
+            history.append(operation)
 
     def check(self) -> tuple[int, int]:
         """Check that all results can be explained.

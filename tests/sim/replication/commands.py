@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from random import Random
 
+from tests.sim.replication.maps import SLOTS_EACH, first_slot
+
 Command = tuple[Hashable, ...]
 Read = Callable[[bytes], bytes | None]
 Write = Callable[[bytes, bytes], None]
@@ -52,18 +54,19 @@ class Workload:
     def __init__(self, groups: list[int], random: Random) -> None:
         self._random = random
         self._number = 0
-        #: (group, kind, keys)
+        #: (slot, kind, keys)
         self.objects: list[tuple[int, str, tuple[bytes, ...]]] = []
         kinds = random.sample(("string", "counter", "pair"), 2)
         for number, kind in enumerate(kinds):
             keys = tuple(b"%s%d" % (kind.encode(), i) for i in range(1 + (kind == "pair")))
-            self.objects.append((groups[number % len(groups)], kind, keys))
+            slot = first_slot(groups[number % len(groups)]) + random.randrange(SLOTS_EACH)
+            self.objects.append((slot, kind, keys))
 
     def next(self) -> tuple[int, int, Command]:
-        """Return the number of an object, its group and a command."""
+        """Return the number of an object, its slot and a command."""
         random = self._random
         number = random.randrange(len(self.objects))
-        group, kind, keys = self.objects[number]
+        slot, kind, keys = self.objects[number]
         self._number += 1
         value = b"%d," % self._number
         key = keys[0]
@@ -80,4 +83,4 @@ class Workload:
             command = ("SET", key, value)
         if kind == "pair":
             command = ("MULTI", *[(command[0], key, *command[2:]) for key in keys])
-        return number, group, command
+        return number, slot, command

@@ -11,20 +11,28 @@ from random import Random
 from typing import Protocol
 
 import attrs
+from msgspec.structs import replace
 
-from cluster.replication.messages import JournalRecord
+from cluster.replication.messages import CLEAN, JournalRecord
 from cluster.replication.store import GroupStore
+from cluster.slots import SlotSet
 from storage.entry_format import (
     HEADER,
     EntryKind,
-    decode_committed,
+    KeyCounts,
     decode_effects,
-    encode_committed,
+    decode_payload,
+    encode_entry,
+    encode_payload,
 )
 from storage.errors import DiskFullError
 from storage.group_log import GroupLog
+from storage.group_logs import GroupLogs, value_name
+from storage.group_state import GroupState, Slots, decode_state, encode_state
 
-Values = dict[bytes, bytes]
+Records = dict[bytes, bytes]
+"""By storage key."""
+Snapshot = tuple[GroupState, object]
 
 
 class Killed(BaseException):
@@ -37,14 +45,17 @@ class Store(GroupStore, Protocol):
     sync_offset: int | None
     """What the fsync covers that is under way."""
 
-    @property
-    def values(self) -> Mapping[int, Mapping[bytes, bytes]]:
-        """What is applied, by group."""
+    def get(self, key: bytes) -> bytes | None:
+        """Return an applied record."""
 
-    def make_effect(
-        self, group: int, key: bytes, value: bytes, version: int
-    ) -> tuple[bytes, bytes]:
-        """Return what a log entry has of a changed value."""
+    def scan(self, slots: Slots) -> Records:
+        """Return the applied records of some slots."""
+
+    def make_snapshot(self, log: GroupLog) -> Snapshot: ...
+
+    def install(self, number: int, snapshot: Snapshot) -> None: ...
+
+    def count_error(self, log: GroupLog) -> KeyCounts: ...
 
     def finish_sync(self) -> None:
         """The fsync that was requested is done."""
@@ -60,6 +71,12 @@ class Disk:
     records: list[list[bytes]] = attrs.field(factory=list)
     synced: int = 0
     """Records that survive a power loss."""
+    flushed: int = 0
+    """Records that a start skips, because `manifest` and `table` have their effects."""
+    manifest: dict[str, bytes] = attrs.field(factory=dict)
+    table: Records = attrs.field(factory=dict)
+    epoch: int = 1
+    """Of the cluster map that the node has."""
     journal: dict[int, JournalRecord] = attrs.field(factory=dict)
     boot: int = 1
     is_full: bool = False
@@ -83,7 +100,7 @@ class Disk:
     def is_recovering(self, group: int) -> bool:
         """Whether the journal says that entries may be missing."""
         record = self.journal.get(group)
-        return record is not None and record.boot != str(self.boot)
+        return record is not None and record.boot not in (str(self.boot), CLEAN)
 
     def lose_power(self, random: Random) -> None:
         """Keep all records, only the fsynced ones, or some of the others."""
@@ -101,20 +118,21 @@ class MemoryStore:
     def __init__(self, disk: Disk) -> None:
         """Recover from the log."""
         self.disk = disk
-        self.logs: dict[int, GroupLog] = {}
-        self.values: dict[int, Values] = {}
+        self._groups = GroupLogs(disk.manifest)
+        self.logs = self._groups.logs
+        self._records = dict(disk.table)
+        self.get = self._records.get
         self.sync_offset: int | None = None
-        for record in disk.records:
-            self._replay(record)
+        self._is_split_unwritten = False
+        for offset, record in enumerate(disk.records[disk.flushed :], disk.flushed + 1):
+            self._groups.replay(encode_payload(record), offset, self)
 
-    def _replay(self, record: list[bytes]) -> None:
-        for entry in record:
-            _, kind, group, _, index, _ = HEADER.unpack_from(entry)
-            if kind == EntryKind.COMMITTED:
-                for number, committed in decode_committed(entry).items():
-                    self.apply(self.logs.get(number) or self._add(number), committed)
-            elif index > self.logs[group].applied:
-                self.logs[group].add(entry)
+    def apply_logged(self, effects: Sequence[tuple[bytes, bytes]], _: int) -> None:
+        """As a memtable does at a start."""
+        self._records.update(effects)
+
+    def scan(self, slots: Slots) -> Records:
+        return _select(self._records, slots)
 
     @property
     def appended_offset(self) -> int:
@@ -130,50 +148,89 @@ class MemoryStore:
 
     def finish_sync(self) -> None:
         if self.sync_offset is not None:
-            self.disk.synced, self.sync_offset = self.sync_offset, None
+            self.disk.synced, self.sync_offset = max(self.disk.synced, self.sync_offset), None
 
-    def make_effect(
-        self, group: int, key: bytes, value: bytes, version: int
-    ) -> tuple[bytes, bytes]:
-        return key, value
+    def create(self, states: Mapping[int, GroupState]) -> None:
+        states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
+        kind = EntryKind.CREATED
+        self._write([encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()])
+        for number, state in states.items():
+            self._groups.add(GroupLog(number, state), self.appended_offset)
 
-    def create(self, number: int) -> GroupLog:
-        self.disk.records.append([encode_committed({number: 0})])
-        return self._add(number)
-
-    def _add(self, number: int) -> GroupLog:
-        log = self.logs[number] = GroupLog(number)
-        self.values[number] = {}
-        return log
+    def drop(self, log: GroupLog) -> None:
+        self._write([encode_entry(EntryKind.DROPPED, log.group, 0, 0, 0, b"")])
+        self._groups.remove(log, self.appended_offset)
 
     def append(self, logs: Sequence[GroupLog], entries: Sequence[bytes]) -> None:
-        if self.disk.is_full:
-            raise DiskFullError("the disk is full")
-        self.disk.records.append(list(entries))
+        self._write(list(entries))
         for log, entry in zip(logs, entries, strict=True):
             log.add(entry)
 
+    def _write(self, entries: list[bytes]) -> None:
+        if self.disk.is_full:
+            raise DiskFullError("the disk is full")
+        if self._is_split_unwritten:
+            self.write_committed()
+        self.disk.records.append(entries)
+
     def write_committed(self) -> None:
-        if not self.disk.is_full:
-            positions = {number: log.applied for number, log in self.logs.items()}
-            self.disk.records.append([encode_committed(positions)])
+        if not self.disk.is_full and self._groups.unwritten:
+            self.disk.records.append([self._groups.encode_unwritten()])
+            self._groups.unwritten.clear()
+            self._is_split_unwritten = False
 
     def apply(self, log: GroupLog, index: int) -> None:
-        values = self.values[log.group]
         for entry in log.take(index):
             if entry[4] == EntryKind.EFFECTS:
-                values.update(decode_effects(entry))
+                self._records.update(decode_effects(entry))
+        self._groups.note_applied(log)
+        if log.children:
+            self._groups.add_children(log, self.appended_offset)
+            self._is_split_unwritten = True
+
+    def _flush(self) -> None:
+        disk = self.disk
+        disk.manifest = {value_name(n): encode_state(log.state()) for n, log in self.logs.items()}
+        disk.table, disk.flushed = dict(self._records), len(disk.records)
+        disk.records.append(decode_payload(self._groups.opening()))
+        disk.synced = len(disk.records)
+        self._groups.unwritten.clear()
+
+    def make_snapshot(self, log: GroupLog) -> Snapshot:
+        """As in the engine, it is as old as the last flush."""
+        disk, name = self.disk, value_name(log.group)
+        old = decode_state(disk.manifest[name]) if name in disk.manifest else GroupState()
+        if (old.offset, old.slots) != (log.offset, log.slots) or old.applied < log.start:
+            self._flush()
+        disk.synced = len(disk.records)
+        return decode_state(disk.manifest[name]), _select(disk.table, log.slots)
+
+    def install(self, number: int, snapshot: Snapshot) -> None:
+        if self.disk.is_full:
+            raise DiskFullError("the disk is full")
+        state, records = snapshot
+        for key in self.scan(state.slots):
+            del self._records[key]
+        self._records.update(records)
+        log = GroupLog(number, replace(state, offset=self.appended_offset))
+        log.forget(log.applied)
+        self._groups.install(log)
+        self._flush()
+
+    def count_error(self, log: GroupLog) -> KeyCounts:
+        return KeyCounts(log.counts.keyspace, len(self.scan(log.slots)) - log.counts.keys, 0)
 
     def read_tail(self, positions: Mapping[GroupLog, int], bytes_max: int) -> list[bytes]:
         wanted = {log.group: index for log, index in positions.items()}
         entries: list[bytes] = []
         size = 0
-        for record in self.disk.records:
+        for offset, record in enumerate(self.disk.records, 1):
             for entry in record:
                 _, kind, group, term, index, _ = HEADER.unpack_from(entry)
                 if kind == EntryKind.COMMITTED or wanted.get(group) != index:
                     continue
-                if self.logs[group].term_at(index) != term:
+                log = self.logs[group]
+                if offset <= log.offset or index > log.last or log.term_at(index) != term:
                     continue
                 if entries and size + len(entry) > bytes_max:
                     return entries
@@ -181,3 +238,8 @@ class MemoryStore:
                 size += len(entry)
                 wanted[group] = index + 1
         return entries
+
+
+def _select(records: Records, slots: Slots) -> Records:
+    wanted = SlotSet(slots)
+    return {key: record for key, record in records.items() if int.from_bytes(key[:2]) in wanted}

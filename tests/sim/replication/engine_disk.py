@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import errno
-import struct
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from os import strerror
 from random import Random
+from typing import TypeVar
 
 import attrs
 import trio
@@ -15,16 +15,15 @@ import trio.testing
 
 from storage.blocking import run_inline
 from storage.engine import Engine
-from storage.entry_format import decode_header
-from storage.errors import WriteRefusedError
+from storage.entry_format import KeyCounts, decode_header
+from storage.errors import DiskFullError, WriteRefusedError
 from storage.group_log import GroupLog
-from storage.keys import slot_range
+from storage.group_state import Slots, key_ranges
 from storage.options import StorageOptions
-from storage.records import encode_string
 from tests.harness.crashable_files import MODES, CrashableFileSystem
-from tests.sim.replication.disk import Disk, Killed
+from tests.sim.replication.disk import Disk, Killed, Records, Snapshot
 
-_KEY = struct.Struct(">HI")
+Result = TypeVar("Result")
 OPTIONS = StorageOptions(
     "simulated",
     segment_bytes_override=2048,
@@ -70,27 +69,6 @@ class EngineDisk(Disk):
         self.boot += 1
 
 
-class Values(Mapping[bytes, bytes]):
-    """What the engine has of a partition."""
-
-    def __init__(self, engine: Engine, group: int) -> None:
-        self._engine = engine
-        self._group = group
-
-    def __getitem__(self, key: bytes) -> bytes:
-        record = self._engine.store.get(_storage_key(self._group, key))
-        if record is None:
-            raise KeyError(key)
-        return record[9:]
-
-    def __iter__(self) -> Iterator[bytes]:
-        for key, _ in self._engine.store.scan(*slot_range(self._group)):
-            yield key[_KEY.size : -2]
-
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
-
-
 class EngineStore:
     """An engine whose background tasks are stepped by the simulator."""
 
@@ -106,10 +84,13 @@ class EngineStore:
         self.engine.open()
         self.logs = self.engine.groups.logs
         self.sync_offset: int | None = None
+        self.get = self.engine.store.get
+        self.create = self.engine.groups.create
+        self.drop = self.engine.groups.drop
 
-    @property
-    def values(self) -> dict[int, Mapping[bytes, bytes]]:
-        return {number: Values(self.engine, number) for number in self.logs}
+    def scan(self, slots: Slots) -> Records:
+        scan = self.engine.store.scan
+        return dict(pair for part in key_ranges(slots) for pair in scan(part.start, part.end))
 
     @property
     def appended_offset(self) -> int:
@@ -119,17 +100,31 @@ class EngineStore:
     def synced_offset(self) -> int:
         return self.engine.groups.synced_offset
 
-    def make_effect(
-        self, group: int, key: bytes, value: bytes, version: int
-    ) -> tuple[bytes, bytes]:
-        return _storage_key(group, key), encode_string(version, value)
+    def make_snapshot(self, log: GroupLog) -> Snapshot:
+        snapshots = self.engine.snapshots
 
-    def create(self, number: int) -> GroupLog:
-        # The segment is reserved, so there is room for a few bytes.
-        is_full, self.disk.is_full = self.disk.is_full, False
-        log = self.engine.groups.create(number)
-        self.disk.is_full = is_full
-        return log
+        async def make() -> Snapshot:
+            made = await snapshots.make(log)
+            contents = [await snapshots.read(table, 0, table.size) for table in made.tables]
+            await snapshots.remove(made)
+            return made.state, (made, contents)
+
+        return self._run_with_background(make)
+
+    def install(self, number: int, snapshot: Snapshot) -> None:
+        snapshots = self.engine.snapshots
+        made, contents = snapshot[1]
+
+        async def install() -> None:
+            received = await snapshots.receive(made)
+            for table, content in zip(received.tables, contents, strict=True):
+                await snapshots.write(table, 0, content)
+            await snapshots.install(number, received)
+
+        self._run_with_background(install)
+
+    def count_error(self, log: GroupLog) -> KeyCounts:
+        return self._run_with_background(lambda: self.engine.snapshots.count_error(log))
 
     def request_sync(self) -> None:
         self.sync_offset = self.appended_offset
@@ -155,6 +150,9 @@ class EngineStore:
         self.engine.groups.write_positions()
         if not self.disk.is_full:
             self._run(self.engine.background_step)
+            if self.engine.store.group_logs.has_dropped and self.disk.random.random() < 0.2:
+                with suppress(WriteRefusedError):
+                    self._run_with_background(self.engine.snapshots.reclaim)
 
     def apply(self, log: GroupLog, index: int) -> None:
         self.engine.groups.apply(log, index)
@@ -166,6 +164,24 @@ class EngineStore:
         trio.run(step, clock=trio.testing.MockClock(autojump_threshold=0))
         self.disk.synced = self.synced_offset
 
+    def _run_with_background(self, work: Callable[[], Awaitable[Result]]) -> Result:
+        """Run something that may wait for a flush."""
+        if self.disk.is_full or self.engine.refusal is not None:
+            raise DiskFullError("the disk is full")
+        results: list[Result] = []
+        done = trio.Event()
 
-def _storage_key(group: int, key: bytes) -> bytes:
-    return _KEY.pack(group, 0) + key + b"\0\0"
+        async def keep_result() -> None:
+            results.append(await work())
+            done.set()
+
+        async def run() -> None:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(keep_result)
+                while not results:
+                    with trio.move_on_after(1):
+                        await done.wait()
+                    await self.engine.background_step()
+
+        self._run(run)
+        return results[0]

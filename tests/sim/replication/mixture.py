@@ -32,6 +32,14 @@ class Mixture:
     hand_overs: float = 0.0
     """Elections although the leader is alive."""
     full_disks: float = 0.0
+    moves: float = 0.0
+    splits: float = 0.0
+    trims: float = 0.0
+    """A node forgets its backlog, so that replicas which lag need snapshots."""
+    skew: float = 0.02
+    """By how much a clock may run faster or slower."""
+    background: float = 0.3
+    """Steps of transfers, and new cluster maps that reach a node."""
     syncs: float = 0.3
     requests: float = 0.5
     clients: int = 5
@@ -51,7 +59,7 @@ class Mixture:
             return choice(rates) if random.random() < 0.4 else 0.0
 
         return cls(
-            steps=choice((100, 200, 400)),
+            steps=choice((150, 300, 500)),
             step_s=choice((0.001, 0.003, 0.006)),
             reads=choice(((1, 3, 9), (0, 9), (0, 1, 99), (99,))),
             kills=rate(0.01, 0.03),
@@ -64,6 +72,11 @@ class Mixture:
             pauses=rate(0.01, 0.03),
             full_disks=rate(0.01),
             hand_overs=rate(0.02, 0.1),
+            moves=choice((0, 0.01, 0.03)),
+            splits=rate(0.005, 0.02),
+            trims=rate(0.01, 0.05),
+            skew=choice((0.02, 0.3)),
+            background=choice((0.1, 0.5, 1)),
             syncs=choice((0.1, 0.3, 1)),
             requests=choice((0.3, 1)),
             clients=choice((2, 4, 8)),

@@ -184,7 +184,8 @@ def term_in_request() -> Iterable[Patcher]:
 
     def any_term(self: Process, *arguments: object) -> object:
         for request in self.requests:
-            request.term = self.core.groups[request.group].term
+            if request.group in self.core.groups:
+                request.term = self.core.groups[request.group].term
         return run_commands(self, *arguments)
 
     yield patch.object(Process, "run_commands", any_term)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from itertools import count
 
 from cluster.replication.messages import TakeOver, encode_messages
-from tests.sim.replication.disk import Killed
+from tests.sim.replication.disk import Disk, Killed
 from tests.sim.replication.linearizability import Operation
 from tests.sim.replication.server import Process, Request
 from tests.sim.replication.world import World
@@ -22,6 +22,11 @@ CALM: dict[str, object] = {
     "pauses": 0.0,
     "full_disks": 0.0,
     "hand_overs": 0.0,
+    "moves": 0.0,
+    "splits": 0.0,
+    "trims": 0.0,
+    "skew": 0.0,
+    "background": 1.0,
     "requests": 0.0,
     "reads": (99,),
 }
@@ -31,14 +36,26 @@ STEP_S = 0.002
 class Script(World):
     """A world in which only the test acts."""
 
-    def __init__(self, *groups: str, power: str = "none") -> None:
+    def __init__(
+        self,
+        *groups: str,
+        power: str = "none",
+        spare: str = "",
+        make_disk: Callable[[], Disk] = Disk,
+    ) -> None:
         """Start the nodes.
 
         Args:
             groups: the replicas of each group, "ABC" if not given.
         """
         replicas = {number: tuple(names) for number, names in enumerate(groups or ("ABC",), 1)}
-        super().__init__(1, changes={**CALM, "power": power}, replicas=replicas)
+        super().__init__(
+            1,
+            changes={**CALM, "power": power},
+            replicas=replicas,
+            spare=spare,
+            make_disk=make_disk,
+        )
         self._clients = count(1000)
         self._kill_at: tuple[str, int] | None = None
 
@@ -123,7 +140,8 @@ class Script(World):
         operation = Operation(next(self._clients), command, self.now)
         term = self.processes[name].core.groups[group].term
         floor = self.checkers.acknowledged[group][0]
-        request = Request(operation, group, term, need, self.now, floor)
+        slot = max(self.processes[name].core.groups[group].slots)  # a split takes it away
+        request = Request(operation, slot, group, term, need, self.now, floor)
         self.clients.send(0, request, self.now)
         self.processes[name].requests.append(request)
         return operation
@@ -148,7 +166,3 @@ class Script(World):
         """Hold back all messages from and to a node."""
         for other in self.names:
             self.cut(name + other, other + name)
-
-    def values(self, group: int = 1) -> list[dict[bytes, bytes]]:
-        """What each replica has applied."""
-        return [dict(self.stores[name].values[group]) for name in self.replicas[group]]

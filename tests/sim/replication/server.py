@@ -7,19 +7,27 @@ are ahead of the storage engine, so a leader sees its uncommitted writes.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
 from random import Random
 
 import attrs
 
+from cluster.metadata.values import ClusterMap
+from cluster.replication import copies
+from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Vote, decode_messages, encode_messages
 from cluster.replication.options import ReplicationOptions
 from cluster.replication.replicator import Replicator, TickResult
 from cluster.replication.sender import Write
 from cluster.replication.state import Save
+from storage.errors import StorageError
+from storage.keys import PACK_SHORT_KEY
+from storage.records import encode_string
 from tests.sim.replication.commands import run
-from tests.sim.replication.disk import Disk
+from tests.sim.replication.disk import Disk, Store
 from tests.sim.replication.linearizability import Operation
 
 
@@ -28,6 +36,7 @@ class Request:
     """A command on its way to the leader of a term."""
 
     operation: Operation
+    slot: int
     group: int
     term: int
     need: int
@@ -36,6 +45,8 @@ class Request:
     """The network may be slow."""
     floor: int = 0
     """Newest entry that was acknowledged when the request was made."""
+    owner: int = 0
+    """Newest group that had answered for the slot at that time."""
     end: tuple[int, int] = (0, 0)
     """(index, term) of the last entry that it has read or written."""
 
@@ -51,19 +62,25 @@ class Connection:
 class Cache:
     """A partition's values on its leader."""
 
-    def __init__(self, values: Mapping[bytes, bytes]) -> None:
-        self.values = values
+    def __init__(self, store: Store, group: Group) -> None:
+        self.store = store
+        self.opened = group.term, group.first
+        self.counts = group.log.counts
         self.cached: dict[bytes, bytes] = {}
         self.effects: dict[bytes, bytes] = {}
         self.is_blocked = False
         """An append has failed: wait until all earlier entries are applied."""
 
-    def read(self, key: bytes) -> bytes | None:
-        value = self.cached.get(key)
-        return self.values.get(key) if value is None else value
+    def read(self, slot: int, key: bytes) -> bytes | None:
+        key = PACK_SHORT_KEY[len(key)](slot, self.counts.keyspace, key)
+        record = self.cached.get(key) or self.store.get(key)
+        return record and record[9:]
 
-    def write(self, key: bytes, value: bytes) -> None:
-        self.cached[key] = self.effects[key] = value
+    def write(self, slot: int, key: bytes, value: bytes) -> None:
+        if self.read(slot, key) is None:
+            self.counts = self.counts._replace(keys=self.counts.keys + 1)
+        key = PACK_SHORT_KEY[len(key)](slot, self.counts.keyspace, key)
+        self.cached[key] = self.effects[key] = encode_string(1, value)
 
 
 class Process:
@@ -73,7 +90,7 @@ class Process:
         self,
         name: str,
         disk: Disk,
-        groups: dict[int, tuple[str, ...]],
+        cluster_map: ClusterMap,
         options: ReplicationOptions,
         random: Random,
         now: float,
@@ -83,11 +100,11 @@ class Process:
         self.random = random
         self.store = disk.open_store()
         self.core = Replicator(
-            name, options, self.store, boot=str(disk.boot), random=random, now=now
+            name, options, self.store, disk.journal, boot=str(disk.boot), random=random, now=now
         )
-        for group, replicas in groups.items():
-            log = self.store.logs.get(group) or self.store.create(group)
-            self.core.open(log, replicas, disk.journal.get(group))
+        self.core.place(cluster_map, now)
+        self.jobs: dict[tuple[str, int], Iterator[str]] = {}
+        """Background work by kind and group. Each yields the steps that it has finished."""
         self.connections: dict[str, tuple[Connection, Link]] = {}
         self.caches: dict[int, Cache] = {}
         self.requests: deque[Request] = deque()
@@ -123,28 +140,30 @@ class Process:
                 return
             self.core.receive(link, decode_messages(data), now)
 
-    def run_commands(
-        self, count: int, now: float, refuse: Callable[[Request], None]
-    ) -> list[Request]:
-        """Run commands for partitions that are served here; return those that did run."""
+    def run_commands(self, count: int, now: float, refuse: Callable[[Request], None]) -> None:
+        """Run commands for partitions that are served here."""
         self.update_caches()
-        done = []
         for _ in range(min(count, len(self.requests))):
             request = self.requests.popleft()
             group = self.core.groups.get(request.group)
             cache = self.caches.get(request.group)
             if request.arrives_at > now or (cache is not None and cache.is_blocked):
                 self.requests.append(request)
-            elif group is None or cache is None or group.term != request.term:
+            elif (
+                group is None
+                or cache is None
+                or group.term != request.term
+                or request.slot not in group.slots
+            ):
                 refuse(request)
             else:
                 operation = request.operation
-                operation.result = run(operation.command, cache.read, cache.write)
+                read, write = partial(cache.read, request.slot), partial(cache.write, request.slot)
+                operation.result = run(operation.command, read, write)
+                request.end = group.log.last + bool(cache.effects), group.term
                 need = {0: group.majority, -1: -group.majority}.get(request.need, request.need)
                 self.core.wait(request, [(group, need)])
-                done.append(request)
                 self.waiting[request] = None
-        return done
 
     def update_caches(self) -> None:
         """Cached values exist only while this node serves the partition."""
@@ -153,11 +172,14 @@ class Process:
             is_serving = group is not None and group.is_serving
             if not is_serving:
                 self.caches.pop(number, None)
-            elif number not in self.caches:
-                self.caches[number] = Cache(self.store.values[number])
+            elif number not in self.caches or self.caches[number].opened != (
+                group.term,
+                group.first,
+            ):
+                self.caches[number] = Cache(self.store, group)
         for number, cache in self.caches.items():
             if cache.is_blocked and not self.store.logs[number].waiting:
-                cache.is_blocked, cache.cached = False, {}
+                self.caches[number] = Cache(self.store, self.core.groups[number])
 
     def take_writes(self) -> list[Write]:
         """Return what this tick's commands have changed."""
@@ -165,18 +187,11 @@ class Process:
         for number, cache in self.caches.items():
             if cache.effects:
                 group = self.core.groups[number]
-                version = group.log.version + 1
-                effects = [
-                    self.store.make_effect(number, key, value, version)
-                    for key, value in cache.effects.items()
-                ]
-                writes.append(Write(group, version, effects))
+                writes.append(Write(group, 1, list(cache.effects.items()), [cache.counts]))
                 cache.effects = {}
         return writes
 
-    def finish(
-        self, now: float, done: list[Request], crash: Callable[[Process], None]
-    ) -> TickResult:
+    def finish(self, now: float, crash: Callable[[Process], None]) -> TickResult:
         """End the tick and send the messages."""
         writes = self.take_writes()
         crash(self)
@@ -185,9 +200,6 @@ class Process:
             for write in writes:
                 if write.group.number in self.caches:
                     self.caches[write.group.number].is_blocked = True
-        for request in done:
-            log = self.store.logs[request.group]
-            request.end = log.last, log.last_term
         if result.save is not None:
             self.saves.append(result.save)
         crash(self)
@@ -202,6 +214,49 @@ class Process:
             connection.queues[link.peer].append(encode_messages(messages))
             crash(self)
         return result
+
+    def work(self, processes: Mapping[str, Process]) -> list[str]:
+        """Take one step of what `Transfers` does in the server; return the steps."""
+        state = self.core.state
+        for need in copies.find_needs(state) if state.needing else ():
+            self.jobs.setdefault(("copy", need.group.number), self._copy(need, processes))
+        for number, group in state.copies.items():
+            if group.log.is_estimate and group.is_serving:
+                self.jobs.setdefault(("count", number), self._count(group))
+        steps = []
+        for key, job in list(self.jobs.items()):
+            self.is_woken = True
+            try:
+                steps.append(next(job))
+            except (StopIteration, StorageError):
+                del self.jobs[key]
+        return steps
+
+    def _copy(self, need: copies.Need, processes: Mapping[str, Process]) -> Iterator[str]:
+        state, number, sender = self.core.state, need.group.number, processes.get(need.leader)
+        if sender is None or not copies.has_room(state, need):
+            return
+        if not copies.may_send(sender.core.state, self.name, number, need.term):
+            return
+        snapshot = sender.store.make_snapshot(sender.store.logs[number])
+        yield "snapshots made"
+        save = copies.begin_install(state, need, snapshot[0])
+        if save is None:
+            yield "snapshots discarded"
+            return
+        while state.saved_number < save:
+            yield ""
+        with suppress(StorageError):
+            self.store.install(number, snapshot)
+            yield "snapshots installed"
+        copies.end_install(state, need.group)
+
+    def _count(self, group: Group) -> Iterator[str]:
+        leadership, correction = (group.term, group.first), self.store.count_error(group.log)
+        yield "recounts"
+        if leadership == (group.term, group.first):
+            self.core.state.corrections[group] = correction
+            self.core.state.review()
 
     def finish_save(self) -> None:
         """The journal has fsynced its oldest records."""

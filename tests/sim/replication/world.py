@@ -13,15 +13,17 @@ from random import Random
 
 import attrs
 
+from cluster.metadata.values import MapPartition
 from cluster.raft import Role
 from cluster.replication.messages import TakeOver, encode_messages
-from tests.sim.replication.checkers import Checkers, Violation
+from tests.sim.replication.checkers import Checkers, Violation, quorum_of
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.disk import Disk, Killed, Store
+from tests.sim.replication.maps import Maps, wanted
 from tests.sim.replication.mixture import OPTIONS, Mixture
 from tests.sim.replication.server import Connection, Process, Request
 
-NAMES = "ABCDE"
+NAMES = "ABCDEF"
 
 
 class World:
@@ -33,6 +35,7 @@ class World:
         *,
         changes: dict[str, object] | None = None,
         replicas: dict[int, tuple[str, ...]] | None = None,
+        spare: str = "",
         make_disk: Callable[[], Disk] = Disk,
         trace: Callable[[str], None] | None = None,
     ) -> None:
@@ -41,6 +44,7 @@ class World:
         Args:
             changes: values that replace those of the drawn mixture.
             replicas: of each group; drawn if not given.
+            spare: further nodes, which have no replicas at first.
             make_disk: `EngineDisk` runs the real storage engine.
         """
         self.random = random = Random(seed)
@@ -51,10 +55,10 @@ class World:
             tail_bytes_max=self.mixture.tail_bytes_max,
             message_bytes_max=self.mixture.message_bytes_max,
         )
-        self.names = NAMES[: random.choice((3, 3, 3, 4, 5))]
-        self.replicas = replicas or self._place_groups()
+        self.names = NAMES[: random.choice((4, 5, 6) if self.mixture.moves else (3, 3, 3, 4, 5))]
+        self.maps = Maps(replicas or self._place_groups())
         if replicas is not None:
-            self.names = "".join(sorted(set().union(*replicas.values())))
+            self.names = "".join(sorted(set(spare).union(*replicas.values())))
         self.now = 0.0
         self.counts: Counter[str] = Counter()
         self.disks = {name: make_disk() for name in self.names}
@@ -63,14 +67,22 @@ class World:
         self.processes: dict[str, Process] = {}
         self.stores: dict[str, Store] = {}
         """Of each node; of a stopped one, what its next process will find."""
-        self.clock_rates = {name: random.uniform(0.98, 1.02) for name in self.names}
+        skew = self.mixture.skew
+        self.clock_rates = {name: random.uniform(1 - skew, 1 + skew) for name in self.names}
         self.stalled: dict[str, float] = {}
         self.paused: dict[str, float] = {}
         self.refusing: set[str] = set()
         """Machines on which no process listens, as their peers notice at once."""
         self.is_healing = False
         drawn = self.mixture
-        self.faults = (
+        self.faults = self._list_faults(drawn)
+        self.clients = Clients(list(self.maps.newest.partitions), drawn.clients, random)
+        self.checkers = Checkers(self.disks, self.stores, is_committed_kept=drawn.power != "many")
+        for name in self.names:
+            self.start(name)
+
+    def _list_faults(self, drawn: Mixture) -> tuple[tuple[Callable[[str, str], None], float], ...]:
+        return (
             (self.kill, drawn.kills),
             (self.lose_power, drawn.power_losses),
             (self.reset, drawn.resets),
@@ -78,13 +90,10 @@ class World:
             (self.pause, drawn.pauses),
             (self.fill_disk, drawn.full_disks),
             (self.hand_over, drawn.hand_overs),
+            (self.move, drawn.moves),
+            (self.split, drawn.splits),
+            (self.trim, drawn.trims),
         )
-        self.clients = Clients(list(self.replicas), drawn.clients, random)
-        self.checkers = Checkers(
-            self.replicas, self.disks, self.stores, is_committed_kept=drawn.power != "many"
-        )
-        for name in self.names:
-            self.start(name)
 
     def _place_groups(self) -> dict[int, tuple[str, ...]]:
         count = 5 if len(self.names) == 5 and self.random.random() < 0.3 else 3
@@ -102,9 +111,9 @@ class World:
     # Machines.
 
     def start(self, name: str) -> None:
-        groups = {group: names for group, names in self.replicas.items() if name in names}
+        cluster_map = self.maps.all[self.disks[name].epoch - 1]
         process = self.processes[name] = Process(
-            name, self.disks[name], groups, self.options, self.random, self.clock(name)
+            name, self.disks[name], cluster_map, self.options, self.random, self.clock(name)
         )
         self.stores[name] = process.store
         self.log(f"{name} starts")
@@ -121,9 +130,7 @@ class World:
         if is_power_lost:
             self.refusing.discard(name)
             self.disks[name].lose_power(self.random)
-        store = self.stores[name] = self.disks[name].open_store()
-        for number in process.store.logs:
-            store.logs.get(number) or store.create(number)
+        self.stores[name] = self.disks[name].open_store()
         self.counts["power losses" if is_power_lost else "kills"] += 1
         self.log(f"{name} {'loses power' if is_power_lost else 'is killed'}")
 
@@ -161,6 +168,7 @@ class World:
         for _ in range(self.mixture.steps):
             self.step()
         self.heal()
+        self.clients.read_all(self.read, self.now)
         operations, undecided = self.clients.check()
         self.counts["commands"] += operations
         self.counts["undecided"] += undecided
@@ -235,8 +243,10 @@ class World:
         for peer in peers:
             if self.stalled.get(peer + name, 0) <= self.now:
                 process.receive(peer, reads[int(chance() * len(reads))], now)
-        done = process.run_commands(1 if luck < 0.5 else 9, self.now, self.clients.refuse)
-        result = process.finish(now, done, self.crash)
+        if chance() < self.mixture.background:
+            self.work(process)
+        process.run_commands(1 if luck < 0.5 else 9, self.now, self.clients.refuse)
+        result = process.finish(now, self.crash)
         for place in result.released:
             assert isinstance(place, Request)
             del process.waiting[place]
@@ -250,14 +260,30 @@ class World:
             self.clients.give_up(failed.place)
         self.checkers.see_process(process)
 
+    def work(self, process: Process) -> None:
+        """Exchange reports and maps with the metadata log, and go on with transfers."""
+        for report in process.core.take_reports():
+            self.log(f"{process.name} reports {report}")
+            self.counts["reports"] += 1
+            self.maps.report(report)
+        disk = process.disk
+        if disk.epoch < self.maps.newest.epoch:
+            disk.epoch = self.random.randint(disk.epoch + 1, self.maps.newest.epoch)
+            process.core.place(self.maps.all[disk.epoch - 1], self.clock(process.name))
+        for step in filter(None, process.work(self.processes)):
+            self.log(f"{process.name}: {step}")
+            self.counts[step] += 1
+
     def request(self) -> None:
         """A client sends a command to the leader that some node names."""
         random = self.random
         chosen = self.clients.choose()
         if chosen is None or not self.processes:
             return
-        number, group, operation = chosen
+        number, slot, operation = chosen
         contact = self.processes[random.choice(list(self.processes))]
+        partitions = self.maps.all[contact.disk.epoch - 1].partitions
+        group = next(number for number, p in partitions.items() if slot in p.slots)
         term, leader = contact.core.leaders[group]
         if leader is None or leader not in self.processes:
             return
@@ -265,7 +291,9 @@ class World:
         delay = 300 * self.mixture.step_s if random.random() < 0.05 else 0
         arrives_at = self.now + delay * random.random()
         floor = self.checkers.acknowledged[group][0]
-        request = Request(operation, group, term, need, arrives_at, floor)
+        request = Request(
+            operation, slot, group, term, need, arrives_at, floor, self.checkers.owners[slot]
+        )
         self.clients.send(number, request, self.now)
         self.processes[leader].requests.append(request)
 
@@ -344,13 +372,33 @@ class World:
 
     def may_lose_power(self, name: str) -> bool:
         """Whether only a minority of each group would be recovering."""
-        for group, replicas in self.replicas.items():
-            others = [
-                self.disks[other].is_recovering(group) for other in replicas if other != name
-            ]
-            if name in replicas and 2 * (1 + sum(others)) >= len(replicas):
-                return False
+        for store in self.stores.values():
+            for group, log in store.logs.items():
+                for voters, _ in quorum_of(log).sets:
+                    marks = [n == name or self.disks[n].is_recovering(group) for n in voters]
+                    if 2 * sum(marks) >= len(voters):
+                        return False
         return True
+
+    def move(self, *_: str) -> None:
+        """Want other replicas, perhaps in the middle of a move, or cancel that."""
+        random = self.random
+        partition = random.choice(list(self.maps.newest.partitions.values()))
+        count = 3 if self.mixture.power == "minority" else random.choice((1, 2, 3, 3, 3, 4))
+        names = random.sample(self.names, min(count, len(self.names)))
+        if partition.voters and random.random() < 0.2:
+            names = list(partition.voters)
+        self.log(f"group {partition.number} should be on {names}")
+        self.maps.move(partition.number, names)
+
+    def split(self, *_: str) -> None:
+        number = self.random.choice(list(self.maps.newest.partitions))
+        self.log(f"group {number} should be split")
+        self.maps.split(number)
+
+    def trim(self, one: str, _: str) -> None:
+        for log in self.stores[one].logs.values():
+            log.forget(log.applied)
 
     def hand_over(self, name: str, _: str) -> None:
         """A leader's wish that this node takes over arrives, maybe late."""
@@ -368,7 +416,9 @@ class World:
         self.log("healing")
         self.is_healing = True
         self.stalled, self.paused = {}, {}
-        self.mixture = attrs.evolve(self.mixture, reads=(99,), syncs=1.0, requests=0.1)
+        self.mixture = attrs.evolve(
+            self.mixture, reads=(99,), syncs=1.0, background=1.0, requests=0.1
+        )
         for disk in self.disks.values():
             disk.is_full, disk.kill_chance = False, 0.0
         difference = ""
@@ -383,18 +433,44 @@ class World:
         raise Violation(f"after healing: {difference}")
 
     def find_difference(self) -> str:
-        """Return how the replicas differ, or nothing."""
-        for number, replicas in self.replicas.items():
-            if any(name not in self.processes for name in replicas):
-                return "not all nodes run"
-            processes = [self.processes[name] for name in replicas]
-            serving = [p.name for p in processes if p.core.groups[number].is_serving]
-            if len(serving) != 1:
-                return f"group {number} is served by {serving}"
-            logs = {(p.store.logs[number].last, p.store.logs[number].applied) for p in processes}
-            if len(logs) != 1 or len(set(*logs)) != 1:
-                return f"the logs of group {number} end at {logs}"
-            values = [p.store.values[number] for p in processes]
-            if any(other != values[0] for other in values[1:]):
-                return f"replicas of group {number} have {values}"
+        """Return how the replicas differ from each other or from the map, or nothing."""
+        if self.processes.keys() != set(self.names) - set(self.maps.newest.removed):
+            return "not all nodes run"
+        for partition in self.maps.newest.partitions.values():
+            difference = self._compare(partition)
+            if difference:
+                return f"group {partition.number}, wanted on {wanted(partition)}, {difference}"
         return ""
+
+    def _compare(self, partition: MapPartition) -> str:
+        number = partition.number
+        logs = {n: log for n, log in self.checkers.logs(number).items() if n in self.processes}
+        if not logs.keys() == set(partition.voters) == set(wanted(partition)):
+            return f"has the voters {partition.voters} and copies on {list(logs)}"
+        groups = [self.processes[name].core.groups.get(number) for name in logs]
+        serving = [group.name for group in groups if group and group.is_settled]
+        if len(serving) != 1:
+            return f"is served by {serving}"
+        if len(self.processes[serving[0]].core.groups[number].in_sync) != len(logs) - 1:
+            return "has voters that are not in sync"
+        ends = {(log.last, log.applied) for log in logs.values()}
+        if len(ends) != 1 or len(set(*ends)) != 1:
+            return f"has logs that end at {ends}"
+        values = [self.stores[name].scan(log.slots) for name, log in logs.items()]
+        if any(other != values[0] for other in values[1:]):
+            return f"has the records {values}"
+        states = {(log.slots, log.counts.keys, log.is_estimate) for log in logs.values()}
+        if states != {(partition.slots.ranges, len(values[0]), False)}:
+            return f"has {len(values[0])} keys, and the slots and counts {states}"
+        return ""
+
+    def read(self, slot: int, key: bytes) -> bytes | None:
+        """Return a value after healing."""
+        partition = next(p for p in self.maps.newest.partitions.values() if slot in p.slots)
+        return self.values(partition.number)[0].get(key)
+
+    def values(self, group: int = 1) -> list[dict[bytes, bytes]]:
+        """Return what each voter has applied."""
+        partition = self.maps.newest.partitions[group]
+        scans = [self.stores[name].scan(partition.slots.ranges) for name in partition.voters]
+        return [{key[6:-2]: record[9:] for key, record in scan.items()} for scan in scans]

@@ -98,6 +98,10 @@ def entry_lines(payload: bytes) -> Iterator[Line]:
                 facts: dict[str, Value] = {"group": group, "committed": index}
                 yield Line(f"  group {group} is committed up to entry {index}", facts)
             continue
+        if header.kind in (EntryKind.CREATED, EntryKind.DROPPED):
+            event = EntryKind(header.kind).name.lower()
+            yield Line(f"  group {header.group} is {event}", {"group": header.group, event: True})
+            continue
         place = f"entry {header.index} of group {header.group}, term {header.term}"
         yield Line(
             f"  {place}", {"group": header.group, "term": header.term, "index": header.index}

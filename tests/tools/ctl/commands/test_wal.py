@@ -10,6 +10,7 @@ import trio
 
 from storage.engine import Engine
 from storage.entry_format import encode_effects
+from storage.group_state import GroupState
 from storage.keys import metadata_key
 from storage.options import StorageOptions
 from storage.records import encode_string
@@ -102,7 +103,8 @@ async def write_entry(path: Path) -> None:
     """Leave a directory with one replicated partition and one entry."""
     engine = Engine(StorageOptions(str(path), memtable_size_mb=1, workers=0))
     async with engine.maintenance():
-        log = engine.groups.create(5)
+        engine.groups.create({5: GroupState()})
+        log = engine.groups.logs[5]
         effects = [(metadata_key(0, b"foo"), encode_string(VERSION, b"bar"))]
         engine.groups.append([log], [encode_effects(5, 2, 1, VERSION, effects)])
         engine.groups.apply(log, 1)

@@ -1,0 +1,186 @@
+"""Which copies a node has: it creates the first ones, installs snapshots, and drops copies.
+
+No two copies on a node share a slot. A node that gives up a log first saves where it ended
+(`Group.floor`), so it never votes for a candidate that lacks an entry which it has acknowledged.
+"""
+
+from __future__ import annotations
+
+import zlib
+
+import attrs
+
+from cluster.replication.configuration import (
+    Configuration,
+    decode_configuration,
+    encode_configuration,
+)
+from cluster.replication.group import Group
+from cluster.replication.layout import Layout
+from cluster.replication.state import NodeState
+from cluster.slots import SlotSet
+from storage.entry_format import KeyCounts
+from storage.errors import CorruptionError, StorageError
+from storage.group_log import GroupLog
+from storage.group_state import GroupState, share_counts
+
+#: New partitions have keyspace ids from here to 1.5 times as much; single nodes have small ones.
+_FIRST_KEYSPACE = 1 << 30
+
+
+@attrs.frozen
+class Adopted:
+    """Database 0 of a node that had keys before it formed a cluster."""
+
+    counts: KeyCounts
+    version: int
+    """The highest one of its records."""
+
+
+@attrs.frozen
+class Need:
+    """A group needs a snapshot from the leader of a term."""
+
+    group: Group
+    term: int
+    leader: str
+
+
+def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> None:
+    """Remove dropped copies from the store, and create the first copies of new partitions."""
+    try:
+        for number, save in list(state.dropping.items()):
+            if save <= state.saved_number:
+                state.store.drop(state.store.logs[number])
+                del state.dropping[number]
+                state.wake_background()
+        states = _first_states(state, layout, adopted)
+        if states:
+            state.store.create(states)
+            state.attach_all()
+    except StorageError:
+        state.review(state.options.retry_s)
+
+
+def _first_states(
+    state: NodeState, layout: Layout, adopted: Adopted | None
+) -> dict[int, GroupState]:
+    slots: dict[Group, SlotSet] = {}
+    for partition in layout.own:
+        group = state.groups[partition.number]
+        if group.has_copy or group.floor != (0, 0) or group.number in state.installing:
+            continue
+        is_first = partition.parent is None and partition.configuration == 0
+        if is_first and state.name in partition.voters:
+            first_slots = layout.first_slots(partition)
+            if not state.is_occupied(group.number, first_slots):
+                slots[group] = first_slots
+    shares: dict[Group, KeyCounts] = {}
+    version = 0
+    if adopted is not None and slots and not _has_had_copies(state, layout):
+        alone = [group for group in slots if len(group.target.reported) == 1]
+        counts = share_counts(adopted.counts, [slots[group].ranges for group in alone])
+        shares, version = dict(zip(alone, counts, strict=True)), adopted.version
+    return {
+        group.number: GroupState(
+            cluster=layout.cluster,
+            slots=own.ranges,
+            counts=shares.get(group) or KeyCounts(_first_keyspace(layout, group), 0, 0),
+            is_estimate=group in shares,
+            configuration=(0, encode_configuration(Configuration(group.target.reported))),
+            version=version,
+        )
+        for group, own in slots.items()
+    }
+
+
+def _has_had_copies(state: NodeState, layout: Layout) -> bool:
+    floors = [group.floor for group in state.groups.values()]
+    floors += [r.floor for r in state.records.values() if r.cluster == layout.cluster]
+    return bool(state.copies) or any(floor != (0, 0) for floor in floors)
+
+
+def _first_keyspace(layout: Layout, group: Group) -> int:
+    """Return an id that differs from those of earlier partitions with the same slots."""
+    name = f"{layout.cluster}/{group.number}".encode()
+    return _FIRST_KEYSPACE + zlib.crc32(name) % (_FIRST_KEYSPACE // 2)
+
+
+def drop_copies(state: NodeState, layout: Layout) -> None:
+    """Give up the copies that neither the map nor their group needs."""
+    for number, group in state.groups.items():
+        target = group.target
+        is_unlisted = bool(target.reported) and state.name not in target.wanted + target.reported
+        if is_unlisted and group.leader not in (None, state.name) and group.probed_by is None:
+            state.lose_leader(group)  # its `Release` may have been lost with the connection
+        if not group.has_copy or number in state.installing:
+            continue
+        # With a newer configuration than the map, only a leader knows whether this node votes.
+        is_known = group.is_released or group.configuration.number <= target.configuration
+        if layout.is_given_up(number) or (is_unlisted and is_known and group.leader is None):
+            state.step_down(group, group.term)
+            save_floor(state, group)
+            group.use_log(GroupLog(number), has_copy=False)
+            del state.copies[number]
+            state.dropping[number] = state.save_number + 1
+            state.changed[number] = None
+
+
+def save_floor(state: NodeState, group: Group) -> None:
+    group.floor = group.end
+    state.commits.pop(group, None)
+    state.save(group)
+
+
+def find_needs(state: NodeState) -> list[Need]:
+    """Return the groups that need a snapshot, voters first: they have too few copies."""
+    groups = sorted(state.needing, key=lambda group: state.name not in group.target.reported)
+    return [Need(group, group.term, group.leader) for group in groups if group.leader is not None]
+
+
+def is_needed(state: NodeState, need: Need) -> bool:
+    """Whether the group still waits for this leader. If not, it may have caught up otherwise."""
+    return need.group in state.needing and need.group.term == need.term
+
+
+def has_room(state: NodeState, need: Need) -> bool:
+    """Whether a snapshot could be installed. If not, a split may bring the copy without one."""
+    partition = state.layout.partitions.get(need.group.number) if state.layout else None
+    return partition is not None and not state.is_occupied(partition.number, partition.slots)
+
+
+def may_send(state: NodeState, peer: str, number: int, term: int) -> bool:
+    """Whether this node leads a group in a term, and the peer should have a copy."""
+    group = state.copies.get(number)
+    return group is not None and group.first > 0 and group.term == term and peer in group.members
+
+
+def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | None:
+    """Stop using a group's log until `end_install`.
+
+    Returns:
+        The number of the save that must be finished before the store installs the snapshot. None
+        if the snapshot must be discarded.
+
+    Raises:
+        CorruptionError: the snapshot is not from a correct leader of the group.
+    """
+    assert state.layout is not None
+    group, slots = need.group, SlotSet(snapshot.slots)
+    decode_configuration(snapshot.configuration[1])
+    if snapshot.cluster != state.layout.cluster or snapshot.terms[-1][1] > need.term or not slots:
+        raise CorruptionError("", None, f"this is no snapshot of partition {group.number}")
+    if not is_needed(state, need) or state.is_occupied(group.number, slots):
+        return None
+    state.installing[group.number] = slots
+    save_floor(state, group)
+    return state.save_number + 1
+
+
+def end_install(state: NodeState, group: Group) -> None:
+    """Go on with what the store has: the snapshot, or the old copy after a failure."""
+    del state.installing[group.number]
+    log = state.store.logs.get(group.number)
+    if log is not None:
+        state.attach(group, log)
+    state.review()

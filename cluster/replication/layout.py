@@ -1,0 +1,73 @@
+"""What the cluster map says about the groups."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
+from cluster.slots import SlotSet
+
+
+@attrs.frozen
+class Target:
+    """What the map says about one group. The default is for a group that the map does not have."""
+
+    wanted: tuple[str, ...] = ()
+    """The nodes that should vote, the preferred leader first."""
+    reported: tuple[str, ...] = ()
+    """The voters as last reported; none for a new group from a split."""
+    configuration: int = 0
+    """The number of the reported configuration."""
+    removed: frozenset[str] = frozenset()
+    """Nodes that have left the cluster and never return."""
+
+
+class Layout:
+    """A cluster map, prepared for one node.
+
+    Attributes:
+        cluster: the id that the cluster had at first. It stays when a cluster is recovered.
+        own: the partitions in which the node votes or should vote.
+    """
+
+    def __init__(self, cluster_map: ClusterMap, name: str) -> None:
+        self.map = cluster_map
+        self.partitions: Mapping[int, MapPartition] = cluster_map.partitions
+        former = cluster_map.continues
+        self.cluster = str(former[0].cluster if former else cluster_map.cluster)
+        self.removed = frozenset(map(str, cluster_map.removed))
+        self.own: list[MapPartition] = []
+        self._children: dict[int, list[MapPartition]] = {}
+        home = cluster_map.home_datacenter
+        for partition in self.partitions.values():
+            if name in partition.voters or name in voters_wanted(partition.placements, home):
+                self.own.append(partition)
+            if partition.parent is not None:
+                self._children.setdefault(partition.parent, []).append(partition)
+
+    def target(self, number: int) -> Target:
+        partition = self.partitions.get(number)
+        if partition is None:
+            return Target()
+        wanted = tuple(map(str, voters_wanted(partition.placements, self.map.home_datacenter)))
+        reported = tuple(map(str, partition.voters))
+        return Target(wanted, reported, partition.configuration, self.removed)
+
+    def is_given_up(self, number: int) -> bool:
+        """Whether a partition has ended. One with a higher number may be in a newer map."""
+        return number not in self.partitions and number < self.map.next_partition
+
+    def children(self, number: int) -> list[MapPartition]:
+        """Return the partitions that were split off one, by number."""
+        return self._children.get(number, [])
+
+    def first_slots(self, partition: MapPartition) -> SlotSet:
+        """Return the slots that a partition had before all its splits."""
+        family = [partition]
+        for member in family:
+            family += self.children(member.number)
+        if len(family) == 1:
+            return partition.slots
+        return SlotSet.of([slot for member in family for slot in member.slots])

@@ -1,0 +1,383 @@
+"""The background task of replication: transfers snapshots, counts keys, frees dropped copies.
+
+The receiver drives a transfer, and repeats what is not answered:
+
+    receiver    SnapshotRequest -->               FileRequest ... -->          TransferEnd -->
+    sender                    <-- SnapshotOffer                 <-- FileData ...
+
+So it continues at its offset after a broken connection. It ends with the sender's leadership, and
+when the receiver needs no copy any more.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+import attrs
+import trio
+
+from cluster.replication import copies
+from cluster.replication.copies import Need
+from cluster.replication.group import Group
+from cluster.replication.messages import (
+    FileData,
+    FileRequest,
+    SnapshotOffer,
+    SnapshotRequest,
+    TransferEnd,
+    TransferMessage,
+)
+from cluster.replication.state import NodeState
+from storage.codec import checksum
+from storage.engine import Engine
+from storage.errors import CorruptionError, StorageError
+from storage.snapshots import PartitionSnapshot
+from storage.sstable.metadata import decode_metadata, encode_metadata
+from storage.wakeup import Wakeup
+
+logger = logging.getLogger(__name__)
+
+#: Replies to clients wait behind the pieces on the same connection.
+PIECE_BYTES: Final = 128 << 10
+_PIECES_IN_FLIGHT: Final = 4
+#: Snapshots that a node sends at the same time, and those that it receives.
+TRANSFERS_MAX: Final = 2
+_POLL_S: Final = 0.25
+_REPEAT_S: Final = 2.0
+#: The sender gives up a transfer whose receiver was silent for so long.
+_SILENCE_S: Final = 15.0
+#: How long the sender keeps its log after the last piece, at most.
+_CATCH_UP_S: Final = 300.0
+_AFTER_ERROR_S: Final = 5.0
+#: Each pass rewrites most tables, so it waits for the end of a series of moves.
+RECLAIM_AFTER_S: Final = 10.0
+
+
+@attrs.define(eq=False)
+class Transfer:
+    """One end of a transfer. The sizes are 0 until the snapshot is made."""
+
+    number: int
+    group: int
+    term: int
+    peer: str
+    keys: int = 0
+    done_bytes: int = 0
+    total_bytes: int = 0
+    heard_at: float = attrs.field(factory=trio.current_time)
+    inbox: deque[TransferMessage] = attrs.field(
+        factory=lambda: deque(maxlen=4 * _PIECES_IN_FLIGHT)
+    )
+    wakeup: Wakeup = attrs.field(factory=Wakeup)
+    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+
+    def measure(self, snapshot: PartitionSnapshot) -> None:
+        self.keys = max(0, snapshot.state.counts.keys)
+        self.total_bytes = sum([table.size for table in snapshot.tables])
+
+    async def take(self) -> TransferMessage | None:
+        """Return the peer's next message; None if it is time to ask again."""
+        with trio.move_on_after(_REPEAT_S):
+            while not self.inbox:
+                await self.wakeup.wait()
+        return self.inbox.popleft() if self.inbox else None
+
+
+class Transfers:
+    """The slow work of one `Replicator`.
+
+    Attributes:
+        sending: by receiver and group.
+        receiving: by group.
+        sent_bytes, received_bytes, installed: totals since the start.
+    """
+
+    def __init__(
+        self,
+        state: NodeState,
+        engine: Engine,
+        wakeup: Wakeup,
+        request_tick: Callable[[], None],
+        bytes_per_s: Callable[[], int],
+    ) -> None:
+        """Args:
+        wakeup: the `Replicator` rings it (`on_background_work`).
+        request_tick: makes the server call `Replicator.finish` soon.
+        bytes_per_s: the limit for all that is sent and received; 0 for none.
+        """
+        self.sending: dict[tuple[str, int], Transfer] = {}
+        self.receiving: dict[int, Transfer] = {}
+        self.sent_bytes = self.received_bytes = self.installed = 0
+        self._state = state
+        self._engine = engine
+        self._snapshots = engine.snapshots
+        self._wakeup = wakeup
+        self._request_tick = request_tick
+        self._bytes_per_s = bytes_per_s
+        self._free_at = float("-inf")
+        self._senders = trio.Semaphore(TRANSFERS_MAX)
+        self._retry_at: dict[int, float] = {}
+        self._count_wakeup = Wakeup()
+        self._reclaim_wakeup = Wakeup()
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        state = self._state
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._count_keys)
+            nursery.start_soon(self._reclaim)
+            while True:
+                while state.inbox:
+                    self._dispatch(nursery, *state.inbox.popleft())
+                self._cancel_obsolete()
+                if state.needing and len(self.receiving) < TRANSFERS_MAX:
+                    self._start_receiving(nursery)
+                for number in state.installing:
+                    self.receiving[number].wakeup.ring()  # its save may be finished
+                self._count_wakeup.ring()
+                self._reclaim_wakeup.ring()
+                is_busy = self.sending or self.receiving or state.needing
+                await self._wakeup.wait(_POLL_S if is_busy else None)
+
+    def _dispatch(self, nursery: trio.Nursery, peer: str, message: TransferMessage) -> None:
+        for transfer in (*self.sending.values(), *self.receiving.values()):
+            if (transfer.peer, transfer.number) == (peer, message.transfer):
+                transfer.heard_at = trio.current_time()
+                transfer.inbox.append(message)
+                transfer.wakeup.ring()
+                if isinstance(message, TransferEnd):
+                    transfer.scope.cancel()
+                return
+        if isinstance(message, SnapshotRequest) and copies.may_send(
+            self._state, peer, message.group, message.term
+        ):
+            key = peer, message.group
+            if key in self.sending:
+                self.sending[key].scope.cancel()  # the receiver has begun again
+            self.sending[key] = Transfer(message.transfer, message.group, message.term, peer)
+            nursery.start_soon(self._send, self.sending[key])
+        elif isinstance(message, SnapshotRequest | FileRequest):
+            self._post(peer, TransferEnd(message.transfer))
+
+    def _cancel_obsolete(self) -> None:
+        state, now = self._state, trio.current_time()
+        for transfer in self.sending.values():
+            is_wanted = copies.may_send(state, transfer.peer, transfer.group, transfer.term)
+            if not is_wanted or now > transfer.heard_at + _SILENCE_S:
+                transfer.scope.cancel()
+        for transfer in self.receiving.values():
+            # A leader that is silent may be back soon, and then the transfer goes on.
+            group = state.groups[transfer.group]
+            is_silent = group.leader is None and now < transfer.heard_at + _SILENCE_S
+            if group.term != transfer.term or not (group in state.needing or is_silent):
+                transfer.scope.cancel()
+
+    def _post(self, peer: str, message: TransferMessage) -> None:
+        link = self._state.links.get(peer)
+        if link is not None:
+            link.messages.append(message)
+            self._request_tick()
+
+    async def _throttle(self, size: int) -> None:
+        bytes_per_s = self._bytes_per_s()
+        if bytes_per_s:
+            # A little time may be caught up, because each sleep ends late.
+            self._free_at = max(self._free_at, trio.current_time() - 0.02) + size / bytes_per_s
+            await trio.sleep_until(self._free_at)
+
+    # The sender.
+
+    async def _send(self, transfer: Transfer) -> None:
+        peer, number = key = transfer.peer, transfer.group
+        group = self._state.groups[number]
+        with self._engine.groups.backlog.hold():
+            try:
+                with transfer.scope:
+                    async with self._senders:
+                        await self._serve(transfer, await self._snapshots.make(group.log))
+            except (StorageError, OSError) as error:
+                logger.error("Partition %d cannot be sent to %s: %s", number, peer, error)
+            if self.sending.get(key) is transfer:
+                del self.sending[key]
+            self._post(peer, TransferEnd(transfer.number))
+            with trio.move_on_after(_CATCH_UP_S):
+                while key not in self.sending and self._is_catching_up(transfer, group):
+                    await transfer.wakeup.wait(_REPEAT_S)
+
+    def _is_catching_up(self, transfer: Transfer, group: Group) -> bool:
+        state, peer = self._state, transfer.peer
+        is_wanted = copies.may_send(state, peer, group.number, transfer.term)
+        return is_wanted and state.links.get(peer) not in group.receivers
+
+    async def _serve(self, transfer: Transfer, snapshot: PartitionSnapshot) -> None:
+        """Answer the receiver until the transfer is cancelled."""
+        tables = snapshot.tables
+        try:
+            transfer.measure(snapshot)
+            transfer.inbox.clear()
+            offer = SnapshotOffer(transfer.number, snapshot.state, [*map(encode_metadata, tables)])
+            self._post(transfer.peer, offer)
+            while True:
+                match await transfer.take():
+                    case SnapshotRequest():
+                        self._post(transfer.peer, offer)
+                    case FileRequest(number, file, offset) if file < len(tables):
+                        data = await self._snapshots.read(tables[file], offset, PIECE_BYTES)
+                        await self._throttle(len(data))
+                        self._post(
+                            transfer.peer, FileData(number, file, offset, checksum(data), data)
+                        )
+                        transfer.done_bytes = (
+                            sum([t.size for t in tables[:file]]) + offset + len(data)
+                        )
+                        self.sent_bytes += len(data)
+        finally:
+            await self._snapshots.remove(snapshot)
+
+    # The receiver.
+
+    def _start_receiving(self, nursery: trio.Nursery) -> None:
+        state, now = self._state, trio.current_time()
+        needs = [
+            need
+            for need in copies.find_needs(state)
+            if need.group.number not in self.receiving
+            and self._retry_at.get(need.group.number, now) <= now
+        ]
+        while needs and len(self.receiving) < TRANSFERS_MAX:
+            # A node makes one snapshot at a time, so two senders are faster than one.
+            busy = {transfer.peer for transfer in self.receiving.values()}
+            need = next((need for need in needs if need.leader not in busy), needs[0])
+            needs.remove(need)
+            if copies.has_room(state, need):
+                number = need.group.number
+                transfer = Transfer(state.random.getrandbits(62), number, need.term, need.leader)
+                self.receiving[number] = transfer
+                nursery.start_soon(self._receive, transfer, need)
+
+    async def _receive(self, transfer: Transfer, need: Need) -> None:
+        pause_s = self._state.options.retry_s
+        snapshot, is_installed = None, False
+        try:
+            with transfer.scope:
+                snapshot = await self._snapshots.receive(await self._ask(transfer))
+                await self._download(transfer, snapshot)
+            self._post(transfer.peer, TransferEnd(transfer.number))
+            if snapshot is not None and not transfer.scope.cancelled_caught:
+                is_installed = await self._install(transfer, need, snapshot)
+        except (StorageError, OSError) as error:
+            logger.error(
+                "Partition %d cannot be copied from %s: %s", transfer.group, transfer.peer, error
+            )
+            self._post(transfer.peer, TransferEnd(transfer.number))
+            pause_s = _AFTER_ERROR_S
+        if is_installed:
+            self.installed += 1
+            text = "Partition %d was copied from %s: %d keys, %d bytes"
+            logger.info(text, transfer.group, transfer.peer, transfer.keys, transfer.total_bytes)
+        elif snapshot is not None:
+            await self._snapshots.remove(snapshot)
+        self._retry_at[transfer.group] = trio.current_time() + pause_s
+        del self.receiving[transfer.group]
+        self._wakeup.ring()
+
+    async def _ask(self, transfer: Transfer) -> PartitionSnapshot:
+        while True:
+            self._post(
+                transfer.peer, SnapshotRequest(transfer.number, transfer.group, transfer.term)
+            )
+            offer = await transfer.take()
+            if isinstance(offer, SnapshotOffer):
+                return PartitionSnapshot(offer.state, tuple(map(decode_metadata, offer.tables)))
+            await trio.lowlevel.checkpoint()
+
+    async def _download(self, transfer: Transfer, snapshot: PartitionSnapshot) -> None:
+        transfer.measure(snapshot)
+        unasked = (
+            FileRequest(transfer.number, file, offset)
+            for file, table in enumerate(snapshot.tables)
+            for offset in range(0, table.size, PIECE_BYTES)
+        )
+        asked: deque[FileRequest] = deque()
+        while transfer.done_bytes < transfer.total_bytes:
+            for request in islice(unasked, _PIECES_IN_FLIGHT - len(asked)):
+                asked.append(request)
+                self._post(transfer.peer, request)
+            piece = await transfer.take()
+            if piece is None:
+                for request in asked:
+                    self._post(transfer.peer, request)
+            elif isinstance(piece, FileData) and (piece.file, piece.offset) == (
+                asked[0].file,
+                asked[0].offset,
+            ):
+                table = snapshot.tables[asked.popleft().file]
+                size = min(PIECE_BYTES, table.size - piece.offset)
+                if len(piece.data) != size or checksum(piece.data) != piece.checksum:
+                    raise CorruptionError("", piece.offset, "a piece of the snapshot is damaged")
+                await self._snapshots.write(table, piece.offset, piece.data)
+                transfer.done_bytes += size
+                self.received_bytes += size
+                await self._throttle(size)
+
+    async def _install(self, transfer: Transfer, need: Need, snapshot: PartitionSnapshot) -> bool:
+        state = self._state
+        save = copies.begin_install(state, need, snapshot.state)
+        if save is None:
+            return False
+        try:
+            self._request_tick()
+            while state.saved_number < save:
+                await transfer.wakeup.wait()
+            await self._snapshots.install(need.group.number, snapshot)
+        finally:
+            copies.end_install(state, need.group)
+            self._request_tick()
+        return True
+
+    # Work on this node alone.
+
+    async def _count_keys(self) -> None:
+        """Count the keys of the groups led here whose counts are estimates."""
+        state = self._state
+        while True:
+            await self._count_wakeup.wait()
+            for group in list(state.copies.values()):
+                if group.log.is_estimate and group.is_serving and group not in state.corrections:
+                    await self._count(group)
+            await trio.sleep(_POLL_S)
+
+    async def _count(self, group: Group) -> None:
+        leadership = group.term, group.first
+        try:
+            correction = await self._snapshots.count_error(group.log)
+        except (StorageError, OSError) as error:
+            logger.error("The keys of partition %d cannot be counted: %s", group.number, error)
+            await trio.sleep(_AFTER_ERROR_S)
+        else:
+            if leadership == (group.term, group.first):
+                self._state.corrections[group] = correction
+        self._state.review()
+        self._request_tick()
+
+    async def _reclaim(self) -> None:
+        """Free the space of dropped copies, also of those that were dropped before the start."""
+        group_logs = self._engine.store.group_logs
+        reclaimed = -1
+        while True:
+            offset = group_logs.reshaped_offset
+            if not group_logs.has_dropped or offset == reclaimed or self._state.layout is None:
+                await self._reclaim_wakeup.wait()
+                continue
+            await trio.sleep(RECLAIM_AFTER_S)
+            try:
+                while offset == group_logs.reshaped_offset and not self.sending:
+                    if not await self._snapshots.reclaim():
+                        reclaimed = offset
+                        break
+            except (StorageError, OSError) as error:
+                logger.error("The space of dropped partitions cannot be freed: %s", error)

@@ -1,0 +1,126 @@
+"""The state of a group at an entry of its log, and the entries that split a group.
+
+A state is stored in the manifest, begins a new group in the write-ahead log, and travels with a
+partition snapshot. Both are MessagePack arrays, described in docs/formats/log-entries.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import pairwise
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from storage.entry_format import KeyCounts
+from storage.errors import CorruptionError
+from storage.keys import SLOT_COUNT, KeyRange, slot_range
+
+#: The bounds leave room for counting on, so that no number from a peer can overflow its field.
+GroupNumber = Annotated[int, Meta(ge=0, lt=1 << 31)]
+Term = Annotated[int, Meta(ge=0, lt=1 << 31)]
+Index = Annotated[int, Meta(ge=0, lt=1 << 62)]
+#: (first, last) of each range of slots; sorted, and with gaps between them.
+Slots = tuple[tuple[int, int], ...]
+
+
+class GroupState(msgspec.Struct, frozen=True, array_like=True):
+    """A log up to `applied`. The attributes are those of `GroupLog`."""
+
+    cluster: str = ""
+    slots: Slots = ()
+    counts: KeyCounts = KeyCounts(0, 0, 0)
+    is_estimate: bool = False
+    configuration: tuple[Index, bytes] = (0, b"")
+    version: Annotated[int, Meta(ge=0)] = 0
+    applied: Index = 0
+    terms: tuple[tuple[Index, Term], ...] = ((0, 0),)
+    """(index, term) where each term begins; the first one is where the log starts."""
+    offset: Index = 0
+
+    def __post_init__(self) -> None:
+        _check_slots(self.slots)
+        terms, (keyspace, keys, expiring) = self.terms, self.counts
+        if not terms or any(a[0] >= b[0] or a[1] >= b[1] for a, b in pairwise(terms)):
+            raise ValueError("the terms are not in order")
+        if max(terms[-1][0], self.configuration[0]) > self.applied:
+            raise ValueError("a position is after the applied entry")
+        if not 0 <= keyspace < 1 << 32 or not all(
+            -1 << 63 <= n < 1 << 63 for n in (keys, expiring)
+        ):
+            raise ValueError("the key counts are out of bounds")
+
+
+class SplitPart(msgspec.Struct, frozen=True, array_like=True):
+    """The slots that a group has after a split."""
+
+    group: GroupNumber
+    slots: Annotated[Slots, Meta(min_length=1)]
+
+    def __post_init__(self) -> None:
+        _check_slots(self.slots)
+
+
+def encode_state(state: GroupState) -> bytes:
+    return msgspec.msgpack.encode(state)
+
+
+def decode_state(data: bytes) -> GroupState:
+    """Raises `CorruptionError` if the bytes are not from `encode_state`."""
+    try:
+        return msgspec.msgpack.decode(data, type=GroupState)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CorruptionError("", None, f"the state of a group is malformed: {error}") from error
+
+
+def encode_split(parts: Sequence[SplitPart]) -> bytes:
+    """Returns the body of a split entry. The parts are sorted, the old group first."""
+    return msgspec.msgpack.encode(parts)
+
+
+def decode_split(group: int, data: bytes) -> list[SplitPart]:
+    """Raises `CorruptionError` if the bytes are no split of this group."""
+    try:
+        parts = msgspec.msgpack.decode(data, type=list[SplitPart])
+    except msgspec.DecodeError as error:
+        raise CorruptionError("", None, f"a split is malformed: {error}") from error
+    numbers = [part.group for part in parts]
+    if numbers[:1] != [group] or numbers != sorted(set(numbers)):
+        raise CorruptionError("", None, f"a split of group {group} names the wrong groups")
+    return parts
+
+
+def share_counts(counts: KeyCounts, parts: Sequence[Slots]) -> list[KeyCounts]:
+    """Returns estimates for the parts by their numbers of slots. The sum stays the same."""
+    sizes = [sum([last - first + 1 for first, last in slots]) for slots in parts]
+    keyspace, keys, expiring = counts
+    left, shares = sum(sizes), []
+    for size in sizes:
+        share = KeyCounts(keyspace, keys * size // left, expiring * size // left)
+        shares.append(share)
+        left, keys, expiring = left - size, keys - share.keys, expiring - share.expiring
+    return shares
+
+
+def key_ranges(slots: Slots) -> tuple[KeyRange, ...]:
+    """Returns the storage keys of all data in the slots."""
+    return tuple([KeyRange(slot_range(first)[0], slot_range(last)[1]) for first, last in slots])
+
+
+def other_slots(parts: Iterable[Slots]) -> Slots:
+    """Returns the slots that are in none of the parts."""
+    gaps, start = [], 0
+    for first, last in [*sorted([span for slots in parts for span in slots]), (SLOT_COUNT, 0)]:
+        if start < first:
+            gaps.append((start, first - 1))
+        start = max(start, last + 1)
+    return tuple(gaps)
+
+
+def _check_slots(slots: Slots) -> None:
+    before = -2
+    for first, last in slots:
+        if not before + 1 < first <= last < SLOT_COUNT:
+            raise ValueError("the slots are not ranges in order")
+        before = last
