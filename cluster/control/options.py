@@ -50,7 +50,7 @@ class ControlOptions:
     rebalance_interval_s: float = 1.0
     moves_max: int = 32
     inquiry_timeout_s: float = 3.0
-    partition_bytes_max: int = 4 << 30
+    partition_bytes_max: int = 1 << 30
     removal_quarantine_s: float = 24 * 3600.0
     journal_rewrite_bytes: int = 4 << 20
     dispute_s: float = 10.0

@@ -59,3 +59,4 @@ class NodeMetadata(Value, frozen=True):
     protocol_min: _Version = 1
     protocol_max: _Version = 1
     follows: Nonce = 0
+    name: Name = ""

@@ -118,6 +118,7 @@ def member_of(view: MemberView) -> MapMember:
         machine=metadata.machine,
         capacity_weight=metadata.capacity_weight,
         roles=metadata.roles,
+        name=metadata.name,
         start=view.generation.nonce,
     )
 

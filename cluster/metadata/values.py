@@ -89,6 +89,11 @@ class MapMember(Value, frozen=True):
         return self.capacity_weight if self.chosen_weight is None else self.chosen_weight
 
     @property
+    def label(self) -> str:
+        """The member in messages for operators."""
+        return f"{self.name or self.node[:8]} ({self.endpoint})"
+
+    @property
     def is_storage(self) -> bool:
         """Whether it stores data at all."""
         return Role.STORAGE in self.roles
@@ -289,6 +294,19 @@ class ClusterMap(Value, frozen=True):
             for child in self.partitions.values()
             if child.parent is not None and not child.voters
             for number in (child.number, child.parent)
+        }
+
+    def chosen_owners(self) -> dict[NodeId, SlotSet]:
+        """Return the slots that were given to each member by hand, moved or not."""
+        pinned: dict[NodeId, list[SlotSet]] = {node: [] for node in self.members}
+        for partition in self.partitions.values():
+            if partition.is_pinned:
+                owner = voters_wanted(partition.target, self.home_datacenter)[0]
+                pinned[owner].append(partition.slots)
+        newer = SlotSet.union(self.wanted_owners.values())
+        return {
+            node: (SlotSet.union(slots) - newer) | self.wanted_owners.get(node, SlotSet())
+            for node, slots in pinned.items()
         }
 
     def unassigned_slots(self) -> SlotSet:

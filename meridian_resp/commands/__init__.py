@@ -21,7 +21,6 @@ MODULES: Final = (
     "cluster.connection",
     "cluster.meridian",
     "cluster.meridian_changes",
-    "cluster.meridian_plan",
     "server.access",
     "server.configuration",
     "server.debug",

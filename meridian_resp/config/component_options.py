@@ -164,6 +164,7 @@ def _node_metadata(settings: Parameters) -> NodeMetadata:
     return NodeMetadata(
         datacenter=settings.datacenter,
         rack=settings.rack,
+        name=settings.node_name,
         machine=settings.machine or socket.gethostname()[:TEXT_CHARACTERS_MAX],
         capacity_weight=settings.capacity_weight,
         roles=settings.roles,
@@ -194,6 +195,7 @@ def _control_options(settings: Parameters) -> ControlOptions:
             replicas=settings.cluster_replicas, is_bootstrap=settings.cluster_bootstrap
         ),
         seeds=tuple(parse_endpoint(seed, gossip_port(settings)) for seed in settings.seeds),
+        partition_bytes_max=settings.partition_bytes_max,
         is_auto_rebalance=settings.auto_rebalance,
         rebalance_settle_s=float(settings.rebalance_settle_s),
     )

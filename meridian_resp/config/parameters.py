@@ -456,6 +456,11 @@ class Parameters:
         " empty, the host name, so that nodes on one machine are recognised.",
         change=Change.NEVER,
     )
+    node_name: str = row(
+        "node-name", NameType("NAME"), "", Section.CLUSTER,
+        "Name of this node. meridian-ctl shows it, and accepts it instead of the node id.",
+        change=Change.NEVER,
+    )
     capacity_weight: float = row(
         "capacity-weight", DecimalType(WEIGHT_MIN, WEIGHT_MAX), 1.0, Section.CLUSTER,
         "Share of the data for this node, relative to others: a node with 2 gets twice as much as"
@@ -492,6 +497,11 @@ class Parameters:
         "rebalance-settle", 5, 0, 86400, Section.CLUSTER,
         "Time without changes of membership before partitions move automatically.",
         unit="s", change=Change.NEVER,
+    )
+    partition_bytes_max: int = memory(
+        "partition-size-max", 1024 * _MEGABYTE, _MEGABYTE, Section.CLUSTER,
+        "A partition that is larger on disk is split in two, which copies no data.",
+        change=Change.NEVER,
     )
     cluster_redirects: bool = switch(
         "cluster-redirects", False, Section.CLUSTER,

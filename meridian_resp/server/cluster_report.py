@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from cluster.control.heartbeats import PhiReading
 from cluster.identity import NodeId
 from cluster.metadata.status import MetadataStatus
 from cluster.statistics import ClusterStatistics
 from meridian_resp.commands.cluster.meridian_documents import (
+    collect_reports,
     node_documents,
+    overview_of,
     phi_documents,
     status_document,
     troubles,
@@ -29,6 +31,7 @@ class ClusterReport:
         describe: returns the cluster part of `/status`: MERIDIAN CLUSTER-STATUS with nodes, phi
             and counters. It takes milliseconds in a large cluster, so it is called only for
             `/status`.
+        refresh: collects the reports of the members for `describe`.
         troubles: problems, one sentence each.
         statistics: counters and gauges.
         phi: of the nodes that send heartbeats to this node.
@@ -37,6 +40,7 @@ class ClusterReport:
     """
 
     describe: Callable[[], JsonObject]
+    refresh: Callable[[], Awaitable[None]]
     troubles: tuple[str, ...]
     statistics: ClusterStatistics
     phi: Mapping[NodeId, PhiReading]
@@ -49,16 +53,21 @@ def report_of(port: ClusterPort, forwarding: ForwardingStatistics | None = None)
     statistics = port.statistics()
 
     def describe() -> JsonObject:
+        cluster_map = port.map()
+        partitions = [] if cluster_map is None else overview_of(port, cluster_map).partitions
+        counters = evolve(statistics, control=evolve(statistics.control, reports={}))
         return {
             **status_document(port),
             "nodes": node_documents(port),
             "phi": phi_documents(port),
-            "statistics": plain(statistics),
+            "statistics": plain(counters),
+            "partition_states": plain(partitions),
             "forwarding": plain(forwarding),
         }
 
     return ClusterReport(
         describe=describe,
+        refresh=lambda: collect_reports(port),
         troubles=tuple(troubles(port.map(), port.members())),
         statistics=statistics,
         phi=port.phi(),

@@ -154,6 +154,8 @@ class HttpEndpoint:
             if path == b"/metrics":
                 return await self._metrics(request)
             if path == b"/status":
+                if cluster := self._sources.cluster():
+                    await cluster.refresh()
                 body = json.dumps(status_document(self._sources), indent=2).encode() + b"\n"
                 return _Page(200, body, "application/json")
             if path == b"/livez":

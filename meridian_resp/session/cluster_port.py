@@ -115,6 +115,8 @@ class SlotMarks:
     def __init__(self) -> None:
         self.migrating: dict[int, NodeId] = {}
         self.importing: dict[int, NodeId] = {}
+        #: Slots for which CLUSTER SETSLOT NODE with this node is running.
+        self.arriving: set[int] = set()
 
     def clear(self, slots: Collection[int] | None = None) -> None:
         """Removes the marks of these slots, or all marks."""

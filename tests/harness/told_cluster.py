@@ -16,6 +16,7 @@ from cluster.control.heartbeats import PhiReading
 from cluster.control.requests import (
     Answer,
     ClusterRequestRefused,
+    CollectReports,
     Done,
     Request,
     RequestRefused,
@@ -30,6 +31,7 @@ from cluster.metadata.status import MetadataStatus
 from cluster.metadata.values import Claim, ClusterMap, MapMember
 from cluster.metadata.views import SlotView
 from cluster.replication.messages import JournalRecord
+from cluster.reports import NodeReport, PartitionReport
 from cluster.slots import SlotSet
 from cluster.statistics import ClusterStatistics, JournalStatistics
 from cluster.transport.messages import PeerMessage
@@ -151,6 +153,8 @@ class ToldCluster:
 
     async def request(self, request: Request) -> Done:
         await trio.lowlevel.checkpoint()
+        if isinstance(request, CollectReports):
+            return Done()
         self.asked.append(request)
         answer = self.answer(request)
         if isinstance(answer, RequestRefused):
@@ -196,6 +200,7 @@ def view_of(member: MapMember, status: MemberStatus = MemberStatus.ALIVE) -> Mem
         machine=member.machine,
         capacity_weight=member.capacity_weight,
         roles=member.roles,
+        name=member.name,
         client_port=member.client_port,
         software_version="1.2.3",
     )
@@ -211,5 +216,22 @@ def told_cluster(current: ClusterMap, *dead: NodeId) -> ToldCluster:
         for node, member in current.members.items()
     ]
     return ToldCluster(
-        current=current, views=[attrs.evolve(view, cluster=current.cluster) for view in views]
+        figures=statistics_of(current, *dead),
+        current=current,
+        views=[attrs.evolve(view, cluster=current.cluster) for view in views],
     )
+
+
+def statistics_of(current: ClusterMap, *dead: NodeId) -> ClusterStatistics:
+    """With the reports of the live members. Each slot has 10 keys and 8 KiB."""
+    led: dict[NodeId, list[PartitionReport]] = {n: [] for n in current.members if n not in dead}
+    for number, partition in current.partitions.items():
+        live, slots = tuple(n for n in partition.voters if n in led), len(partition.slots)
+        if 2 * len(live) > len(partition.voters):
+            leader = max(live, key=lambda node: node == current.leader_of(number))
+            led[leader].append(PartitionReport(number, 10 * slots, 8192 * slots, live))
+    reports = {
+        node: NodeReport(sum(node in p.voters for p in current.partitions.values()), tuple(own))
+        for node, own in led.items()
+    }
+    return attrs.evolve(STATISTICS, control=attrs.evolve(CONTROL, reports=reports))

@@ -10,31 +10,16 @@ from collections.abc import Callable, Iterator, Sequence
 from storage import StorageError
 from tools.connection import Address, ConnectionLost, ErrorReply
 from tools.ctl.commands import (
-    abort,
-    cluster_map,
-    commit,
+    changes,
     configuration,
-    force_sync,
-    form,
-    health,
-    join,
-    member_states,
-    metadata,
-    nodes,
-    phi,
-    plan,
-    recover,
-    replace,
-    ring,
-    settings,
+    inspection,
     sstable,
     status,
     verify,
     wal,
-    weight,
 )
 from tools.ctl.general import PASSWORD_VARIABLE, add_general
-from tools.ctl.output import Failure, Line
+from tools.ctl.output import Failure, Line, print_lines
 
 EXAMPLES = """\
 if something is wrong:
@@ -54,13 +39,7 @@ examples:
 COMMAND --help describes a command.
 """
 
-MODULES = (
-    status, health, configuration,
-    nodes, ring, cluster_map, phi, metadata,
-    join, form, plan, commit, abort, member_states, replace, recover, weight,
-    settings, force_sync,
-    wal, sstable, verify,
-)  # fmt: skip
+MODULES = (status, configuration, inspection, changes, wal, sstable, verify)
 
 NO_PASSWORD = f" Use --password or the variable {PASSWORD_VARIABLE}"
 
@@ -72,11 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser().parse_args(arguments)
     run: Command = options.run
     try:
-        for line in run(options):
-            text = line.as_json() if options.json else line.text
-            if text:
-                print(text)
-        sys.stdout.flush()
+        print_lines(run(options), is_json=options.json)
     except Failure as failure:
         print(f"meridian-ctl: {failure}", file=sys.stderr)
         return failure.code

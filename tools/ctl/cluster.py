@@ -15,8 +15,9 @@ from typing import TypeVar
 import msgspec
 from attrs import frozen
 
-from tools.connection import Address, Connection, ConnectionLost, ErrorReply
-from tools.ctl.login import connect, log_in
+from cluster.overview import Moves, PartitionState
+from tools.connection import Connection, ConnectionLost, ErrorReply
+from tools.ctl.login import connect
 from tools.ctl.output import Failure, Value
 
 #: Changes wait for the metadata log, which may be electing a leader.
@@ -43,8 +44,10 @@ class Status(msgspec.Struct, kw_only=True):
     slots_owned: int = 0
     slots_unowned: int = 0
     pinned_partitions: int = 0
-    open_moves: int = 0
-    waiting_for: dict[str, str] = {}
+    keys: int = 0
+    size_bytes: int = 0
+    moves: Moves = Moves()
+    names: dict[str, str] = {}
     settings: dict[str, str] = {}
 
 
@@ -68,7 +71,10 @@ class Node(msgspec.Struct, kw_only=True):
     state: str = ""
     leads: int = 0
     holds: int = 0
-    slots: int = 0
+    keys: int = 0
+    name: str = ""
+    #: As reported by the node itself; None if it did not reply.
+    copies: int | None = None
 
 
 class RingNode(msgspec.Struct, kw_only=True):
@@ -93,55 +99,14 @@ class Ring(msgspec.Struct, kw_only=True):
     nodes: list[RingNode]
 
 
-class Transition(msgspec.Struct, kw_only=True):
-    """A move in progress."""
-
-    step: str
-    old: dict[str, list[str]]
-    new: dict[str, list[str]]
-
-
-class Partition(msgspec.Struct, kw_only=True):
-    partition: int
-    slots: str
-    leader: str | None
-    placements: dict[str, list[str]]
-    epoch: int
-    is_pinned: bool
-    transition: Transition | None
-
-
 class ClusterMap(msgspec.Struct, kw_only=True):
     cluster: str
     epoch: int
     home_datacenter: str
     replicas: int
-    partitions: list[Partition]
+    partitions: list[PartitionState]
+    names: dict[str, str]
     unowned: str
-
-
-class Split(msgspec.Struct, kw_only=True):
-    """A partition whose upper half of slots becomes a new partition."""
-
-    partition: int
-    new: int
-
-
-class Change(msgspec.Struct, kw_only=True):
-    """A change of one partition in one datacenter."""
-
-    partition: int
-    datacenter: str
-    old: list[str]
-    new: list[str]
-
-
-class LeaderChange(msgspec.Struct, kw_only=True):
-    """A partition that gets a new leader."""
-
-    partition: int
-    old: str
-    new: str
 
 
 class Load(msgspec.Struct, kw_only=True):
@@ -157,19 +122,11 @@ class Load(msgspec.Struct, kw_only=True):
 class Plan(msgspec.Struct, kw_only=True):
     epoch: int
     is_empty: bool
-    aborts: list[int]
-    splits: list[Split]
-    changes: list[Change]
-    moved_replicas: int
-    leader_changes: list[LeaderChange]
+    splits: list[int]
+    moves: Moves
+    names: dict[str, str]
     loads: list[Load]
     notes: list[str]
-
-
-class Metadata(msgspec.Struct, kw_only=True):
-    """The part of MERIDIAN METADATA that this tool uses."""
-
-    leader: str | None
 
 
 class Phi(msgspec.Struct, kw_only=True):
@@ -186,6 +143,8 @@ class Outcome(msgspec.Struct, kw_only=True):
 
     text: str
     epoch: int
+    #: The node that is being emptied.
+    node: str = ""
 
 
 @frozen
@@ -220,9 +179,8 @@ class Document:
 class Cluster:
     """A connection to one node for cluster commands."""
 
-    def __init__(self, connection: Connection, *, password: str = "") -> None:
+    def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        self._password = password
 
     def document(self, *words: bytes | str | int) -> Document:
         """Returns the reply to a MERIDIAN command.
@@ -249,24 +207,6 @@ class Cluster:
 
     def status(self) -> Status:
         return self.document("CLUSTER-STATUS").shaped(Status)
-
-    def status_at_leader(self) -> Status:
-        """Returns the status of the metadata log's leader, which knows what moves are waiting for.
-
-        Connects to the host of its gossip address with the same password. If that fails, returns
-        the status of this node.
-        """
-        own = self.status()
-        leader = self.document("METADATA").shaped(Metadata).leader
-        found = [node for node in self.nodes() if node.node == leader and not node.is_self]
-        if not found:
-            return own
-        host = found[0].endpoint.rpartition(":")[0].strip("[]")
-        try:
-            with log_in(Address(host, found[0].client_port), self._password) as connection:
-                return Cluster(connection).status()
-        except (ConnectionLost, ErrorReply, Failure):
-            return own
 
     def nodes(self) -> list[Node]:
         return self.document("NODES").shaped(list[Node])
@@ -300,4 +240,4 @@ def cluster_of(options: argparse.Namespace) -> Iterator[Cluster]:
         ErrorReply: the password is wrong.
     """
     with connect(options, timeout_s=CHANGE_TIMEOUT_S) as connection:
-        yield Cluster(connection, password=options.password)
+        yield Cluster(connection)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+import shutil
+import sys
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Union
 
 import attrs
@@ -21,6 +23,8 @@ class Line:
 
     text: str
     data: Mapping[str, Value]
+    #: On a terminal, the next line overwrites this one.
+    is_progress: bool = False
 
     def as_json(self) -> str:
         return json.dumps(self.data, ensure_ascii=True)
@@ -36,6 +40,24 @@ class Failure(Exception):
     def __init__(self, text: str, code: int = 1) -> None:
         super().__init__(text)
         self.code = code
+
+
+def print_lines(lines: Iterable[Line], *, is_json: bool) -> None:
+    """Prints lines as they arrive."""
+    is_terminal = sys.stdout.isatty() and not is_json
+    erase = ""
+    try:
+        for line in lines:
+            text = line.as_json() if is_json else line.text
+            if line.is_progress and is_terminal:
+                print(erase + text[: shutil.get_terminal_size().columns - 1], end="", flush=True)
+                erase = "\r\x1b[K"
+            elif text:
+                print(erase + text, flush=True)
+                erase = ""
+    finally:
+        if erase:
+            print()
 
 
 def readable(data: bytes, length_max: int | None = None) -> str:

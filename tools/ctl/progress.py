@@ -1,129 +1,188 @@
-"""Shows the progress of partition moves, for commands that wait for them.
+"""Shows moves of partitions, and waits for them.
 
-The map is polled, and a line is shown when its epoch has changed. If there is no progress for a
-while, for example because a node is dead or the metadata log has no leader, waiting ends with an
-error, and the moves remain as they are. It ends sooner if the leader of the metadata log knows
-what all moves are waiting for.
+Waiting ends with an error if nothing progresses for a long time. The moves stay committed.
 """
 
 from __future__ import annotations
 
 import time
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from attrs import frozen
 
-from tools.ctl.cluster import Cluster, ClusterMap
+from cluster.overview import Moves
+from tools.ctl.cluster import Cluster, Plan, Status
 from tools.ctl.output import Failure, Line
-from tools.ctl.tables import plural
+from tools.ctl.tables import duration, labels, plural, size, table
 
-#: The steps of a move, in order.
-STEPS = ("allow_both", "write_both", "stream", "read_new", "clean_up")
-INTERVAL_S = 0.5
-#: After this time without a change, the leader is asked what the moves are waiting for.
-CALM_S = 3.0
-STUCK_S = 120.0
-REASONS_SHOWN_MAX = 3
+BAR_WIDTH = 16
+MOVE_HEADINGS = ("PARTITION", "STATE", "FROM", "TO", "KEYS", "TO COPY")
 
 
 @frozen
 class Pace:
     """Intervals and timeouts, with a replaceable clock."""
 
-    interval_s: float = INTERVAL_S
-    calm_s: float = CALM_S
-    stuck_s: float = STUCK_S
+    interval_s: float = 0.5
+    stuck_s: float = 300.0
     sleep: Callable[[float], None] = time.sleep
     clock: Callable[[], float] = time.monotonic
 
 
+def moves_lines(moves: Moves, names: Mapping[str, str], rows_max: int | None) -> Iterator[str]:
+    """Yields a summary and a table of the moves; nothing if there are none."""
+    if not moves.items:
+        return
+    yield _summary(moves, names)
+    rows = [
+        [
+            str(move.partition),
+            "waiting" if move.waits_for else move.state,
+            " ".join(names[node] for node in move.old),
+            " ".join(names[node] for node in move.new),
+            str(move.keys),
+            size(move.bytes_left),
+        ]
+        for move in moves.items[:rows_max]
+    ]
+    yield table(MOVE_HEADINGS, rows)
+    if len(rows) < len(moves.items):
+        yield f"and {len(moves.items) - len(rows)} more; meridian-ctl plan --all shows them"
+
+
 def watch_moves(cluster: Cluster, pace: Pace, *, is_endless: bool = False) -> Iterator[Line]:
-    """Yields a line for each change of the map while partitions move, and one at the end.
-
-    With `is_endless`, continues until interrupted.
-
-    Raises:
-        Failure: no move can continue, or there was no change for too long.
-    """
-    epoch, changed_at = -1, pace.clock()
-    was_moving = True
+    """Shows the progress until no move is left, or with `is_endless` until interrupted."""
+    bar = _Bar(pace)
     while True:
-        found = cluster.map()
-        now = pace.clock()
-        is_moving = any(it.transition is not None for it in found.partitions)
-        if found.epoch != epoch:
-            epoch, changed_at = found.epoch, now
-            if is_moving or was_moving:
-                yield progress_line(found)
-            was_moving = is_moving
-        if not is_moving and not is_endless:
+        status = cluster.status()
+        yield from bar.update(status)
+        if is_endless:
+            pace.sleep(pace.interval_s)
+        elif status.moves.items:
+            bar.pause(status)
+        else:
             return
-        if is_moving and not is_endless:
-            check_hope(cluster, pace, found, calm_s=now - changed_at)
-        pace.sleep(pace.interval_s)
 
 
-def watch_settling(cluster: Cluster, pace: Pace) -> Iterator[Line]:
-    """Follows a change until no more partitions have to be moved.
-
-    With automatic rebalancing, the moves begin after the settling time. Otherwise the last line
-    tells how to carry out the plan.
-
-    Raises:
-        Failure: moves cannot continue, or the plan is not carried out in time.
-    """
-    calm_since = pace.clock()
+def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
+    """Shows the progress until nothing moves and nothing is left to plan."""
+    bar = _Bar(pace)
     while True:
-        if any(it.transition is not None for it in cluster.map().partitions):
-            yield from watch_moves(cluster, pace)
-            calm_since = pace.clock()
-            continue
-        plan = cluster.plan()
-        if plan.is_empty:
+        status = cluster.status()
+        if status.moves.items:
+            yield from bar.update(status)
+        elif _is_idle(plan := _automatic_plan(cluster)):
             yield Line("no more partitions to move", {"epoch": plan.epoch, "is_settled": True})
             return
-        if not cluster.is_auto_rebalance():
-            text = f"planned; carry it out with: meridian-ctl commit {plan.epoch} --wait"
-            yield Line(text, {"epoch": plan.epoch, "is_settled": False})
-            return
-        if pace.clock() - calm_since > pace.stuck_s:
-            raise Failure(
-                f"the plan was not carried out within {pace.stuck_s:g} s. Check with meridian-ctl"
-                " metadata whether there is a leader"
-            )
-        pace.sleep(pace.interval_s)
+        bar.pause(status)
 
 
-def check_hope(cluster: Cluster, pace: Pace, found: ClusterMap, *, calm_s: float) -> None:
-    """Checks whether the moves can still make progress after `calm_s` without a change.
+def wait_drained(cluster: Cluster, node: str, pace: Pace) -> Iterator[Line]:
+    """Shows the progress until the node may be switched off.
 
     Raises:
-        Failure: they cannot; the message has what they are waiting for, if known.
+        Failure: its replicas do not move.
     """
-    if calm_s < pace.calm_s:
-        return
-    status = cluster.status_at_leader()
-    moving = sum(it.transition is not None for it in found.partitions)
-    if len(status.waiting_for) < moving and calm_s <= pace.stuck_s:
-        return
-    reasons = [f"partition {number}: {why}" for number, why in status.waiting_for.items()]
-    more = len(reasons) - REASONS_SHOWN_MAX
-    shown = reasons[:REASONS_SHOWN_MAX] or status.troubles or ["see meridian-ctl status"]
-    raise Failure(
-        f"{plural(moving, 'move')} cannot continue until this is resolved:\n  "
-        + "\n  ".join(shown)
-        + (f"\n  and {more} more" if more > 0 else "")
+    bar = _Bar(pace)
+    while not (line := drain_line(cluster, node)).data["may_be_switched_off"]:
+        status = cluster.status()
+        if status.moves.items:
+            yield from bar.update(status)
+        elif status.is_formed and _needed_copies(cluster, node):
+            plan = _automatic_plan(cluster)
+            if _is_idle(plan) and _needed_copies(cluster, node):
+                raise Failure(" ".join([f"{line.text}. No move is possible.", *plan.notes]))
+        bar.pause(status)
+    yield line
+
+
+def drain_line(cluster: Cluster, node: str) -> Line:
+    """Returns whether a node may be switched off: the map and the node agree that it is empty."""
+    left = _needed_copies(cluster, node)
+    found = next((it for it in cluster.nodes() if it.node == node), None)
+    is_confirmed = True
+    if found is not None and found.status in ("alive", "suspected"):
+        left, is_confirmed = max(left, found.copies or 0), found.copies is not None
+    if left:
+        text = f"the node still has copies of {plural(left, 'partition')}: do not switch it off"
+    elif is_confirmed:
+        text = "the node has no partitions and can be switched off"
+    else:
+        text = "the node has not confirmed that it is empty: do not switch it off"
+    return Line(text, {"copies": left, "may_be_switched_off": is_confirmed and not left})
+
+
+def _needed_copies(cluster: Cluster, node: str) -> int:
+    try:
+        partitions = cluster.map().partitions
+    except Failure:
+        # If the server is the decommissioned node itself, it has lost its map and its id.
+        if any(it.node == node for it in cluster.nodes()):
+            raise
+        return 0
+    return sum(node in (*partition.voters, *partition.wanted) for partition in partitions)
+
+
+def _automatic_plan(cluster: Cluster) -> Plan:
+    """Returns the current plan; fails if it waits for an operator."""
+    plan = cluster.plan()
+    if not plan.is_empty and not cluster.is_auto_rebalance():
+        raise Failure(
+            "the change was made, but auto-rebalance is off and nothing moves yet. Start the "
+            f"moves with: meridian-ctl commit {plan.epoch} --wait"
+        )
+    return plan
+
+
+def _is_idle(plan: Plan) -> bool:
+    return plan.is_empty and not plan.moves.items
+
+
+def _summary(moves: Moves, names: Mapping[str, str]) -> str:
+    if not moves.items:
+        return "no moves in progress"
+    awaited = sorted({names.get(node, node) for move in moves.items for node in move.waits_for})
+    end = f"about {duration(max(1, moves.seconds_left))}"
+    if awaited:
+        end = f"waiting for {', '.join(awaited)} to come back"
+    return (
+        f"{plural(len(moves.items), 'partition')} to move: {plural(moves.keys, 'key')}, "
+        f"{size(moves.bytes_left)}, {end}"
     )
 
 
-def progress_line(found: ClusterMap) -> Line:
-    steps = Counter(it.transition.step for it in found.partitions if it.transition is not None)
-    moving = sum(steps.values())
-    text = f"epoch {found.epoch}: "
-    if moving:
-        shown = ", ".join(f"{steps[step]} {step}" for step in STEPS if steps[step])
-        text += f"{plural(moving, 'move')} in progress ({shown})"
-    else:
-        text += "no moves in progress"
-    return Line(text, {"epoch": found.epoch, "moving": moving, "steps": dict(steps)})
+class _Bar:
+    """A progress bar that notices when nothing progresses."""
+
+    def __init__(self, pace: Pace) -> None:
+        self._pace = pace
+        self._total = 1
+        self._text = ""
+        self._moves = Moves()
+        self._progressed_at = pace.clock()
+
+    def update(self, status: Status) -> Iterator[Line]:
+        moves, before, left = status.moves, self._moves, len(status.moves.items)
+        if left != len(before.items) or moves.bytes_left < before.bytes_left:
+            self._progressed_at = self._pace.clock()
+        self._moves, self._total = moves, max(self._total, left)
+        filled = "#" * (BAR_WIDTH * (self._total - left) // self._total)
+        text = _summary(moves, labels(status.names))
+        if text != self._text:
+            self._text = text
+            data = {
+                "moving": left,
+                "keys": moves.keys,
+                "bytes_left": moves.bytes_left,
+                "seconds_left": moves.seconds_left,
+            }
+            yield Line(f"[{filled:.<{BAR_WIDTH}}] {text}", data, is_progress=True)
+
+    def pause(self, status: Status) -> None:
+        if self._pace.clock() - self._progressed_at > self._pace.stuck_s:
+            reasons = "; ".join(status.troubles) or "see meridian-ctl status"
+            raise Failure(
+                f"the change was made, but nothing has moved for {self._pace.stuck_s:g} s: "
+                f"{reasons}"
+            )
+        self._pace.sleep(self._pace.interval_s)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 
 #: Minimum length of abbreviated ids.
 ID_CHARACTERS_MIN = 8
@@ -28,6 +29,31 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
     while len({identifier[:length] for identifier in known}) < len(known):
         length += 1
     return {identifier: identifier[:length] for identifier in known}
+
+
+def labels(names: Mapping[str, str]) -> dict[str, str]:
+    """Returns for each node id the name of the node if it is unique, or else a short id."""
+    counts, ids = Counter(names.values()), short_ids(names)
+    return {n: name if name and counts[name] == 1 else ids[n] for n, name in names.items()}
+
+
+def size(count: float) -> str:
+    """Formats a number of bytes."""
+    for unit in ("B", "KB", "MB", "GB"):
+        if count < 1024:
+            return f"{decimals(count, 1)} {unit}"
+        count /= 1024
+    return f"{decimals(count, 1)} TB"
+
+
+def duration(seconds: int) -> str:
+    """Formats a time with its two largest units."""
+    parts = []
+    for length, unit in ((86400, "d"), (3600, "h"), (60, "min")):
+        if seconds >= length:
+            parts.append(f"{seconds // length} {unit}")
+            seconds %= length
+    return " ".join(parts[:2]) or f"{seconds} s"
 
 
 def decimals(number: float | None, places: int = 2) -> str:

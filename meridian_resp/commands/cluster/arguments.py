@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from cluster.control.requests import Done, Request
-    from cluster.identity import NodeId
     from meridian_resp.commands.cluster.picture import ClusterPicture, PicturedNode
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context
@@ -48,7 +47,7 @@ def picture_of(context: Context) -> ClusterPicture:
     Raises:
         CommandError: cluster support is disabled.
     """
-    return picture(cluster_of(context), context.now_ms)
+    return picture(cluster_of(context), context.now_ms, context.server.slot_marks.arriving)
 
 
 def slot_argument(text: bytes, refusal: str = BAD_SLOT) -> int:
@@ -82,35 +81,25 @@ def node_argument(
 
 
 def wanted_slots(
-    spans: Iterable[tuple[int, int]], owners: list[NodeId | None], *, must_be_free: bool
+    context: Context, spans: Iterable[tuple[int, int]], *, must_be_free: bool
 ) -> SlotSet:
     """Returns the slots of the spans; either all or none of them must be assigned.
 
     Raises:
         CommandError: a slot is in the wrong state, or was specified twice.
     """
+    owned = set(SlotSet.union(node.slots for node in picture_of(context).nodes))
     named: set[int] = set()
     for first, last in spans:
         for slot in range(first, last + 1):
-            if must_be_free and owners[slot] is not None:
+            if must_be_free and slot in owned:
                 raise CommandError(f"ERR Slot {slot} is already busy")
-            if not must_be_free and owners[slot] is None:
+            if not must_be_free and slot not in owned:
                 raise CommandError(f"ERR Slot {slot} is already unassigned")
             if slot in named:
                 raise CommandError(f"ERR Slot {slot} specified multiple times")
             named.add(slot)
     return SlotSet.of(named)
-
-
-def slot_owners(port: ClusterPort) -> list[NodeId | None]:
-    """Returns the owner of each slot by the map or, without a map, by the claims of this node."""
-    view = port.slot_view()
-    if view is not None:
-        return view.leaders
-    owners: list[NodeId | None] = [None] * SLOT_COUNT
-    for slot in port.claims().slots:
-        owners[slot] = port.own_id
-    return owners
 
 
 def ask(

@@ -9,11 +9,14 @@ commands are refused inside one.
 from __future__ import annotations
 
 import ipaddress
-import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
+
+import trio
 
 from cluster.control import requests
 from cluster.identity import Endpoint
+from cluster.metadata.values import nodes_in
 from cluster.redis_ids import to_redis_id
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import integer_argument, shown
@@ -23,7 +26,6 @@ from meridian_resp.commands.cluster.arguments import (
     node_argument,
     picture_of,
     slot_argument,
-    slot_owners,
     wanted_slots,
 )
 from meridian_resp.commands.declarations import integer, word
@@ -31,7 +33,7 @@ from meridian_resp.commands.help_lines import refuse_call
 from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import OK, Reply, simple
-from meridian_resp.session.outcomes import Outcome
+from meridian_resp.session.outcomes import Later, Outcome
 from meridian_resp.session.registry import Argument, Flag, Group, command
 
 if TYPE_CHECKING:
@@ -39,7 +41,6 @@ if TYPE_CHECKING:
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context
 
-logger = logging.getLogger(__name__)
 
 CHANGE: Final = Flag.ADMIN | Flag.STALE | Flag.NO_ASYNC_LOADING
 COMMITTED: Final = "A round of the metadata log"
@@ -53,9 +54,11 @@ SPANS: Final = Argument(
 REDIS_BUS_DISTANCE: Final = 10_000
 NO_ACTION: Final = "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
 NO_FAILOVER: Final = (
-    "ERR Failover is not possible: no node holds a copy of another node's keys yet. "
-    "A slot without keys is moved by CLUSTER SETSLOT NODE"
+    "ERR Each partition elects its leader automatically. To move leaderships, use "
+    "meridian-ctl drain or CLUSTER SETSLOT <slot> NODE <node-id>"
 )
+FORGET_TIMEOUT_S: Final = 600.0
+FORGET_POLL_S: Final = 0.5
 
 
 @command(
@@ -103,16 +106,66 @@ def _is_address(host: str) -> bool:
 
 @command(
     "FORGET", container="cluster", arity=3, flags=CHANGE, group=Group.CLUSTER, since="3.0.0",
-    summary="Removes a node that owns nothing.", complexity=COMMITTED, arguments=[NODE_ID],
+    summary="Removes a node that owns no slots.", complexity=COMMITTED, arguments=[NODE_ID],
 )  # fmt: skip
 def cluster_forget(context: Context, arguments: list[bytes]) -> Outcome:
-    """CLUSTER FORGET node-id."""
+    """CLUSTER FORGET node-id: moves the replicas of a node without slots, then removes it."""
+    port = cluster_of(context)
+    cluster_map = port.map()
+    # `redis-cli --cluster del-node` sends this to every node, but the first one removes it.
+    if cluster_map is not None and shown(arguments[2]) in map(to_redis_id, cluster_map.removed):
+        return OK
     node = node_argument(context, arguments[2])
     if node.is_self:
         raise CommandError("ERR I tried hard but I can't forget myself...")
     if picture_of(context).own.master == node.node:
         raise CommandError("ERR Can't forget my master!")
-    return ask(context, requests.Forget(node.node))
+    if cluster_map is None or node.node not in cluster_map.members:
+        return ask(context, requests.Forget(node.node))
+    if node.slots:
+        raise CommandError(
+            f"ERR The node owns {len(node.slots)} slots. meridian-ctl decommission moves them "
+            "with their keys, and then removes it"
+        )
+    decommission = ask(context, requests.Decommission(node.node))
+
+    async def work() -> Reply:
+        try:
+            await decommission.work()
+        except CommandError:
+            if not _is_removed(port, node.node):
+                raise
+        await _wait_removed(port, node.node)
+        return OK
+
+    return Later(work)
+
+
+def _is_removed(port: ClusterPort, node: NodeId) -> bool:
+    cluster_map = port.map()
+    return cluster_map is not None and node in cluster_map.removed
+
+
+async def _wait_removed(port: ClusterPort, node: NodeId) -> None:
+    """Moves the replicas off a decommissioned node, also with `auto-rebalance no`."""
+    with trio.move_on_after(FORGET_TIMEOUT_S):
+        planned_epoch = 0
+        while not _is_removed(port, node):
+            current = port.map()
+            if (
+                current is not None
+                and current.epoch != planned_epoch
+                and any(node in nodes_in(p.target) for p in current.partitions.values())
+            ):
+                with suppress(requests.ClusterRequestRefused):  # the next round repeats it
+                    await port.request(requests.CommitPlan(current.epoch, away_from=node))
+                    planned_epoch = current.epoch
+            await trio.sleep(FORGET_POLL_S)
+        return
+    raise CommandError(
+        "ERR The node still has replicas. It is removed when they have moved; see "
+        "meridian-ctl status"
+    )
 
 
 @command(
@@ -137,7 +190,7 @@ def cluster_addslotsrange(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "DELSLOTS", container="cluster", arity=-3, flags=CHANGE, group=Group.CLUSTER, since="3.0.0",
-    summary="Unassigns slots, which must be empty.", complexity=COMMITTED,
+    summary="Unassigns slots, before a cluster is formed.", complexity=COMMITTED,
     arguments=[SLOTS],
 )  # fmt: skip
 def cluster_delslots(context: Context, arguments: list[bytes]) -> Outcome:
@@ -147,7 +200,7 @@ def cluster_delslots(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "DELSLOTSRANGE", container="cluster", arity=-4, flags=CHANGE, group=Group.CLUSTER,
-    since="7.0.0", summary="Unassigns ranges of slots, which must be empty.",
+    since="7.0.0", summary="Unassigns ranges of slots, before a cluster is formed.",
     complexity=COMMITTED, arguments=[SPANS],
 )  # fmt: skip
 def cluster_delslotsrange(context: Context, arguments: list[bytes]) -> Outcome:
@@ -177,18 +230,16 @@ def _spans(context: Context, arguments: list[bytes]) -> list[tuple[int, int]]:
 
 
 def _add_slots(context: Context, spans: list[tuple[int, int]]) -> Outcome:
-    owners = slot_owners(cluster_of(context))
-    return ask(context, requests.AddSlots(wanted_slots(spans, owners, must_be_free=True)))
+    return ask(context, requests.AddSlots(wanted_slots(context, spans, must_be_free=True)))
 
 
 def _delete_slots(context: Context, spans: list[tuple[int, int]]) -> Outcome:
-    owners = slot_owners(cluster_of(context))
-    return ask(context, requests.DelSlots(wanted_slots(spans, owners, must_be_free=False)))
+    return ask(context, requests.DelSlots(wanted_slots(context, spans, must_be_free=False)))
 
 
 @command(
     "FLUSHSLOTS", container="cluster", arity=2, flags=CHANGE, group=Group.CLUSTER,
-    since="3.0.0", summary="Unassigns all slots of this node, which must be empty.",
+    since="3.0.0", summary="Unassigns all slots of this node, before a cluster is formed.",
     complexity=COMMITTED,
 )  # fmt: skip
 def cluster_flushslots(context: Context, arguments: list[bytes]) -> Outcome:
@@ -201,7 +252,7 @@ def cluster_flushslots(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "SETSLOT", container="cluster", arity=-4, flags=CHANGE, group=Group.CLUSTER, since="3.0.0",
-    summary="Marks a slot, or gives an empty one to a node.",
+    summary="Marks a slot, or moves it to a node with its keys.",
     complexity="O(1); with NODE a round of the metadata log",
     arguments=[
         integer("slot"),
@@ -215,8 +266,8 @@ def cluster_flushslots(context: Context, arguments: list[bytes]) -> Outcome:
 )  # fmt: skip
 def cluster_setslot(context: Context, arguments: list[bytes]) -> Outcome:
     """CLUSTER SETSLOT slot IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE."""
-    port = cluster_of(context)
-    if picture_of(context).own.master is not None:
+    own = picture_of(context).own
+    if own.master is not None:
         raise CommandError("ERR You can use SETSLOT only with masters.")
     slot = slot_argument(arguments[2])
     action = arguments[3].upper()
@@ -228,7 +279,7 @@ def cluster_setslot(context: Context, arguments: list[bytes]) -> Outcome:
         raise CommandError(NO_ACTION)
     if action == b"NODE":
         return _give_slot(context, slot, node_argument(context, arguments[4]).node)
-    is_own = slot_owners(port)[slot] == port.own_id
+    is_own = slot in own.slots
     if action == b"MIGRATING":
         if not is_own:
             raise CommandError(f"ERR I'm not the owner of hash slot {slot}")
@@ -250,19 +301,32 @@ def _marked_node(context: Context, text: bytes) -> NodeId:
 
 
 def _give_slot(context: Context, slot: int, node: NodeId) -> Outcome:
-    """Assigns a slot to a node. The slot must be empty; the error has the number of keys."""
-    marks = context.server.slot_marks
+    """Records the wanted owner of a slot. The keys follow in the background."""
+    port, marks = cluster_of(context), context.server.slot_marks
+    cluster_map, is_own = port.map(), node == port.own_id
+    # redis-cli sends this to the new owner first, and then to all other nodes.
+    if not is_own and cluster_map and slot in cluster_map.chosen_owners().get(node, ()):
+        marks.clear([slot])
+        return OK
+    request = ask(context, requests.MoveSlots(SlotSet.of([slot]), node))
 
-    def settle(done: requests.Done) -> Reply:
+    async def work() -> Reply:
+        # The old owner may get the new map first, and some node must claim the slot at all times.
+        if is_own:
+            marks.arriving.add(slot)
+        try:
+            await request.work()
+        finally:
+            marks.arriving.discard(slot)
         marks.clear([slot])
         return OK
 
-    return ask(context, requests.MoveSlots(SlotSet.of([slot]), node), settle)
+    return Later(work)
 
 
 @command(
     "REPLICATE", container="cluster", arity=3, flags=CHANGE, group=Group.CLUSTER,
-    since="3.0.0", summary="Lets this node, which must own nothing, replicate another one.",
+    since="3.0.0", summary="Gives this node, which must own no slots, copies but no leaderships.",
     complexity=COMMITTED, arguments=[NODE_ID],
 )  # fmt: skip
 def cluster_replicate(context: Context, arguments: list[bytes]) -> Outcome:
@@ -273,20 +337,11 @@ def cluster_replicate(context: Context, arguments: list[bytes]) -> Outcome:
     if node.master is not None:
         raise CommandError("ERR I can only replicate a master, not a replica.")
     own = picture_of(context).own
-    if own.master is None and (len(own.slots) or context.database.count):
+    if own.master is None and own.slots:
         raise CommandError(
             "ERR To set a master the node must be empty and without assigned slots."
         )
-
-    def settle(done: requests.Done) -> Reply:
-        logger.warning(
-            "This node is a replica of %s in the cluster map, but holds no copies of its keys:"
-            " data is not replicated yet",
-            to_redis_id(node.node),
-        )
-        return OK
-
-    return ask(context, requests.Replicate(node.node), settle)
+    return ask(context, requests.Replicate(node.node))
 
 
 @command(
@@ -304,7 +359,7 @@ def cluster_saveconfig(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "BUMPEPOCH", container="cluster", arity=2, flags=CHANGE, group=Group.CLUSTER, since="3.0.0",
-    summary="Returns this node the greatest config epoch.", complexity=COMMITTED,
+    summary="Gives this node the greatest config epoch.", complexity=COMMITTED,
     tips=["nondeterministic_output"],
 )  # fmt: skip
 def cluster_bumpepoch(context: Context, arguments: list[bytes]) -> Outcome:
@@ -375,7 +430,7 @@ def cluster_reset(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "FAILOVER", container="cluster", arity=-2, flags=CHANGE, group=Group.CLUSTER, since="3.0.0",
-    summary="Refused: no node holds a copy that could take over.", complexity="O(1)",
+    summary="Refused: leaders are elected per partition.", complexity="O(1)",
     arguments=[
         Argument("options", "oneof", optional=True, arguments=(word("force"), word("takeover"))),
     ],

@@ -1,6 +1,6 @@
 """The CLUSTER commands that read the state of the cluster, with the replies of Redis Cluster.
 
-The commands that change it are in `cluster_changes`.
+The commands that change it are in `changes`.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ HELP: Final = (
     ("BUMPEPOCH", "Give this node the greatest config epoch."),
     ("COUNT-FAILURE-REPORTS <node-id>", "1 if membership suspects the node, else 0."),
     ("COUNTKEYSINSLOT <slot>", "Number of this node's keys in a slot."),
-    ("DELSLOTS <slot> [<slot> ...]", "Unassign these slots. They must be empty."),
+    ("DELSLOTS <slot> [<slot> ...]", "Unassign these slots, before a cluster is formed."),
     ("DELSLOTSRANGE <first> <last> [<first> <last> ...]", "The same for ranges of slots."),
-    ("FAILOVER [FORCE|TAKEOVER]", "Refused: no node holds a copy that could take over."),
-    ("FORGET <node-id>", "Remove a node that owns nothing."),
+    ("FAILOVER [FORCE|TAKEOVER]", "Refused: leaders are elected per partition."),
+    ("FORGET <node-id>", "Remove a node that owns no slots."),
     ("GETKEYSINSLOT <slot> <count>", "Some of this node's keys in a slot."),
-    ("FLUSHSLOTS", "Unassign all slots of this node. They must be empty."),
+    ("FLUSHSLOTS", "Unassign all slots of this node, before a cluster is formed."),
     ("INFO", "State and numbers."),
     ("KEYSLOT <key>", "The slot of a key."),
     ("LINKS", "The links between this node and others."),
@@ -56,15 +56,15 @@ HELP: Final = (
     ("MYSHARDID", "The id of the node that owns what this one serves or copies."),
     ("NODES", "One line per node: id, address, flags, master, times, epoch, link, slots."),
     ("REPLICAS <node-id>", "The lines of the nodes that replicate a node."),
-    ("REPLICATE <node-id>", "Let this node, which must own nothing, replicate another one."),
+    ("REPLICATE <node-id>", "Give this node, which must own no slots, copies but no leaderships."),
     ("RESET [HARD|SOFT]", "Let this node belong to no cluster any more."),
     ("SAVECONFIG", "Nothing to do: what a node knows of its cluster is always on disk."),
     ("SET-CONFIG-EPOCH <epoch>", "Set the config epoch of a node that belongs to no cluster."),
     (
         "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
-        "Mark a slot, or give an empty one to a node.",
+        "Mark a slot, or move it to a node with its keys.",
     ),
-    ("SHARDS", "The nodes with their slots, by master."),
+    ("SHARDS", "Slots with their leader and replicas."),
     ("SLOTS", "Ranges of slots with the nodes that serve them."),
 )
 
@@ -121,7 +121,7 @@ def cluster_slots(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SHARDS", container="cluster", arity=2, flags=Flag.STALE, group=Group.CLUSTER, since="7.0.0",
-    summary="The nodes with their slots, by master.",
+    summary="Slots with their leader and replicas.",
     complexity="O(N) where N is the total number of cluster nodes", tips=CHANGING,
 )  # fmt: skip
 def cluster_shards(context: Context, arguments: list[bytes]) -> Reply:
@@ -188,11 +188,17 @@ def _count(database: Database, slot: int) -> Generator[None, None, Reply]:
     arguments=[SLOT, Argument("count", "integer")],
 )  # fmt: skip
 def cluster_getkeysinslot(context: Context, arguments: list[bytes]) -> Outcome:
-    """CLUSTER GETKEYSINSLOT slot count."""
+    """CLUSTER GETKEYSINSLOT slot count.
+
+    Empty for a migrating or importing slot, so that redis-cli leaves the keys to the cluster.
+    """
     cluster_of(context)
     slot, count = integer_argument(arguments[2]), integer_argument(arguments[3])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError("ERR Invalid slot or number of keys")
+    marks = context.server.slot_marks
+    if slot in marks.migrating or slot in marks.importing:
+        return bulks([])
     return Slices(_collect(context.database, slot, count))
 
 

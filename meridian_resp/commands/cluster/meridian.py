@@ -1,60 +1,67 @@
-"""MERIDIAN: returns the state of the cluster as JSON for tools such as `meridian-ctl`.
+"""MERIDIAN: returns the state of the cluster as JSON, for tools such as `meridian-ctl`.
 
-Redis' CLUSTER commands say what Redis Cluster has words for; here is the rest: plans, transitions,
-phi, the metadata log. The subcommands that change something are in `meridian_changes`.
+The subcommands that change the cluster are in `meridian_changes`.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from meridian_resp.commands.cluster.meridian_arguments import cluster_of, map_of
+from cluster.placement.planning import live_members, make_cluster_plan
+from meridian_resp.commands.cluster.arguments import cluster_of
+from meridian_resp.commands.cluster.meridian_arguments import map_of
 from meridian_resp.commands.cluster.meridian_documents import (
+    collect_reports,
     map_document,
     node_documents,
     phi_documents,
+    plan_document,
     ring_document,
     status_document,
 )
 from meridian_resp.commands.cluster.meridian_values import JsonValue, encode, plain
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.protocol.replies import Reply, bulk
+from meridian_resp.session.outcomes import Later
 from meridian_resp.session.registry import Flag, Group, command
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context
 
 QUESTION = Flag.ADMIN | Flag.NOSCRIPT | Flag.LOADING | Flag.STALE | Flag.NO_MULTI
 
 HELP = (
     ("CLUSTER-STATUS", "The cluster in a few numbers, and what is wrong with it."),
-    ("NODES", "All known nodes: where they stand, how they are, what they lead and hold."),
-    ("RING", "What each member should lead by its weight, and what it does."),
-    ("MAP", "The cluster map: partitions, their slots and replicas, open transitions."),
+    ("NODES", "All known nodes: their location, state and load."),
+    ("RING", "The load of each member beside its share."),
+    ("MAP", "All partitions with their slots, leaders, replicas and sizes."),
     ("PLAN", "What COMMIT would change now."),
     ("COMMIT <epoch>", "Carry out the plan that was shown for this epoch."),
     ("JOIN <host>[:<port>] ...", "Make contact with nodes, by their gossip ports."),
     ("FORM", "Form a cluster of the nodes in contact, or of this one alone."),
-    ("DRAIN <node>", "Plan nothing for a node any more and move away what it holds."),
-    ("ACTIVATE <node>", "Take DRAIN or DECOMMISSION back."),
+    ("DRAIN <node>", "Move all replicas off a node."),
+    ("ACTIVATE <node>", "Undo DRAIN or DECOMMISSION."),
     ("DECOMMISSION <node>", "Drain a node, and remove it once it holds nothing."),
-    ("LOSS <node> [<node> ...]", "Show what would be lost with nodes that are dead for good."),
+    ("LOSS <node> [<node> ...]", "Show what would be lost with nodes that are permanently lost."),
     ("ACCEPT-LOSS <epoch> <node> [<node> ...]", "Go on without them; see LOSS for the epoch."),
     ("ACCEPT-OLD-COPY <node>", "Let a node start from an older copy of its data directory."),
-    ("REPLACE <old> <new>", "Let a member take all places of another, which is then removed."),
+    ("REPLACE <old> <new>", "Move all replicas of a member to another one, then remove it."),
     ("WEIGHT <node> <weight>", "How much a member should take; 0: as the node itself says."),
     ("SETTING <name> <value>", "Set a setting of the whole cluster; an empty value removes it."),
     ("UNPIN <slots> ...", "Let the planner decide again about slots that were placed by hand."),
-    ("ABORT <partition>", "Give up the move of a partition before reads are at the new place."),
+    ("ABORT <partition>", "Cancel the move of a partition."),
     ("FORCE-SYNC", "Exchange membership tables with every live node now."),
-    ("PHI", "How this node finds the nodes whose heartbeats it gets."),
-    ("METADATA", "State of the metadata log that the map is agreed on through."),
+    ("PHI", "The suspicion level of each monitored node."),
+    ("METADATA", "State of the metadata log."),
 )
 
 
 @command(
     "MERIDIAN", arity=-2, group=Group.CLUSTER, since="0.1.0",
-    summary="Holds the commands with which tools look after a cluster.",
+    summary="Container for commands that manage a cluster.",
     complexity="Depends on subcommand.",
 )  # fmt: skip
 def meridian(context: Context, arguments: list[bytes]) -> Reply:
@@ -67,9 +74,9 @@ def meridian(context: Context, arguments: list[bytes]) -> Reply:
     since="0.1.0", summary="The cluster in a few numbers, and what is wrong with it, as JSON.",
     complexity="O(P) where P is the number of partitions",
 )  # fmt: skip
-def meridian_cluster_status(context: Context, arguments: list[bytes]) -> Reply:
+def meridian_cluster_status(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN CLUSTER-STATUS."""
-    return _json(status_document(cluster_of(context)))
+    return _with_reports(context, lambda port: status_document(port))
 
 
 @command(
@@ -77,19 +84,19 @@ def meridian_cluster_status(context: Context, arguments: list[bytes]) -> Reply:
     since="0.1.0", summary="All known nodes, as JSON.",
     complexity="O(N+P) where N is the number of nodes and P that of partitions",
 )  # fmt: skip
-def meridian_nodes(context: Context, arguments: list[bytes]) -> Reply:
+def meridian_nodes(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN NODES."""
-    return _json(node_documents(cluster_of(context)))
+    return _with_reports(context, node_documents)
 
 
 @command(
     "RING", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER,
-    since="0.1.0", summary="What each member should lead by its weight, and does, as JSON.",
+    since="0.1.0", summary="The load of each member beside its share, as JSON.",
     complexity="O(N+P) where N is the number of nodes and P that of partitions",
 )  # fmt: skip
-def meridian_ring(context: Context, arguments: list[bytes]) -> Reply:
+def meridian_ring(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN RING."""
-    return _json(ring_document(map_of(context)))
+    return _with_reports(context, lambda port: ring_document(port, map_of(context)))
 
 
 @command(
@@ -97,14 +104,32 @@ def meridian_ring(context: Context, arguments: list[bytes]) -> Reply:
     since="0.1.0", summary="The cluster map, as JSON.",
     complexity="O(S) where S is the number of slots",
 )  # fmt: skip
-def meridian_map(context: Context, arguments: list[bytes]) -> Reply:
+def meridian_map(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN MAP."""
-    return _json(map_document(map_of(context)))
+    return _with_reports(context, lambda port: map_document(port, map_of(context)))
+
+
+@command(
+    "PLAN", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER, since="0.1.0",
+    summary="What MERIDIAN COMMIT would change now, as JSON.",
+    complexity="O(P*N) where N is the number of nodes and P that of partitions",
+)  # fmt: skip
+def meridian_plan(context: Context, arguments: list[bytes]) -> Later:
+    """MERIDIAN PLAN. Planning runs in a thread, while clients are served."""
+    port, cluster_map = cluster_of(context), map_of(context)
+    live = live_members(cluster_map, port.members())
+
+    async def work() -> Reply:
+        plan = await context.server.compute(lambda: make_cluster_plan(cluster_map, live))
+        await collect_reports(port)
+        return _json(plan_document(port, cluster_map, plan))
+
+    return Later(work)
 
 
 @command(
     "PHI", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER,
-    since="0.1.0", summary="How this node finds the nodes whose heartbeats it gets, as JSON.",
+    since="0.1.0", summary="The suspicion level of each monitored node, as JSON.",
     complexity="O(N) where N is the number of watched nodes",
 )  # fmt: skip
 def meridian_phi(context: Context, arguments: list[bytes]) -> Reply:
@@ -128,6 +153,16 @@ def meridian_metadata(context: Context, arguments: list[bytes]) -> Reply:
 def meridian_help(context: Context, arguments: list[bytes]) -> Reply:
     """MERIDIAN HELP."""
     return help_reply("MERIDIAN", HELP)
+
+
+def _with_reports(context: Context, document: Callable[[ClusterPort], JsonValue]) -> Later:
+    port = cluster_of(context)
+
+    async def work() -> Reply:
+        await collect_reports(port)
+        return _json(document(port))
+
+    return Later(work)
 
 
 def _json(document: JsonValue) -> bytes:

@@ -1,7 +1,7 @@
 """Parses arguments of MERIDIAN: nodes, endpoints, slots, weights, settings.
 
-A node id can be written as `meridian-ctl` or CLUSTER NODES prints it, or as any unique prefix of
-that. Errors list the possible values.
+A node is given by its name, by its id as `meridian-ctl` or CLUSTER NODES prints it, or by a unique
+prefix of the id. Errors list the possible values.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from cluster.membership.node_metadata import WEIGHT_MAX, WEIGHT_MIN
 from cluster.redis_ids import from_redis_id
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import shown
+from meridian_resp.commands.cluster.arguments import cluster_of
 from meridian_resp.errors import CommandError
 
 if TYPE_CHECKING:
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context
 
-DISABLED: Final = "ERR This instance has cluster support disabled"
 UNFORMED: Final = (
     "ERR this node belongs to no cluster yet; MERIDIAN JOIN (meridian-ctl join) makes contact"
     " with other nodes, MERIDIAN FORM (meridian-ctl form) forms a cluster"
@@ -32,18 +32,6 @@ UNFORMED: Final = (
 SETTINGS: Final = {AUTO_REBALANCE: ("yes", "no")}
 _SHOWN_MAX: Final = 5
 _WEIGHT: Final = re.compile(r"[0-9]{1,4}(\.[0-9]{1,3})?")
-
-
-def cluster_of(context: Context) -> ClusterPort:
-    """Returns the cluster of this node.
-
-    Raises:
-        CommandError: cluster support is disabled.
-    """
-    port = context.server.cluster
-    if port is None:
-        raise CommandError(DISABLED)
-    return port
 
 
 def map_of(context: Context) -> ClusterMap:
@@ -59,7 +47,7 @@ def map_of(context: Context) -> ClusterMap:
 
 
 def node_argument(port: ClusterPort, text: bytes, *, also: Collection[NodeId] = ()) -> NodeId:
-    """Returns the node with this id or unique prefix of an id.
+    """Returns the node with this name, id or unique prefix of an id.
 
     Args:
         also: accepted nodes besides those that are known now.
@@ -67,6 +55,13 @@ def node_argument(port: ClusterPort, text: bytes, *, also: Collection[NodeId] = 
     Raises:
         CommandError: no known node has this id, or the prefix is ambiguous.
     """
+    cluster_map = port.map()
+    members = () if cluster_map is None else cluster_map.members.values()
+    named = [member.node for member in members if text and member.name == shown(text)]
+    if len(named) > 1:
+        raise CommandError(f"ERR several nodes have this name, give an id: {', '.join(named)}")
+    if named:
+        return named[0]
     written = shown(text).strip().lower()
     known = sorted({*known_nodes(port), *also})
     try:
@@ -80,8 +75,8 @@ def node_argument(port: ClusterPort, text: bytes, *, also: Collection[NodeId] = 
         return fitting[0]
     if not fitting:
         raise CommandError(
-            f"ERR no node has an id that begins with '{written[:64]}'; MERIDIAN NODES"
-            " (meridian-ctl nodes) lists all"
+            f"ERR no node has this name, or an id that begins with '{written[:64]}';"
+            " MERIDIAN NODES (meridian-ctl nodes) lists all"
         )
     more = ", ..." if len(fitting) > _SHOWN_MAX else ""
     raise CommandError(

@@ -10,11 +10,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from cluster.control import requests
-from cluster.slots import SLOT_COUNT
+from cluster.encoding import NUMBER_MAX
 from meridian_resp.commands.arguments import bounded_integer_argument
 from meridian_resp.commands.cluster import arguments as cluster_arguments
+from meridian_resp.commands.cluster.arguments import cluster_of
 from meridian_resp.commands.cluster.meridian_arguments import (
-    cluster_of,
     endpoint_argument,
     map_of,
     node_argument,
@@ -24,7 +24,6 @@ from meridian_resp.commands.cluster.meridian_arguments import (
 )
 from meridian_resp.commands.cluster.meridian_values import encode
 from meridian_resp.errors import CommandError
-from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import Reply, bulk
 from meridian_resp.session.outcomes import Later
 from meridian_resp.session.registry import Argument, Flag, Group, command
@@ -38,13 +37,11 @@ COMMITTED: Final = "A round of the metadata log"
 NODE: Final = Argument("node")
 _NO_EPOCH: Final = "ERR an epoch is a whole number from 1 on; MERIDIAN PLAN shows that of its plan"
 _NO_LOSS_EPOCH: Final = "ERR an epoch is a whole number from 1 on; MERIDIAN LOSS shows it"
-_NO_PARTITION: Final = (
-    f"ERR a partition is a number from 0 to {SLOT_COUNT - 1}; MERIDIAN MAP shows which there are"
-)
+_NO_PARTITION: Final = "ERR a partition is a number from 0 on; MERIDIAN MAP shows which there are"
 
 
-def ask(context: Context, request: requests.Request) -> Later:
-    """Executes a request and replies with its result as JSON.
+def ask(context: Context, request: requests.Request, **fields: str) -> Later:
+    """Executes a request and replies with its result and `fields` as JSON.
 
     Raises:
         CommandError: this server is not one of a cluster.
@@ -52,7 +49,7 @@ def ask(context: Context, request: requests.Request) -> Later:
     cluster_of(context)
 
     def answer(done: requests.Done) -> Reply:
-        return bulk(encode({"text": done.text, "epoch": done.epoch}))
+        return bulk(encode({"text": done.text, "epoch": done.epoch, **fields}))
 
     return cluster_arguments.ask(context, request, answer)
 
@@ -86,23 +83,24 @@ def meridian_form(context: Context, arguments: list[bytes]) -> Later:
 )  # fmt: skip
 def meridian_commit(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN COMMIT epoch."""
-    epoch = bounded_integer_argument(arguments[2], 1, INT64_MAX, _NO_EPOCH)
+    epoch = bounded_integer_argument(arguments[2], 1, NUMBER_MAX, _NO_EPOCH)
     return ask(context, requests.CommitPlan(epoch))
 
 
 @command(
     "DRAIN", container="meridian", arity=3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Plans nothing for a node any more and moves away what it holds.",
+    summary="Moves all replicas off a node.",
     complexity=COMMITTED, arguments=[NODE],
 )  # fmt: skip
 def meridian_drain(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN DRAIN node."""
-    return ask(context, requests.Drain(node_argument(cluster_of(context), arguments[2])))
+    node = node_argument(cluster_of(context), arguments[2])
+    return ask(context, requests.Drain(node), node=node)
 
 
 @command(
     "ACTIVATE", container="meridian", arity=3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Takes MERIDIAN DRAIN or DECOMMISSION back.",
+    summary="Undoes MERIDIAN DRAIN or DECOMMISSION.",
     complexity=COMMITTED, arguments=[NODE],
 )  # fmt: skip
 def meridian_activate(context: Context, arguments: list[bytes]) -> Later:
@@ -117,12 +115,13 @@ def meridian_activate(context: Context, arguments: list[bytes]) -> Later:
 )  # fmt: skip
 def meridian_decommission(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN DECOMMISSION node."""
-    return ask(context, requests.Decommission(node_argument(cluster_of(context), arguments[2])))
+    node = node_argument(cluster_of(context), arguments[2])
+    return ask(context, requests.Decommission(node), node=node)
 
 
 @command(
     "LOSS", container="meridian", arity=-3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Shows what would be lost with nodes that are dead for good.",
+    summary="Shows what would be lost with nodes that are permanently lost.",
     complexity="A question to each member", arguments=[Argument("node", multiple=True)],
 )  # fmt: skip
 def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
@@ -133,13 +132,13 @@ def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
 @command(
     "ACCEPT-LOSS", container="meridian", arity=-4, flags=CHANGE, group=Group.CLUSTER,
     since="0.1.0",
-    summary="Goes on without nodes that are dead for good, with the loss that LOSS showed.",
+    summary="Goes on without nodes that are permanently lost, with the loss that LOSS showed.",
     complexity="A question to each member, and a round of the metadata log",
     arguments=[Argument("epoch", "integer"), Argument("node", multiple=True)],
 )  # fmt: skip
 def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN ACCEPT-LOSS epoch node ..."""
-    epoch = bounded_integer_argument(arguments[2], 1, INT64_MAX, _NO_LOSS_EPOCH)
+    epoch = bounded_integer_argument(arguments[2], 1, NUMBER_MAX, _NO_LOSS_EPOCH)
     return ask(context, requests.AcceptLoss(_nodes(context, arguments[3:]), epoch))
 
 
@@ -163,7 +162,7 @@ def _nodes(context: Context, words: list[bytes]) -> tuple[NodeId, ...]:
 
 @command(
     "REPLACE", container="meridian", arity=4, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Lets a member take all places of another, which is then removed.",
+    summary="Moves all replicas of a member to another one, then removes it.",
     complexity=COMMITTED, arguments=[Argument("old"), Argument("new")],
 )  # fmt: skip
 def meridian_replace(context: Context, arguments: list[bytes]) -> Later:
@@ -172,7 +171,7 @@ def meridian_replace(context: Context, arguments: list[bytes]) -> Later:
     old, new = (node_argument(port, word) for word in arguments[2:4])
     if old == new:
         raise CommandError("ERR a node cannot replace itself")
-    return ask(context, requests.Replace(old, new))
+    return ask(context, requests.Replace(old, new), node=old)
 
 
 @command(
@@ -209,12 +208,12 @@ def meridian_unpin(context: Context, arguments: list[bytes]) -> Later:
 
 @command(
     "ABORT", container="meridian", arity=3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Returns up the move of a partition while reads are still at the old place.",
+    summary="Cancels the move of a partition.",
     complexity=COMMITTED, arguments=[Argument("partition", "integer")],
 )  # fmt: skip
 def meridian_abort(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN ABORT partition."""
-    number = bounded_integer_argument(arguments[2], 0, SLOT_COUNT - 1, _NO_PARTITION)
+    number = bounded_integer_argument(arguments[2], 0, NUMBER_MAX, _NO_PARTITION)
     return ask(context, requests.CancelMove(number))
 
 

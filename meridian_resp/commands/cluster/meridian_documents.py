@@ -1,19 +1,23 @@
-"""Documents about the cluster, which MERIDIAN returns as JSON.
+"""The JSON documents about the cluster, for MERIDIAN, `meridian-ctl` and `/status`.
 
-They are made from `ClusterPort` for each request. `meridian-ctl` prints its tables from them. A
-document contains only what this node knows, so it is available immediately.
+Leaders, keys and sizes come from the reports of the members. Call `collect_reports` first.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from cluster.control.requests import ClusterRequestRefused, CollectReports
 from cluster.membership.messages import MemberStatus
-from cluster.metadata.values import ClusterMap, MapMember, MapPartition, Placements
+from cluster.metadata.partition_changes import plan_moves
+from cluster.metadata.values import ClusterMap, MapMember, MemberState
+from cluster.overview import Overview
+from cluster.placement.planning import ClusterPlan
 from cluster.ring import virtual_nodes
-from cluster.slots import SLOT_COUNT, SlotSet
+from cluster.slots import SLOT_COUNT
 from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue, plain, roles_of
 
 if TYPE_CHECKING:
@@ -24,24 +28,41 @@ if TYPE_CHECKING:
 
 #: Phi of a healthy node has hundreds of zeros after the decimal point.
 PHI_DIGITS: Final = 6
+_UNFORMED: Final = "this node belongs to no cluster yet, so it serves no keys"
+
+
+async def collect_reports(port: ClusterPort) -> None:
+    """Asks the live members about their partitions; takes a round trip, at most 2 s."""
+    # Only a node that is stopping or leaving its cluster refuses.
+    with suppress(ClusterRequestRefused):
+        await port.request(CollectReports())
+
+
+def overview_of(port: ClusterPort, cluster_map: ClusterMap) -> Overview:
+    return Overview(cluster_map, _live(port.members()), port.statistics().control.reports)
+
+
+def _live(views: Iterable[MemberView]) -> set[NodeId]:
+    return {view.node for view in views if view.status.is_live}
 
 
 class Loads:
-    """Counts the slots and replicas of each node in one pass over the map."""
+    """The partitions, slots and keys that each node leads, and the replicas that it has."""
 
-    def __init__(self, cluster_map: ClusterMap) -> None:
-        self.leads: Counter[NodeId] = Counter()
-        self.slots: Counter[NodeId] = Counter()
-        self.holds: Counter[NodeId] = Counter()
-        for partition in cluster_map.partitions.values():
-            leader = partition.leader(cluster_map.home_datacenter)
-            if leader is not None:
-                self.leads[leader] += 1
-                self.slots[leader] += len(partition.slots)
-            self.holds.update(partition.nodes())
+    def __init__(self, cluster_map: ClusterMap, overview: Overview) -> None:
+        self.leads: Counter[str] = Counter()
+        self.slots: Counter[str] = Counter()
+        self.keys: Counter[str] = Counter()
+        self.holds: Counter[str] = Counter()
+        for state in overview.partitions:
+            if state.leader is not None:
+                self.leads[state.leader] += 1
+                self.slots[state.leader] += len(cluster_map.partitions[state.partition].slots)
+                self.keys[state.leader] += state.keys
+            self.holds.update(state.voters)
 
 
-def status_document(port: ClusterPort) -> JsonObject:
+def status_document(port: ClusterPort, throttle_bytes_per_s: int = 0) -> JsonObject:
     """Returns a summary of the cluster and its problems, the most important first."""
     cluster_map = port.map()
     views = port.members()
@@ -51,12 +72,14 @@ def status_document(port: ClusterPort) -> JsonObject:
         "endpoint": str(port.endpoint),
         "is_formed": cluster_map is not None,
         "members": {status.name.lower(): by_status[status] for status in MemberStatus},
-        "unserved": plain(unserved(cluster_map, views)),
-        "troubles": [*troubles(cluster_map, views), *_log_troubles(port)],
     }
     if cluster_map is None:
-        document["claims"] = plain(port.claims())
-        return document
+        return document | {
+            "claims": plain(port.claims()),
+            "unserved": [_UNFORMED],
+            "troubles": [_UNFORMED],
+        }
+    overview = overview_of(port, cluster_map)
     partitions = cluster_map.partitions.values()
     owned = sum(len(partition.slots) for partition in partitions)
     document |= {
@@ -69,7 +92,13 @@ def status_document(port: ClusterPort) -> JsonObject:
         "slots_owned": owned,
         "slots_unowned": SLOT_COUNT - owned,
         "pinned_partitions": sum(partition.is_pinned for partition in partitions),
-        "open_moves": len(cluster_map.moves()),
+        "unserved": overview.unserved(),
+        "degraded": overview.degraded(),
+        "troubles": [*_troubles(cluster_map, overview, views), *_log_troubles(port)],
+        "keys": sum(state.keys for state in overview.partitions),
+        "size_bytes": sum(state.size_bytes for state in overview.partitions),
+        "moves": plain(overview.moves(throttle_bytes_per_s)),
+        "names": _names(cluster_map),
         "settings": plain(cluster_map.settings),
         "metadata": plain(port.metadata()),
     }
@@ -77,41 +106,38 @@ def status_document(port: ClusterPort) -> JsonObject:
 
 
 def unserved(cluster_map: ClusterMap | None, views: Iterable[MemberView]) -> list[str]:
-    """Returns why keys of the cluster are not served now, one sentence each; empty if all are."""
-    if cluster_map is None:
-        return ["this node belongs to no cluster yet, so it serves no keys"]
-    reasons = []
-    live = {view.node for view in views if view.status.is_live}
-    partitions = cluster_map.partitions.values()
-    unserved_count = sum(
-        partition.leader(cluster_map.home_datacenter) not in live for partition in partitions
-    )
-    if unserved_count:
-        reasons.append(
-            f"{unserved_count} of {len(partitions)} partitions are not served, because the nodes "
-            "that lead them do not respond"
-        )
-    unowned = SLOT_COUNT - sum(len(partition.slots) for partition in partitions)
-    if unowned:
-        reasons.append(f"{unowned} slots have no owner, so their keys are not served")
-    return reasons
+    """Returns why keys are not served, judging by membership alone; empty if all are."""
+    return [_UNFORMED] if cluster_map is None else Overview(cluster_map, _live(views)).unserved()
 
 
 def troubles(cluster_map: ClusterMap | None, views: Sequence[MemberView]) -> Iterable[str]:
-    """Yields warnings for the operator, one sentence each, the most important first."""
-    yield from unserved(cluster_map, views)
+    """Returns warnings for the operator, judging by membership alone."""
     if cluster_map is None:
-        return
+        return [_UNFORMED]
+    return _troubles(cluster_map, Overview(cluster_map, _live(views)), views)
+
+
+def _troubles(
+    cluster_map: ClusterMap, overview: Overview, views: Sequence[MemberView]
+) -> Iterable[str]:
+    yield from overview.unserved()
+    yield from overview.degraded()
     status = {view.node: view.status for view in views}
-    loads = Loads(cluster_map)
-    for node in sorted(cluster_map.members):
+    for node, member in cluster_map.members.items():
         found = status.get(node)
         if found is not None and found.is_live:
             continue
-        word = "has left" if found is MemberStatus.LEFT else "is dead"
-        if found is None:
-            word = "is in the map, but was not seen since this node started"
-        yield f"node {node} {word}; it leads {loads.leads[node]} partitions"
+        held = len(cluster_map.partitions_with(node))
+        if held or member.state is MemberState.ACTIVE:
+            word = "was stopped" if found is MemberStatus.LEFT else "is dead"
+            yield (
+                f"node {member.label} {word}, with copies of {held} partitions. Start it, or "
+                f"remove it: meridian-ctl decommission {node[:8]}"
+            )
+
+
+def _names(cluster_map: ClusterMap) -> JsonObject:
+    return {node: member.name for node, member in cluster_map.members.items()}
 
 
 def _log_troubles(port: ClusterPort) -> Iterable[str]:
@@ -132,8 +158,8 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
     cluster_map = port.map()
     members = {} if cluster_map is None else cluster_map.members
     views = {view.node: view for view in port.members()}
-    readings = port.phi()
-    loads = None if cluster_map is None else Loads(cluster_map)
+    readings, reports = port.phi(), port.statistics().control.reports
+    loads = None if cluster_map is None else Loads(cluster_map, overview_of(port, cluster_map))
     documents: list[JsonValue] = []
     for node in sorted({*views, *members}):
         view, member = views.get(node), members.get(node)
@@ -146,6 +172,7 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
             "phi_level": None if reading is None else plain(reading.level),
             **_facts(view, member),
             "is_member": member is not None,
+            "copies": reports[node].copies if node in reports else None,
         }
         if member is not None and loads is not None:
             document |= _share(loads, member)
@@ -165,6 +192,7 @@ def _facts(view: MemberView | None, member: MapMember | None) -> dict[str, JsonV
             "machine": member.machine,
             "weight": member.weight,
             "roles": roles_of(member.roles),
+            "name": member.name,
         }
     metadata = view.metadata
     return {
@@ -175,6 +203,7 @@ def _facts(view: MemberView | None, member: MapMember | None) -> dict[str, JsonV
         "machine": metadata.machine,
         "weight": metadata.capacity_weight if member is None else member.weight,
         "roles": roles_of(metadata.roles),
+        "name": metadata.name,
         "version": metadata.software_version,
         "generation": view.generation.number,
         "incarnation": view.incarnation,
@@ -190,16 +219,17 @@ def _share(loads: Loads, member: MapMember) -> dict[str, JsonValue]:
         "replicates": member.replicates,
         "slots": loads.slots[member.node],
         "leads": loads.leads[member.node],
+        "keys": loads.keys[member.node],
         "holds": loads.holds[member.node],
     }
 
 
-def ring_document(cluster_map: ClusterMap) -> JsonObject:
+def ring_document(port: ClusterPort, cluster_map: ClusterMap) -> JsonObject:
     """Returns the load of each member, and its share by weight."""
     storing = {node: it for node, it in cluster_map.members.items() if it.is_storage}
     at_home = [it for it in storing.values() if it.datacenter == cluster_map.home_datacenter]
     weight_at_home = sum(it.weight for it in at_home)
-    loads = Loads(cluster_map)
+    loads = Loads(cluster_map, overview_of(port, cluster_map))
     rows: list[JsonValue] = []
     worst = 0.0
     for node, member in sorted(storing.items()):
@@ -228,9 +258,8 @@ def ring_document(cluster_map: ClusterMap) -> JsonObject:
     }
 
 
-def map_document(cluster_map: ClusterMap) -> JsonObject:
+def map_document(port: ClusterPort, cluster_map: ClusterMap) -> JsonObject:
     """Returns the whole map, with slots as ranges."""
-    owned = {slot for partition in cluster_map.partitions.values() for slot in partition.slots}
     return {
         "cluster": cluster_map.cluster,
         "epoch": cluster_map.epoch,
@@ -244,30 +273,41 @@ def map_document(cluster_map: ClusterMap) -> JsonObject:
             }
             for node, member in sorted(cluster_map.members.items())
         },
-        "partitions": [
-            _partition(cluster_map, partition)
-            for _, partition in sorted(cluster_map.partitions.items())
-        ],
-        "unowned": str(SlotSet.of(set(range(SLOT_COUNT)) - owned)),
+        "names": _names(cluster_map),
+        "partitions": plain(overview_of(port, cluster_map).partitions),
+        "wanted_owners": plain(cluster_map.wanted_owners),
+        "unowned": str(cluster_map.unassigned_slots()),
         "removed": sorted(cluster_map.removed),
         "settings": plain(cluster_map.settings),
     }
 
 
-def _partition(cluster_map: ClusterMap, partition: MapPartition) -> JsonObject:
+def plan_document(
+    port: ClusterPort, cluster_map: ClusterMap, plan: ClusterPlan, throttle_bytes_per_s: int = 0
+) -> JsonObject:
+    """Returns the moves that the status would show right after the plan is committed."""
+    before = Loads(cluster_map, overview_of(port, cluster_map))
+    after = overview_of(port, plan_moves(cluster_map, plan.command))
+    leads = Counter(state.wanted[0] for state in after.partitions)
+    holds = Counter(node for state in after.partitions for node in state.wanted)
     return {
-        "partition": partition.number,
-        "slots": str(partition.slots),
-        "leader": partition.leader(cluster_map.home_datacenter),
-        "placements": _placements(partition.placements),
-        "epoch": partition.epoch,
-        "is_pinned": partition.is_pinned,
-        "transition": None,
+        "epoch": cluster_map.epoch,
+        "is_empty": plan.is_empty,
+        "splits": plan.command.splits,
+        "moves": plain(after.moves(throttle_bytes_per_s)),
+        "loads": [
+            {
+                "node": node,
+                "leads_before": before.leads[node],
+                "leads_after": leads[node],
+                "holds_before": before.holds[node],
+                "holds_after": holds[node],
+            }
+            for node in cluster_map.members
+        ],
+        "names": _names(cluster_map),
+        "notes": plan.notes,
     }
-
-
-def _placements(placements: Placements) -> JsonObject:
-    return {datacenter: list(replicas) for datacenter, replicas in placements}
 
 
 def phi_documents(port: ClusterPort) -> list[JsonValue]:

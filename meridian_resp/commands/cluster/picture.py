@@ -1,29 +1,28 @@
-"""A view of the cluster in the terms of Redis Cluster, made for each request.
+"""The cluster in the terms of Redis Cluster, computed for each request.
 
-Redis knows masters, replicas, handshakes and failure flags; Meridian knows members of a map, what
-membership holds about them, and how long they have been silent. This module is where the one is
-told in words of the other:
-
-* who is shown: the members of the map, and nodes that membership has met and no map has yet;
-* `slave`: a member that replicates another one by hand and leads nothing. All others are masters,
-  also those that hold copies of many partitions, because each of them serves keys;
-* `fail?`: membership suspects it, or it has been silent for long enough to be dead to this node;
-  `fail`: membership holds it dead, or it has left;
-* slots: what it leads, or, while there is no map, what this node itself claims.
+* Nodes: the members of the map, and nodes that are about to join.
+* `slave`: a member that got CLUSTER REPLICATE and owns no slots. All others are masters.
+* `fail?`: suspected, or its heartbeats have stopped. `fail`: dead or stopped.
+* The owner of a slot is the leader of its partition. But a slot that was assigned by hand belongs
+  to the chosen node as long as that is reachable, also while the data is still on its way.
+  `redis-cli --cluster` expects CLUSTER SETSLOT to take effect at once.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from cluster.membership.messages import MemberStatus
 from cluster.membership.phi import Level
+from cluster.metadata.views import RangeEntry
 from cluster.redis_ids import to_redis_id
 from cluster.slots import SLOT_COUNT, SlotSet
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from cluster.control.heartbeats import PhiReading
     from cluster.identity import NodeId
     from cluster.membership.events import MemberView
@@ -64,6 +63,8 @@ class ClusterPicture:
 
     nodes: tuple[PicturedNode, ...]
     is_formed: bool
+    #: Slots with their actual leader and voters.
+    ranges: tuple[RangeEntry, ...]
 
     @property
     def own(self) -> PicturedNode:
@@ -78,21 +79,29 @@ class ClusterPicture:
         """Those that replicate a node by hand."""
         return tuple(one for one in self.nodes if one.master == node)
 
+    def unserved_slots(self) -> int:
+        """Returns the number of assigned slots without a live majority of voters."""
+        failed = {node.node for node in self.nodes if node.is_failed}
+        return sum([
+            entry.last - entry.first + 1
+            for entry in self.ranges
+            if 2 * len(failed & {entry.leader, *entry.replicas}) > len(entry.replicas)
+        ])  # fmt: skip
+
     def is_ok(self, *, needs_coverage: bool) -> bool:
-        """Returns the `cluster_state` by the rules of Redis Cluster.
+        """Returns the `cluster_state`: whether most of the assigned slots are served.
 
-        There is a map, and most of the nodes that lead slots have not failed. With
-        `needs_coverage` (`cluster-require-full-coverage yes`), all slots are served.
+        With `needs_coverage` (`cluster-require-full-coverage yes`), all 16384 must be.
         """
-        leaders = [node for node in self.nodes if len(node.slots)]
-        alive = [node for node in leaders if not node.is_failed]
-        served = sum([len(node.slots) for node in alive])
-        is_covered = served == SLOT_COUNT or not needs_coverage
-        return self.is_formed and 2 * len(alive) > len(leaders) and is_covered
+        assigned = sum([entry.last - entry.first + 1 for entry in self.ranges])
+        served = assigned - self.unserved_slots()
+        return self.is_formed and (
+            served == SLOT_COUNT if needs_coverage else 2 * served > assigned
+        )
 
 
-def picture(port: ClusterPort, now_ms: int) -> ClusterPicture:
-    """Returns the present state of the cluster."""
+def picture(port: ClusterPort, now_ms: int, arriving: Iterable[int] = ()) -> ClusterPicture:
+    """Returns the state of the cluster; `arriving` slots are being assigned to this node."""
     cluster_map = port.map()
     views = {view.node: view for view in port.members()}
     readings = port.phi()
@@ -109,7 +118,22 @@ def picture(port: ClusterPort, now_ms: int) -> ClusterPicture:
         )
         for node in sorted({*members, *_shown(views, cluster_map), port.own_id})
     ]
-    return ClusterPicture(tuple(nodes), cluster_map is not None)
+    view = port.slot_view()
+    if cluster_map is None or view is None:
+        claimed = [RangeEntry(*span, port.own_id, ()) for span in port.claims().slots.ranges]
+        return ClusterPicture(tuple(nodes), False, tuple(claimed))
+    chosen = cluster_map.chosen_owners()
+    reachable = {it.node: chosen[it.node] for it in nodes if it.is_reachable and it.node in chosen}
+    nodes = _with_owners(_with_owners(nodes, reachable), {port.own_id: SlotSet.of(arriving)})
+    nodes = [evolve(node, master=None) if node.slots else node for node in nodes]
+    return ClusterPicture(tuple(nodes), True, view.ranges)
+
+
+def _with_owners(nodes: list[PicturedNode], owners: dict[NodeId, SlotSet]) -> list[PicturedNode]:
+    taken = SlotSet.union(owners.values())
+    if not taken:
+        return nodes
+    return [evolve(it, slots=(it.slots - taken) | owners.get(it.node, SlotSet())) for it in nodes]
 
 
 def _shown(views: dict[NodeId, MemberView], cluster_map: ClusterMap | None) -> list[NodeId]:
@@ -164,7 +188,7 @@ def _pictured(
         is_self=is_self,
         is_suspected=not is_failed and (status is MemberStatus.SUSPECTED or is_silent),
         is_failed=is_failed,
-        master=None if member is None or len(slots) else member.replicates,
+        master=None if member is None else member.replicates,
         pong_ms=_pong_ms(reading, is_self=is_self, is_failed=is_failed, now_ms=now_ms),
         config_epoch=config_epoch,
         slots=slots,

@@ -14,6 +14,7 @@ from meridian_resp.protocol.replies import Array, Map, Reply, array, bulk, integ
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from cluster.identity import NodeId
     from cluster.transport.statistics import LinkView
     from meridian_resp.commands.cluster.picture import ClusterPicture, PicturedNode
     from meridian_resp.session.cluster_port import ClusterStatistics, SlotMarks
@@ -30,7 +31,7 @@ def _node_line(node: PicturedNode, marks: SlotMarks) -> str:
         f"{node.host}:{node.client_port}@{node.bus_port}",
         ",".join(_flags(node)),
         "-" if node.master is None else to_redis_id(node.master),
-        "0",  # when a ping was sent that is still open: heartbeats are not asked for
+        "0",  # time of an unanswered ping; heartbeats need none
         str(node.pong_ms),
         str(node.config_epoch),
         "connected" if node.is_reachable else "disconnected",
@@ -57,18 +58,21 @@ def _flags(node: PicturedNode) -> list[str]:
 
 
 def slots_reply(picture: ClusterPicture) -> Reply:
-    """Returns ranges in the order of slots, each with its leader and the leader's replicas."""
-    found = []
-    for node in picture.nodes:
-        if not len(node.slots):
-            continue
-        replicas = [one for one in picture.replicas_of(node.node) if not one.is_failed]
-        holders = [_holder(one) for one in (node, *replicas)]
-        found += [(first, last, holders) for first, last in node.slots.ranges]
-    found.sort(key=lambda entry: entry[0])
-    return Array([
-        Array([integer(first), integer(last), *holders]) for first, last, holders in found
-    ])  # fmt: skip
+    """Returns ranges in the order of slots, each with its leader and its other live voters.
+
+    redis-py takes the role of a node from its first appearance, and sends SCAN, FLUSHALL and
+    SCRIPT LOAD only to masters. So a leader is not listed as a replica before its own first range.
+    """
+    holders = {node.node: _holder(node) for node in picture.nodes}
+    failed = {node.node for node in picture.nodes if node.is_failed}
+    later = {entry.leader for entry in picture.ranges}
+    ranges: list[Reply] = []
+    for entry in picture.ranges:
+        later.discard(entry.leader)
+        replicas = [holders[n] for n in entry.replicas if n not in later and n not in failed]
+        bounds = integer(entry.first), integer(entry.last)
+        ranges.append(Array([*bounds, holders[entry.leader], *replicas]))
+    return Array(ranges)
 
 
 def _holder(node: PicturedNode) -> Reply:
@@ -79,28 +83,30 @@ def _holder(node: PicturedNode) -> Reply:
 
 
 def shards_reply(picture: ClusterPicture) -> Reply:
-    """Returns a shard per master: its slots, itself and its replicas."""
+    """Returns a shard per combination of leader and voters, and an empty one per unused node."""
+    nodes = {node.node: node for node in picture.nodes}
+    shards: dict[tuple[NodeId, ...], list[int]] = {}
+    for entry in picture.ranges:
+        shards.setdefault((entry.leader, *entry.replicas), []).extend((entry.first, entry.last))
+    shards |= {(node,): [] for node in set(nodes).difference(*shards)}
     return Array([
         Map([
-            (text("slots"), array([
-                integer(bound) for span in master.slots.ranges for bound in span
-            ])),
+            (text("slots"), array([integer(bound) for bound in bounds])),
             (text("nodes"), Array([
-                _shard_node(one) for one in (master, *picture.replicas_of(master.node))
+                _shard_node(nodes[node], is_master=node == voters[0]) for node in voters
             ])),
         ])
-        for master in picture.nodes
-        if master.master is None
+        for voters, bounds in sorted(shards.items())
     ])  # fmt: skip
 
 
-def _shard_node(node: PicturedNode) -> Reply:
+def _shard_node(node: PicturedNode, *, is_master: bool) -> Reply:
     return Map([
         (text("id"), text(node.redis_id)),
         (text("port"), integer(node.client_port)),
         (text("ip"), text(node.host)),
         (text("endpoint"), text(node.host)),
-        (text("role"), text("master" if node.master is None else "replica")),
+        (text("role"), text("master" if is_master else "replica")),
         (text("replication-offset"), integer(0)),
         (text("health"), text("online" if node.is_reachable else "fail")),
     ])  # fmt: skip
@@ -110,11 +116,16 @@ def info_text(
     picture: ClusterPicture, statistics: ClusterStatistics, *, epoch: int, needs_coverage: bool
 ) -> str:
     """Returns the lines of CLUSTER INFO; `epoch` is the epoch of the map, or 0 without a map."""
-    counts = {"assigned": 0, "ok": 0, "pfail": 0, "fail": 0}
-    for node in picture.nodes:
-        state = "fail" if node.is_failed else "pfail" if node.is_suspected else "ok"
-        counts["assigned"] += len(node.slots)
-        counts[state] += len(node.slots)
+    assigned, failed = sum([len(node.slots) for node in picture.nodes]), picture.unserved_slots()
+    suspected = min(
+        assigned - failed, sum([len(n.slots) for n in picture.nodes if n.is_suspected])
+    )
+    counts = {
+        "assigned": assigned,
+        "ok": assigned - failed - suspected,
+        "pfail": suspected,
+        "fail": failed,
+    }
     state = "ok" if picture.is_ok(needs_coverage=needs_coverage) else "fail"
     lines: list[tuple[str, int | str]] = [("cluster_state", state)]
     lines += [(f"cluster_slots_{name}", count) for name, count in counts.items()]

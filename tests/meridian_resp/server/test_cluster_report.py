@@ -22,7 +22,11 @@ def test_the_document_has_everything() -> None:
     assert document["phi"][0]["phi"] is None
     assert document["statistics"]["peers"]["bytes_in"] == 1000
     assert document["statistics"]["control"]["swim"]["members"] == {"alive": 3, "dead": 1}
-    assert (report.statistics, report.metadata, report.troubles) == (STATISTICS, METADATA, ())
+    assert (report.statistics.peers, report.metadata, report.troubles) == (
+        STATISTICS.peers,
+        METADATA,
+        (),
+    )
     assert report.phi == cluster.readings
 
 

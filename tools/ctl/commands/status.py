@@ -1,29 +1,39 @@
-"""`meridian-ctl status`: shows the state of a server and its cluster."""
+"""`meridian-ctl status` and `health`: the state of a server and its cluster."""
 
 from __future__ import annotations
 
 import argparse
+import textwrap
+import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from tools.connection import Connection
 from tools.ctl.cluster import Cluster, Status
 from tools.ctl.commands import add_command
-from tools.ctl.commands.health import troubles_of
 from tools.ctl.login import connect
-from tools.ctl.output import Line, Value
-from tools.ctl.tables import plural
+from tools.ctl.output import Failure, Line, Value
+from tools.ctl.progress import moves_lines
+from tools.ctl.tables import duration, labels, plural, size
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
 SECTIONS = ("server", "clients", "memory", "persistence", "stats", "keyspace")
-WAITS_SHOWN_MAX = 3
-UNITS = ((86400, "d"), (3600, "h"), (60, "min"))
+MOVES_SHOWN_MAX = 5
+HANDOVER_S = 0.3
 
 
 def add(commands: Commands) -> None:
     add_command(commands, "status", run, "the state of the server and its cluster, problems first")
+    health = add_command(
+        commands, "health", run_health, "exit with 0 if the server can read and write all keys"
+    )
+    health.add_argument(
+        "--cluster",
+        action="store_true",
+        help="also require that all nodes are up and all partitions have all their copies",
+    )
 
 
 def run(options: argparse.Namespace) -> Iterator[Line]:
@@ -38,6 +48,7 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
         if connection.info("cluster").get("cluster_enabled") == "1":
             document = Cluster(connection).document("CLUSTER-STATUS")
             lines = [*cluster_summary(document.shaped(Status)), *lines]
+            lines.sort(key=lambda line: not line.startswith("!"))
             data["cluster"] = document.data
         yield Line("\n".join(lines), data)
 
@@ -51,9 +62,10 @@ def summary(connection: Connection, facts: Mapping[str, Mapping[str, str]]) -> I
     if damaged:
         yield f"! tables with unreadable parts: {damaged}"
     server = facts["server"]
+    uptime = duration(int(server.get("uptime_in_seconds", "0")))
     version = server.get("meridian_version", "?")
     yield f"meridian {version} at {connection.address}, process {server.get('process_id', '?')}"
-    yield f"  follows Redis {server.get('redis_version', '?')}, up {uptime(server)}"
+    yield f"  follows Redis {server.get('redis_version', '?')}, up {uptime}"
     yield "  " + fields(
         facts["clients"],
         connected_clients="{} connected",
@@ -75,35 +87,69 @@ def cluster_summary(status: Status) -> Iterator[str]:
     for trouble in status.troubles:
         yield f"! {trouble}"
     seen = ", ".join(f"{count} {name}" for name, count in status.members.items() if count)
-    yield f"node {status.node}, gossip at {status.endpoint}"
+    name = status.names.get(status.node)
+    yield f"node {status.node}{f' ({name})' if name else ''}, gossip at {status.endpoint}"
     if status.is_formed:
         yield (
             f"  cluster {status.cluster}, map of epoch {status.epoch}:"
             f" {plural(status.map_members, 'member')}, {plural(status.partitions, 'partition')}"
         )
     yield f"  nodes seen: {seen}"
-    if status.open_moves:
-        moves = plural(status.open_moves, "partition")
-        yield f"  {moves} being moved; watch with: meridian-ctl plan --watch"
-    waits = list(status.waiting_for.items())
-    for number, why in waits[:WAITS_SHOWN_MAX]:
-        yield f"  partition {number} waits: {why}"
-    if len(waits) > WAITS_SHOWN_MAX:
-        yield f"  and {len(waits) - WAITS_SHOWN_MAX} more; --json shows all"
-
-
-def uptime(server: Mapping[str, str]) -> str:
-    """Formats the uptime with its two largest units."""
-    seconds = int(server.get("uptime_in_seconds", "0"))
-    parts = []
-    for length, unit in UNITS:
-        if seconds >= length:
-            parts.append(f"{seconds // length} {unit}")
-            seconds %= length
-    return " ".join(parts[:2]) or f"{seconds} s"
+    if status.is_formed:
+        known = " in the served partitions" if status.unserved else ""
+        yield f"  {plural(status.keys, 'key')}{known}, {size(status.size_bytes)} per copy"
+    for text in moves_lines(status.moves, labels(status.names), MOVES_SHOWN_MAX):
+        yield textwrap.indent(text, "  ")
 
 
 def fields(facts: Mapping[str, str], **texts: str) -> str:
     """Formats the fields that exist."""
     shown = [text.format(facts[name]) for name, text in texts.items() if name in facts]
     return ", ".join(shown)
+
+
+def run_health(options: argparse.Namespace) -> Iterator[Line]:
+    """Checks that the server replies and reports no problems.
+
+    Raises:
+        Failure: it is not healthy.
+    """
+    with connect(options) as connection:
+        begin = time.perf_counter()
+        connection.call("PING")
+        answer_ms = (time.perf_counter() - begin) * 1000
+        troubles = troubles_of(connection.info("persistence"))
+        is_node = connection.info("cluster").get("cluster_enabled") == "1"
+        if is_node or options.cluster:
+            troubles += _cluster_troubles(Cluster(connection), is_strict=options.cluster)
+    data: dict[str, Value] = {
+        "healthy": not troubles,
+        "answer_ms": round(answer_ms, 3),
+        "troubles": troubles,
+    }
+    yield Line("" if troubles else f"healthy, answers within {answer_ms:.1f} ms", data)
+    if troubles:
+        raise Failure(f"{options.server} is not healthy: {'; '.join(troubles)}")
+
+
+def troubles_of(persistence: Mapping[str, str]) -> list[str]:
+    """Returns descriptions of the problems that INFO reports."""
+    troubles = []
+    if persistence.get("loading", "0") != "0":
+        troubles.append("the server is still loading its data")
+    if persistence.get("aof_last_write_status", "ok") != "ok":
+        troubles.append("the server cannot write to its log")
+    failures = persistence.get("meridian_read_failures", "0")
+    if failures != "0":
+        last = persistence.get("meridian_last_read_failure", "")
+        troubles.append(f"{failures} commands have failed because data could not be read: {last}")
+    return troubles
+
+
+def _cluster_troubles(cluster: Cluster, *, is_strict: bool) -> list[str]:
+    status = cluster.status()
+    if status.unserved and status.is_formed:
+        # During a handover, neither the old nor the new leader may have reported the partition.
+        time.sleep(HANDOVER_S)
+        status = cluster.status()
+    return status.troubles if is_strict else status.unserved

@@ -4,12 +4,10 @@ import pytest
 
 from cluster.control.requests import ClusterRequestRefused
 from cluster.redis_ids import to_redis_id
-from cluster.slots import SlotSet
 from meridian_resp.commands.cluster.arguments import (
     node_argument,
     refusal_text,
     slot_argument,
-    wanted_slots,
 )
 from meridian_resp.errors import CommandError
 from tests.harness.cluster_runner import ClusterRunner
@@ -35,22 +33,6 @@ def test_a_node_is_named_by_any_form_of_its_id() -> None:
     for text in (node_id(2), "", "x" * 40):
         with pytest.raises(CommandError, match="Unknown node"):
             node_argument(runner, text.encode())
-
-
-def test_wanted_slots_are_free_or_owned_as_asked() -> None:
-    """The first that is not is named."""
-    owners = [node_id(1)] * 10 + [None] * 16374
-    assert wanted_slots([(0, 3)], owners, must_be_free=False) == SlotSet.span(0, 3)
-    assert wanted_slots([(12, 13), (10, 10)], owners, must_be_free=True) == SlotSet.of(
-        [10, 12, 13]
-    )
-    for spans, must_be_free, text in (
-        ([(9, 12)], True, "Slot 9 is already busy"),
-        ([(9, 12)], False, "Slot 10 is already unassigned"),
-        ([(10, 12), (11, 11)], True, "Slot 11 specified multiple times"),
-    ):
-        with pytest.raises(CommandError, match=text):
-            wanted_slots(spans, owners, must_be_free=must_be_free)
 
 
 @pytest.mark.parametrize(

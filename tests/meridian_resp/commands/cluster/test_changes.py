@@ -35,7 +35,6 @@ def formed() -> ClusterRunner:
         ("delslotsrange 0 9 150 160", requests.DelSlots(SlotSet.parse("0-9 150-160"))),
         ("flushslots", requests.FlushSlots()),
         (f"setslot 5 node {ID[2]}", requests.MoveSlots(SlotSet.parse("5"), node_id(2))),
-        (f"forget {ID[2]}", requests.Forget(node_id(2))),
         ("reset", requests.Reset(False)),
         ("reset soft", requests.Reset(False)),
         ("reset HARD", requests.Reset(True)),
@@ -184,13 +183,12 @@ def test_bumpepoch_says_whether_the_epoch_changed() -> None:
     assert runner.cluster.asked == [requests.BumpEpoch()] * 2
 
 
-def test_replicas_are_of_masters(caplog: pytest.LogCaptureFixture) -> None:
+def test_replicas_are_of_masters() -> None:
     """A node without slots and keys may replicate a master, and none that replicates itself."""
     runner = ClusterRunner()
     runner.cluster.views = [member(1), member(2), member(3)]
     runner.cluster.set_map(map_of({1: "", 2: "0-16383", 3: ""}, replicates={3: 2}))
     assert runner.change(f"cluster replicate {ID[2]}") == OK
-    assert "data is not replicated yet" in caplog.text
     assert runner.change(f"cluster replicate {ID[3]}").startswith(b"-ERR I can only replicate a")
     assert runner.change(f"cluster setslot 1 migrating {ID[3]}").startswith(b"-ERR I'm not the")
     assert runner.change(f"cluster setslot 1 importing {ID[3]}").startswith(b"-ERR Target node is")

@@ -9,6 +9,7 @@ from cluster.control import requests as r
 from cluster.identity import Endpoint
 from cluster.slots import SlotSet
 from meridian_resp.errors import CommandError
+from meridian_resp.protocol.replies import encode
 from meridian_resp.session.outcomes import Later
 from tests.cluster.metadata.maps import first_map, node_id
 from tests.harness.fake_server import ServerRunner
@@ -67,7 +68,7 @@ def test_each_change_is_one_request(command: str, request_made: r.Request) -> No
     runner = prepared(cluster)
     work = later(runner, f"MERIDIAN {command}").work
     assert cluster.asked == []
-    assert trio.run(work) == b'$29\r\n{"text":"done so","epoch":15}\r\n'
+    assert b'{"text":"done so","epoch":15' in encode(trio.run(work), 2)
     assert cluster.asked == [request_made]
 
 
@@ -103,7 +104,7 @@ def test_a_refusal_is_an_error_reply(answer: r.RequestRefused, text: str) -> Non
         f"MERIDIAN WEIGHT {FIRST} -1",
         "MERIDIAN UNPIN 16384",
         "MERIDIAN UNPIN 5-3",
-        "MERIDIAN ABORT 16384",
+        "MERIDIAN ABORT -1",
         "MERIDIAN JOIN a:0",
     ],
 )

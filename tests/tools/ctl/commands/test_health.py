@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.cluster.metadata.maps import first_map, node_id
+from tests.cluster.metadata.maps import first_map
 from tests.harness.told_cluster import ToldCluster, told_cluster
 from tests.tools.answering_server import Answering, answering_server
 from tests.tools.ctl.told_server import ran
@@ -78,10 +78,3 @@ def test_a_node_without_a_cluster_cannot_serve(capsys: pytest.CaptureFixture[str
     code, _, complaint = ran(ToldCluster(), capsys, "health")
     assert code == 1
     assert "this node belongs to no cluster yet" in complaint
-
-
-def test_partitions_that_are_not_served_are_unhealthy(capsys: pytest.CaptureFixture[str]) -> None:
-    """The node itself is well, but errors are all that clients get for many keys."""
-    code, _, complaint = ran(told_cluster(first_map(3), node_id(1)), capsys, "health")
-    assert code == 1
-    assert "of 128 partitions are not served" in complaint

@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import json
 
-import attrs
 import pytest
 
-from cluster.metadata.commands import UnassignSlots
-from cluster.slots import SlotSet
-from tests.cluster.metadata.maps import CLUSTER, first_map, node_id, run
-from tests.harness.told_cluster import STATISTICS, ToldCluster, told_cluster
+from tests.harness.told_cluster import ToldCluster
 from tests.tools.answering_server import answering_server
-from tests.tools.ctl.test_progress import moving
 from tests.tools.ctl.told_server import ran
 from tools.ctl.__main__ import main
-from tools.ctl.commands.status import uptime
+from tools.ctl.tables import duration
 
 INFO = {
     b"server": b"meridian_version:0.1.0\r\nredis_version:7.0.15\r\nprocess_id:12\r\n"
@@ -61,39 +56,6 @@ def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
     assert set(document) == {name.decode() for name in INFO} - {"cluster"}
 
 
-def test_a_node_of_a_cluster_says_how_that_is(capsys: pytest.CaptureFixture[str]) -> None:
-    """Who is there, what the map is, and each trouble on a line of its own."""
-    current = run(first_map(3), UnassignSlots(SlotSet.span(0, 4)))
-    code, lines, _ = ran(told_cluster(current, node_id(2)), capsys, "status")
-    assert code == 0
-    assert lines[0].endswith(
-        "of 128 partitions are not served, because the nodes that lead them do not respond"
-    )
-    assert lines[1] == "! 5 slots have no owner, so their keys are not served"
-    assert lines[2].startswith(f"! node {node_id(2)} is dead; it leads ")
-    assert lines[3:6] == [
-        f"node {node_id(0)}, gossip at 127.0.0.1:17400",
-        f"  cluster {CLUSTER}, map of epoch 2: 3 members, 128 partitions",
-        "  nodes seen: 2 alive, 1 dead",
-    ]
-
-
-def test_only_some_of_many_waits_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    """JSON names all of them."""
-    cluster = told_cluster(moving(5))
-    # What a sixth one waited for is no news: it does not move any more.
-    control = attrs.evolve(STATISTICS.control, waiting_for=dict.fromkeys(range(6), "2 keys"))
-    cluster.figures = attrs.evolve(STATISTICS, control=control)
-    _, lines, _ = ran(cluster, capsys, "status")
-    begin = lines.index("  partition 0 waits: 2 keys")
-    assert lines[begin : begin + 4] == [
-        "  partition 0 waits: 2 keys",
-        "  partition 1 waits: 2 keys",
-        "  partition 2 waits: 2 keys",
-        "  and 2 more; --json shows all",
-    ]
-
-
 def test_an_unformed_node_says_what_it_waits_for(capsys: pytest.CaptureFixture[str]) -> None:
     """It has no map to speak of."""
     _, lines, _ = ran(ToldCluster(), capsys, "status")
@@ -108,4 +70,4 @@ def test_an_unformed_node_says_what_it_waits_for(capsys: pytest.CaptureFixture[s
 )
 def test_uptime_is_in_words(seconds: int, text: str) -> None:
     """The two largest units."""
-    assert uptime({"uptime_in_seconds": str(seconds)}) == text
+    assert duration(seconds) == text

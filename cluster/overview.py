@@ -1,0 +1,202 @@
+"""The state of all partitions and moves, for operators.
+
+The map says where replicas are and where they should be. The reports of the members add leaders,
+sizes and progress. `meridian-ctl` and `/status` both show the structs of this module.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from typing import Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cluster.identity import NodeId
+from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
+from cluster.placement.planning import awaited_nodes, new_voters
+from cluster.reports import NodeReport, PartitionReport
+from cluster.slots import SlotSet
+
+#: Assumed for estimates: what one node receives per second, and the fixed cost of a copy.
+COPY_BYTES_PER_S = 30_000_000
+COPY_KEYS_PER_S = 300_000
+COPY_SETUP_S = 0.1
+_NAMED_MAX = 8
+
+MoveState = Literal["queued", "splitting", "copying", "handing over"]
+
+
+class PartitionState(Struct, frozen=True, kw_only=True):
+    """A partition. Without a leader, its keys, size and replicas in sync are unknown."""
+
+    partition: int
+    slots: str
+    leader: str | None
+    voters: Sequence[str]
+    in_sync: Sequence[str]
+    wanted: Sequence[str]
+    keys: int
+    size_bytes: int
+    is_pinned: bool
+
+
+class Move(Struct, frozen=True, kw_only=True):
+    """An unfinished move. `waits_for` has the nodes that are down and hold it up."""
+
+    partition: int
+    state: MoveState
+    old: Sequence[str]
+    new: Sequence[str]
+    keys: int
+    size_bytes: int
+    bytes_left: int
+    waits_for: Sequence[str]
+
+    @property
+    def receivers(self) -> list[str]:
+        return [node for node in self.new if node not in self.old]
+
+
+class Moves(Struct, frozen=True, kw_only=True):
+    """All unfinished moves. `keys` counts those of the partitions that must be copied."""
+
+    running: int = 0
+    queued: int = 0
+    keys: int = 0
+    bytes_left: int = 0
+    seconds_left: int = 0
+    items: Sequence[Move] = ()
+
+
+class Overview:
+    """Combines a map with the live members and their reports.
+
+    Without `reports`, a partition counts as served if a majority of its voters is live.
+    """
+
+    def __init__(
+        self,
+        current: ClusterMap,
+        live: Collection[NodeId],
+        reports: Mapping[NodeId, NodeReport] | None = None,
+    ) -> None:
+        self._map = current
+        self._live = live
+        self._has_reports = reports is not None
+        self._led: dict[int, tuple[NodeId, PartitionReport]] = {}
+        led = [(node, p) for node, report in (reports or {}).items() for p in report.partitions]
+        # A deposed leader may still report. Its successor has more followers.
+        for node, report in sorted(led, key=lambda pair: len(pair[1].in_sync)):
+            self._led[report.number] = node, report
+        self._divide_parents()
+        self.partitions = [self._state(partition) for partition in current.partitions.values()]
+
+    def unserved(self) -> list[str]:
+        """Return why some keys cannot be read or written; empty if all can."""
+        reasons = []
+        if leaderless := [state for state in self.partitions if state.leader is None]:
+            reasons.append(self._sentence(leaderless, "have no leader and are not served"))
+        if unassigned := self._map.unassigned_slots():
+            reasons.append(f"{len(unassigned)} slots have no owner, so their keys are not served")
+        return reasons
+
+    def degraded(self) -> list[str]:
+        """Return which served partitions have fewer copies than the cluster could keep."""
+        current = self._map
+        storing = [m.datacenter for m in current.members.values() if m.is_storage]
+        wanted = min(current.replicas, storing.count(current.home_datacenter))
+        return [
+            self._sentence(states, f"have only {count} of {wanted} copies in sync")
+            for count in range(wanted)
+            if (states := [s for s in self.partitions if s.leader and len(s.in_sync) == count])
+        ]
+
+    def moves(self, throttle_bytes_per_s: int = 0) -> Moves:
+        """Return the unfinished moves, the running ones first. A throttle of 0 means none."""
+        current, items = self._map, []
+        splitting, wished = current.splitting(), SlotSet.union(current.wanted_owners.values())
+        for partition, state in zip(current.partitions.values(), self.partitions, strict=True):
+            if partition.number in splitting:
+                items.append(self._move(partition, state, "splitting"))
+            elif current.is_moving(partition):
+                items.append(self._move(partition, state, "copying"))
+            elif partition.planned or partition.slots & wished:
+                items.append(self._move(partition, state, "queued"))
+            elif state.wanted[0] != state.leader and state.wanted[0] in state.in_sync:
+                items.append(self._move(partition, state, "handing over"))
+        queued = sum(move.state == "queued" for move in items)
+        return Moves(
+            running=len(items) - queued,
+            queued=queued,
+            keys=sum(move.keys for move in items if move.receivers),
+            bytes_left=sum(move.bytes_left for move in items),
+            seconds_left=_estimate_s(items, throttle_bytes_per_s),
+            items=sorted(items, key=lambda move: move.state == "queued"),
+        )
+
+    def _divide_parents(self) -> None:
+        """Divide the figures of a partition whose group has not split yet by number of slots."""
+        families: dict[int, list[MapPartition]] = {}
+        for number, child in self._map.partitions.items():
+            if not child.voters and number not in self._led and child.parent in self._led:
+                parent = self._map.partitions[child.parent]
+                families.setdefault(parent.number, [parent]).append(child)
+        for number, family in families.items():
+            leader, whole = self._led[number]
+            total = sum(len(partition.slots) for partition in family)
+            for partition in family:
+                share = len(partition.slots) / total
+                keys, size = round(whole.keys * share), round(whole.size_bytes * share)
+                self._led[partition.number] = leader, replace(whole, keys=keys, size_bytes=size)
+
+    def _state(self, partition: MapPartition) -> PartitionState:
+        voters = self._map.voters_of(partition)
+        unknown = PartitionReport(partition.number, 0, 0, ())
+        leader, report = self._led.get(partition.number, (None, unknown))
+        live = tuple(node for node in voters if node in self._live)
+        if not self._has_reports and 2 * len(live) > len(voters):
+            leader, report = live[0], replace(unknown, in_sync=live)
+        return PartitionState(
+            partition=partition.number,
+            slots=str(partition.slots),
+            leader=leader,
+            voters=voters,
+            in_sync=report.in_sync,
+            wanted=voters_wanted(partition.target, self._map.home_datacenter),
+            keys=report.keys,
+            size_bytes=report.size_bytes,
+            is_pinned=partition.is_pinned,
+        )
+
+    def _move(self, partition: MapPartition, state: PartitionState, step: MoveState) -> Move:
+        sent = self._led[partition.number][1].sent_bytes if partition.number in self._led else 0
+        return Move(
+            partition=partition.number,
+            state=step,
+            old=sorted(state.voters, key=lambda node: node != state.leader),
+            new=state.wanted,
+            keys=state.keys,
+            size_bytes=state.size_bytes,
+            bytes_left=max(0, state.size_bytes * len(new_voters(self._map, partition)) - sent),
+            waits_for=awaited_nodes(self._map, partition, self._live),
+        )
+
+    def _sentence(self, states: Sequence[PartitionState], predicate: str) -> str:
+        numbers = ", ".join(str(state.partition) for state in states[:_NAMED_MAX])
+        more = f" and {len(states) - _NAMED_MAX} more" if len(states) > _NAMED_MAX else ""
+        return f"{len(states)} of {len(self.partitions)} partitions {predicate}: {numbers}{more}"
+
+
+def _estimate_s(moves: Sequence[Move], throttle_bytes_per_s: int) -> int:
+    """Estimate the time that the busiest sender or receiver needs."""
+    bytes_per_s = min(COPY_BYTES_PER_S, throttle_bytes_per_s or COPY_BYTES_PER_S)
+    busy_ms: Counter[str] = Counter()
+    for move in moves:
+        for receiver in move.receivers:
+            sending_s = move.bytes_left / len(move.receivers) / bytes_per_s
+            copy_ms = round(1000 * (COPY_SETUP_S + max(sending_s, move.keys / COPY_KEYS_PER_S)))
+            busy_ms.update({receiver: copy_ms, move.old[0]: copy_ms})
+    return math.ceil(max(busy_ms.values(), default=0) / 1000)

@@ -1,0 +1,69 @@
+"""Which node owns a slot for Redis tools and clients, with replicas and moves."""
+
+from __future__ import annotations
+
+import hiredis
+
+from cluster.identity import NodeId
+from cluster.metadata import commands as c
+from cluster.metadata.values import ClusterMap
+from cluster.redis_ids import to_redis_id
+from cluster.slots import SlotSet
+from meridian_resp.commands.cluster.arguments import picture_of
+from meridian_resp.protocol.replies import OK
+from tests.cluster.metadata.maps import first_map, node_id, run
+from tests.harness.cluster_runner import ClusterRunner
+from tests.harness.told_cluster import told_cluster
+
+A, B, C = (node_id(number) for number in range(3))
+
+
+def node_a(current: ClusterMap, *dead: NodeId) -> ClusterRunner:
+    runner = ClusterRunner()
+    runner.cluster.own_id = A
+    runner.cluster.views = told_cluster(current, *dead).views
+    runner.cluster.set_map(current)
+    return runner
+
+
+def owner(runner: ClusterRunner, slot: int) -> NodeId:
+    (node,) = [node.node for node in picture_of(runner).nodes if slot in node.slots]
+    return node
+
+
+def test_slots_lists_actual_leaders_and_names_each_as_a_master_first() -> None:
+    runner = node_a(first_map(3))
+    runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: C})
+    reader = hiredis.Reader()
+    reader.feed(runner.run("cluster slots"))
+    ranges = [[holder[2].decode() for holder in entry[2:]] for entry in reader.gets()]
+    assert ranges == [[to_redis_id(n) for n in nodes] for nodes in ((C, A), (B, A, C))]
+    assert runner.run("cluster shards").count(b"replica\r\n") == 4
+
+
+def test_a_chosen_owner_is_shown_at_once_unless_it_is_down() -> None:
+    current = run(first_map(3), c.MoveSlots(SlotSet.of([5]), C))
+    for dead, shown in (((), C), ((C,), B)):
+        runner = node_a(current, *dead)
+        runner.cluster.show_leaders({0: B})
+        assert owner(runner, 5) == shown
+
+
+def test_the_new_owner_claims_a_slot_before_any_node_has_the_new_map() -> None:
+    runner = node_a(first_map(3))
+    runner.cluster.show_leaders({0: B})
+    seen = []
+    runner.cluster.on_request = lambda request: seen.append(owner(runner, 5))
+    assert runner.change(f"cluster setslot 5 node {to_redis_id(A)}") == OK
+    assert seen == [A]
+
+
+def test_the_state_fails_without_majorities() -> None:
+    assert b"cluster_state:ok" in node_a(first_map(3), B).run("cluster info")
+    assert b"cluster_state:fail" in node_a(first_map(3), B, C).run("cluster info")
+
+
+def test_a_node_that_owns_slots_is_not_forgotten() -> None:
+    runner = node_a(first_map(3))
+    assert b"decommission" in runner.change(f"cluster forget {to_redis_id(B)}")
+    assert not runner.cluster.asked

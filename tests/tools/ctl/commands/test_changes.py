@@ -1,0 +1,259 @@
+"""The commands that change a cluster."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.control.requests import (
+    AcceptLoss,
+    AcceptOldCopy,
+    Activate,
+    Answer,
+    CancelMove,
+    CommitPlan,
+    Decommission,
+    Done,
+    Drain,
+    ForceSync,
+    Form,
+    Meet,
+    Replace,
+    Request,
+    RequestRefused,
+    SetSetting,
+    SetWeight,
+    ShowLoss,
+    Unpin,
+)
+from cluster.identity import Endpoint
+from cluster.slots import SlotSet
+from tests.cluster.metadata.maps import first_map, node_id
+from tests.harness.told_cluster import ToldCluster, told_cluster
+from tests.tools.ctl.told_server import ran
+
+
+def test_contact_is_made_with_all_that_are_named(capsys: pytest.CaptureFixture[str]) -> None:
+    """A port that is left out is the server's own."""
+    cluster = ToldCluster()
+    code, lines, _ = ran(cluster, capsys, "join", "10.0.0.2:7400", "db3")
+    assert (code, lines) == (
+        0,
+        ["connecting to 10.0.0.2:7400, db3; see meridian-ctl nodes"],
+    )
+    assert cluster.asked == [Meet((Endpoint("10.0.0.2", 7400), Endpoint("db3", 17400)))]
+
+
+def test_a_cluster_is_formed(capsys: pytest.CaptureFixture[str]) -> None:
+    """The epoch of its first map is told."""
+    cluster = ToldCluster(answer=lambda request: Done("", 1))
+    code, lines, _ = ran(cluster, capsys, "form")
+    assert (code, lines) == (0, ["the cluster is formed (epoch 1)"])
+    assert cluster.asked == [Form()]
+
+
+@pytest.mark.parametrize(
+    ("verb", "asked", "text"),
+    [
+        ("drain", Drain(node_id(1)), "gets no more partitions"),
+        ("decommission", Decommission(node_id(1)), "will be removed when it is empty"),
+        ("activate", Activate(node_id(1)), "gets partitions again"),
+    ],
+)
+def test_the_state_of_a_member_is_changed(
+    verb: str, asked: Request, text: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The node by its id; what it means is said."""
+    cluster = told_cluster(first_map(2))
+    code, lines, _ = ran(cluster, capsys, verb, node_id(1))
+    assert (code, lines[0]) == (0, f"{node_id(1)} {text}")
+    assert cluster.asked == [asked]
+
+
+def test_a_node_that_is_not_known_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    """Exit code 1, and nothing is asked."""
+    cluster = told_cluster(first_map(2))
+    code, _, complaint = ran(cluster, capsys, "drain", "f")
+    assert code == 1
+    assert "or an id that begins with 'f'" in complaint
+    assert cluster.asked == []
+
+
+def test_one_node_takes_the_places_of_another(capsys: pytest.CaptureFixture[str]) -> None:
+    """The one that goes first, the one that takes over second."""
+    cluster = told_cluster(first_map(2))
+    code, lines, _ = ran(cluster, capsys, "replace", node_id(0), node_id(1))
+    assert (code, lines[0]) == (0, f"{node_id(0)} will be replaced by {node_id(1)}")
+    assert cluster.asked == [Replace(node_id(0), node_id(1))]
+
+
+def test_a_weight_is_set(capsys: pytest.CaptureFixture[str]) -> None:
+    """0 gives the choice back to the node."""
+    cluster = told_cluster(first_map(2))
+    code, lines, _ = ran(cluster, capsys, "weight", node_id(1), "0.5")
+    assert (code, lines) == (0, [f"{node_id(1)} has weight 0.5"])
+    ran(cluster, capsys, "weight", node_id(1), "0")
+    assert cluster.asked == [SetWeight(node_id(1), 0.5), SetWeight(node_id(1), 0.0)]
+
+
+def test_a_wrong_weight_is_refused_with_its_bounds(capsys: pytest.CaptureFixture[str]) -> None:
+    """Exit code 1."""
+    code, _, complaint = ran(told_cluster(first_map(2)), capsys, "weight", node_id(1), "2000")
+    assert code == 1
+    assert "from 0.001 to 1000" in complaint
+
+
+def test_tables_are_exchanged_now(capsys: pytest.CaptureFixture[str]) -> None:
+    """One request, one line."""
+    cluster = told_cluster(first_map(2))
+    code, lines, _ = ran(cluster, capsys, "force-sync")
+    assert (code, lines) == (0, ["exchanging tables with all live nodes"])
+    assert cluster.asked == [ForceSync()]
+
+
+def test_the_plan_of_an_epoch_is_committed(capsys: pytest.CaptureFixture[str]) -> None:
+    """The one that was shown."""
+    cluster = told_cluster(first_map(3))
+    cluster.answer = lambda request: Done("", 15)
+    code, lines, _ = ran(cluster, capsys, "commit", "14")
+    assert (code, lines) == (0, ["committed the plan of 14 (epoch 15)"])
+    assert cluster.asked == [CommitPlan(14)]
+
+
+def test_without_an_epoch_it_is_the_plan_of_now(capsys: pytest.CaptureFixture[str]) -> None:
+    """Asked for first; with --wait the moves are followed."""
+    cluster = told_cluster(first_map(3))
+    code, lines, _ = ran(cluster, capsys, "commit", "--wait")
+    assert (code, lines) == (
+        0,
+        ["committed the plan of 1", "[################] no moves in progress"],
+    )
+    assert cluster.asked == [CommitPlan(1)]
+
+
+def test_a_map_that_moved_on_refuses_the_plan(capsys: pytest.CaptureFixture[str]) -> None:
+    """What was shown is not what would happen."""
+    cluster = told_cluster(first_map(3))
+    cluster.answer = lambda request: RequestRefused("the map has moved on to epoch 16")
+    code, lines, complaint = ran(cluster, capsys, "commit", "14", "--wait")
+    assert (code, lines) == (1, [])
+    assert "moved on to epoch 16" in complaint
+
+
+def test_a_move_is_given_up(capsys: pytest.CaptureFixture[str]) -> None:
+    """By the number of the partition."""
+    cluster = told_cluster(first_map(2))
+    code, lines, _ = ran(cluster, capsys, "abort", "7")
+    assert (code, lines) == (0, ["partition 7 is not moved"])
+    assert cluster.asked == [CancelMove(7)]
+
+
+LOST = node_id(1)
+
+
+def cluster() -> ToldCluster:
+    """A cluster that shows and accepts a loss."""
+    told = told_cluster(first_map(2))
+
+    def answer(request: Request) -> Answer:
+        return Done("10 keys are lost", 7) if isinstance(request, ShowLoss) else Done("done", 8)
+
+    told.answer = answer
+    return told
+
+
+class Terminal(io.StringIO):
+    """A terminal at which the operator types something."""
+
+    def isatty(self) -> bool:
+        """Whether there is someone to ask."""
+        return True
+
+
+def test_nothing_is_accepted_before_it_was_shown(capsys: pytest.CaptureFixture[str]) -> None:
+    """The epoch of what was shown goes along, so that nothing else is lost."""
+    told = cluster()
+    code, lines, _ = ran(told, capsys, "recover", "--yes", "--accept-loss", LOST)
+    assert (code, lines) == (0, ["10 keys are lost", "done (epoch 8)"])
+    assert told.asked == [ShowLoss((LOST,)), AcceptLoss((LOST,), 7)]
+
+
+def test_an_older_copy_is_accepted_for_one_node(capsys: pytest.CaptureFixture[str]) -> None:
+    told = cluster()
+    code, lines, _ = ran(told, capsys, "recover", "--yes", "--accept-old-copy", LOST)
+    assert (code, lines[-1]) == (0, "done (epoch 8)")
+    assert told.asked == [AcceptOldCopy(LOST)]
+    code, _, complaint = ran(told, capsys, "recover", "--accept-old-copy", LOST)
+    assert code == 1 and "Repeat the command with --yes" in complaint
+
+
+def test_without_a_terminal_the_loss_is_only_shown(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "stdin", io.StringIO("yes\n"))
+    told = cluster()
+    code, lines, complaint = ran(told, capsys, "recover", "--accept-loss", LOST)
+    assert (code, lines) == (1, ["10 keys are lost"])
+    assert "Repeat the command with --yes" in complaint
+    assert told.asked == [ShowLoss((LOST,))]
+
+
+@pytest.mark.parametrize(("typed", "code"), [("yes\n", 0), ("y\n", 1), ("\n", 1)])
+def test_the_operator_is_asked(
+    typed: str, code: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "stdin", Terminal(typed))
+    told = cluster()
+    assert ran(told, capsys, "recover", "--accept-loss", LOST)[0] == code
+    assert (AcceptLoss((LOST,), 7) in told.asked) == (code == 0)
+
+
+def test_nothing_is_accepted_twice(capsys: pytest.CaptureFixture[str]) -> None:
+    """A command that is repeated after it was carried out says so, and ends."""
+    told = cluster()
+    told.answer = lambda request: Done("these nodes have been given up already")
+    code, lines, _ = ran(told, capsys, "recover", "--accept-loss", LOST)
+    assert (code, lines) == (0, ["these nodes have been given up already"])
+    assert told.asked == [ShowLoss((LOST,))]
+
+
+def test_settings_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
+    """Those that were set; nothing at first."""
+    cluster = told_cluster(first_map(1))
+    assert ran(cluster, capsys, "settings", "get")[1] == ["no settings were changed"]
+    assert cluster.current is not None
+    cluster.current = replace(cluster.current, settings={"auto-rebalance": "no"})
+    _, lines, _ = ran(cluster, capsys, "settings", "get")
+    assert [line.split() for line in lines] == [["SETTING", "VALUE"], ["auto-rebalance", "no"]]
+    _, lines, _ = ran(cluster, capsys, "settings", "get", "--json")
+    assert json.loads(lines[0]) == {"settings": {"auto-rebalance": "no"}}
+
+
+@pytest.mark.parametrize(
+    ("words", "asked", "text"),
+    [
+        (
+            "set auto-rebalance no",
+            SetSetting("auto-rebalance", "no"),
+            "auto-rebalance = no",
+        ),
+        (
+            "unset auto-rebalance",
+            SetSetting("auto-rebalance", ""),
+            "auto-rebalance has its default value again",
+        ),
+        ("unpin 0-9 12", Unpin(SlotSet.of([*range(10), 12])), "the planner may move slots 0-9 12"),
+    ],
+)
+def test_each_verb_is_a_request(
+    words: str, asked: Request, text: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Answered when all nodes will see it."""
+    cluster = told_cluster(first_map(1))
+    code, lines, _ = ran(cluster, capsys, "settings", *words.split())
+    assert (code, lines) == (0, [text])
+    assert cluster.asked == [asked]

@@ -1,0 +1,360 @@
+"""The commands of `meridian-ctl` that change a cluster: its members, plans and settings."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from tools.ctl.cluster import (
+    Cluster,
+    Document,
+    Outcome,
+    Plan,
+    cluster_of,
+)
+from tools.ctl.commands import add_command, add_group
+from tools.ctl.output import Failure, Line
+from tools.ctl.progress import (
+    Pace,
+    drain_line,
+    moves_lines,
+    wait_drained,
+    wait_settled,
+    watch_moves,
+)
+from tools.ctl.tables import labels, plural, table
+
+if TYPE_CHECKING:
+    from tools.ctl.commands import Commands
+
+NODE_HELP = "node name, or the first characters of its id"
+MOVES_SHOWN_MAX = 20
+LOAD_HEADINGS = ("NODE", "LEADS", "WOULD LEAD", "HOLDS", "WOULD HOLD")
+#: Attempts to commit the current plan while the map keeps changing.
+COMMIT_ATTEMPTS = 10
+
+
+def add(commands: Commands) -> None:
+    _add_members(commands)
+    _add_plans(commands)
+    _add_recover(commands)
+    _add_settings(commands)
+
+
+def _add_waiting(command: argparse.ArgumentParser) -> None:
+    command.add_argument("--wait", action="store_true", help="show the moves until they finish")
+
+
+def _change(
+    options: argparse.Namespace, *words: str, done: str, waits: bool = False
+) -> Iterator[Line]:
+    """Requests a change and shows its outcome; with `waits`, also the resulting moves."""
+    with cluster_of(options) as cluster:
+        yield _outcome_line(cluster.document(*words), done)
+        if waits:
+            yield from wait_settled(cluster, Pace())
+
+
+def _outcome_line(document: Document, done: str) -> Line:
+    """Returns the outcome of a change. `done` is the text if the server returns none."""
+    outcome = document.shaped(Outcome)
+    text = outcome.text or done
+    if outcome.epoch:
+        text += f" (epoch {outcome.epoch})"
+    return Line(text, {**document.data, "text": outcome.text or done})
+
+
+# Members.
+
+
+def _add_members(commands: Commands) -> None:
+    command = add_command(
+        commands, "join", run_join, "connect this node to others, to join their cluster"
+    )
+    command.add_argument(
+        "nodes",
+        nargs="+",
+        metavar="HOST[:PORT]",
+        help="gossip addresses; one reachable node of the cluster is enough",
+    )
+    add_command(
+        commands, "form", run_form, "form a cluster of the connected nodes, or of this one alone"
+    )
+    drain = add_command(commands, "drain", run_drain, "move partitions away from a node")
+    decommission = add_command(
+        commands, "decommission", run_decommission, "drain a node and remove it when it is empty"
+    )
+    activate = add_command(commands, "activate", run_activate, "undo drain or decommission")
+    for command in (drain, decommission, activate):
+        command.add_argument("node", help=NODE_HELP)
+        _add_waiting(command)
+    command = add_command(
+        commands,
+        "replace",
+        run_replace,
+        "move everything of a node to another one, then remove it",
+    )
+    command.add_argument("old", help=f"the node to remove: {NODE_HELP}")
+    command.add_argument("new", help="the node that takes over; it must be a member already")
+    _add_waiting(command)
+    command = add_command(
+        commands, "weight", run_weight, "set the share of the data that a node takes"
+    )
+    command.add_argument("node", help=NODE_HELP)
+    command.add_argument(
+        "weight", help="0.001 to 1000; 1 is usual, 0 returns to its capacity-weight"
+    )
+    _add_waiting(command)
+    add_command(
+        commands, "force-sync", run_force_sync, "exchange membership tables with all nodes now"
+    )
+
+
+def run_join(options: argparse.Namespace) -> Iterator[Line]:
+    """Connects to the nodes. Nodes of one cluster then find each other automatically."""
+    done = f"connecting to {', '.join(options.nodes)}; see meridian-ctl nodes"
+    yield from _change(options, "JOIN", *options.nodes, done=done)
+
+
+def run_form(options: argparse.Namespace) -> Iterator[Line]:
+    """Forms the cluster now. Two or more connected nodes do so automatically."""
+    yield from _change(options, "FORM", done="the cluster is formed")
+
+
+def run_drain(options: argparse.Namespace) -> Iterator[Line]:
+    yield from _empty_node(options, "DRAIN", options.node, done="gets no more partitions")
+
+
+def run_decommission(options: argparse.Namespace) -> Iterator[Line]:
+    yield from _empty_node(
+        options, "DECOMMISSION", options.node, done="will be removed when it is empty"
+    )
+
+
+def run_replace(options: argparse.Namespace) -> Iterator[Line]:
+    old, new = options.old, options.new
+    yield from _empty_node(options, "REPLACE", old, new, done=f"will be replaced by {new}")
+
+
+def _empty_node(
+    options: argparse.Namespace, verb: str, name: str, *more: str, done: str
+) -> Iterator[Line]:
+    """Requests a change that empties a node, and shows whether it can be switched off."""
+    with cluster_of(options) as cluster:
+        document = cluster.document(verb, name, *more)
+        yield _outcome_line(document, f"{name} {done}")
+        node = document.shaped(Outcome).node
+        if options.wait:
+            yield from wait_drained(cluster, node, Pace())
+        else:
+            yield drain_line(cluster, node)
+
+
+def run_activate(options: argparse.Namespace) -> Iterator[Line]:
+    """Ends drain or decommission."""
+    done = f"{options.node} gets partitions again"
+    yield from _change(options, "ACTIVATE", options.node, done=done, waits=options.wait)
+
+
+def run_weight(options: argparse.Namespace) -> Iterator[Line]:
+    """Sets the weight. The next plan takes it into account."""
+    node, weight = options.node, options.weight
+    done = f"{node} has {f'weight {weight}' if weight.strip('0.') else 'its own weight again'}"
+    yield from _change(options, "WEIGHT", node, weight, done=done, waits=options.wait)
+
+
+def run_force_sync(options: argparse.Namespace) -> Iterator[Line]:
+    yield from _change(options, "FORCE-SYNC", done="exchanging tables with all live nodes")
+
+
+# Plans.
+
+
+def _add_plans(commands: Commands) -> None:
+    command = add_command(
+        commands, "plan", run_plan, "show which partitions would move, and where to"
+    )
+    command.add_argument("--all", action="store_true", help="show all changes")
+    command.add_argument(
+        "--watch", action="store_true", help="follow the current moves until interrupted"
+    )
+    command = add_command(commands, "commit", run_commit, "carry out the plan")
+    command.add_argument(
+        "epoch",
+        type=int,
+        nargs="?",
+        help="epoch of the plan; the command fails if the map has changed since then. Without"
+        " an epoch, the current plan is carried out",
+    )
+    _add_waiting(command)
+    command = add_command(commands, "abort", run_abort, "cancel the move of a partition")
+    command.add_argument("partition", type=int, help="its number, from map --moves")
+
+
+def run_plan(options: argparse.Namespace) -> Iterator[Line]:
+    with cluster_of(options) as cluster:
+        if options.watch:
+            yield from watch_moves(cluster, Pace(), is_endless=True)
+            return
+        document = cluster.document("PLAN")
+    plan = document.shaped(Plan)
+    yield Line(
+        "\n".join(_plan_lines(plan, None if options.all else MOVES_SHOWN_MAX)), document.data
+    )
+
+
+def _plan_lines(plan: Plan, moves_max: int | None) -> Iterator[str]:
+    yield from plan.notes
+    names = labels(plan.names)
+    if plan.is_empty:
+        yield f"nothing to do at epoch {plan.epoch}" + (
+            ", besides these committed moves" if plan.moves.items else ""
+        )
+        yield from moves_lines(plan.moves, names, moves_max)
+        return
+    yield f"plan for epoch {plan.epoch}"
+    rows = [
+        [
+            names[it.node],
+            *map(str, (it.leads_before, it.leads_after, it.holds_before, it.holds_after)),
+        ]
+        for it in plan.loads
+    ]
+    yield table(LOAD_HEADINGS, rows)
+    if plan.splits:
+        yield f"{plural(len(plan.splits), 'partition')} to split, which copies nothing"
+    yield from moves_lines(plan.moves, names, moves_max)
+    yield f"carry it out with: meridian-ctl commit {plan.epoch}"
+
+
+def run_commit(options: argparse.Namespace) -> Iterator[Line]:
+    with cluster_of(options) as cluster:
+        yield _commit(cluster, options.epoch)
+        if options.wait:
+            yield from watch_moves(cluster, Pace())
+        elif (moves := cluster.status().moves).items:
+            yield Line(next(moves_lines(moves, {}, 0)), {"moving": len(moves.items)})
+
+
+def _commit(cluster: Cluster, epoch: int | None) -> Line:
+    if epoch is not None:
+        return _outcome_line(cluster.document("COMMIT", epoch), f"committed the plan of {epoch}")
+    for _ in range(COMMIT_ATTEMPTS - 1):
+        try:
+            return _commit(cluster, cluster.map().epoch)
+        except Failure as failure:
+            if "the map has moved on" not in str(failure):
+                raise
+    return _commit(cluster, cluster.map().epoch)
+
+
+def run_abort(options: argparse.Namespace) -> Iterator[Line]:
+    number = options.partition
+    done = f"partition {number} is not moved"
+    yield from _change(options, "ABORT", str(number), done=done)
+
+
+# Lost data.
+
+
+def _add_recover(commands: Commands) -> None:
+    command = add_command(
+        commands,
+        "recover",
+        run_recover,
+        "continue without nodes whose data is lost, or with an older copy of it",
+    )
+    lost = command.add_mutually_exclusive_group(required=True)
+    lost.add_argument(
+        "--accept-loss",
+        nargs="+",
+        metavar="NODE",
+        help="ids of the lost nodes, or their first characters",
+    )
+    lost.add_argument(
+        "--accept-old-copy",
+        metavar="NODE",
+        help="a node that will start from an older copy of its data directory; writes after the "
+        "copy was made are lost",
+    )
+    command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    _add_waiting(command)
+
+
+def run_recover(options: argparse.Namespace) -> Iterator[Line]:
+    """Shows the loss, asks for confirmation and accepts it."""
+    nodes, node = options.accept_loss, options.accept_old_copy
+    with cluster_of(options) as cluster:
+        if node is not None:
+            yield Line(f"All writes of {node} after the copy was made are lost.", {})
+            if not options.yes:
+                _confirm()
+            yield _outcome_line(cluster.document("ACCEPT-OLD-COPY", node), "start the node now")
+            return
+        loss = cluster.document("LOSS", *nodes)
+        epoch = loss.shaped(Outcome).epoch
+        yield Line(loss.shaped(Outcome).text, loss.data)
+        if not epoch:
+            return  # there is no loss to accept
+        if not options.yes:
+            _confirm()
+        yield _outcome_line(cluster.document("ACCEPT-LOSS", epoch, *nodes), "the loss is accepted")
+        if options.wait:
+            yield from wait_settled(cluster, Pace())
+
+
+def _confirm() -> None:
+    """Asks the operator for confirmation.
+
+    Raises:
+        Failure: the answer is not yes, or stdin is not a terminal.
+    """
+    if not sys.stdin.isatty():
+        raise Failure("nothing was changed. Repeat the command with --yes to accept this loss")
+    sys.stdout.flush()
+    if input("Type yes to accept this loss: ").strip().lower() != "yes":
+        raise Failure("nothing was changed")
+
+
+# Settings.
+
+
+def _add_settings(commands: Commands) -> None:
+    verbs = add_group(commands, "settings", "settings of the whole cluster")
+    add_command(verbs, "get", run_get, "show the settings that were changed")
+    put = add_command(verbs, "set", run_set, "change a setting on all nodes")
+    put.add_argument("name", help="auto-rebalance: yes or no")
+    put.add_argument("value")
+    unset = add_command(verbs, "unset", run_unset, "return a setting to its default")
+    unset.add_argument("name")
+    unpin = add_command(
+        verbs, "unpin", run_unpin, "let the planner move slots that were placed by hand"
+    )
+    unpin.add_argument("slots", nargs="+", metavar="SLOTS", help="slots and ranges: 0-99 200")
+
+
+def run_get(options: argparse.Namespace) -> Iterator[Line]:
+    with cluster_of(options) as cluster:
+        status = cluster.status()
+    rows = [[name, value] for name, value in sorted(status.settings.items())]
+    text = table(("SETTING", "VALUE"), rows) if rows else "no settings were changed"
+    yield Line(text, {"settings": status.settings})
+
+
+def run_set(options: argparse.Namespace) -> Iterator[Line]:
+    name, value = options.name, options.value
+    yield from _change(options, "SETTING", name, value, done=f"{name} = {value}")
+
+
+def run_unset(options: argparse.Namespace) -> Iterator[Line]:
+    name = options.name
+    yield from _change(options, "SETTING", name, "", done=f"{name} has its default value again")
+
+
+def run_unpin(options: argparse.Namespace) -> Iterator[Line]:
+    slots = options.slots
+    yield from _change(
+        options, "UNPIN", *slots, done=f"the planner may move slots {' '.join(slots)}"
+    )
