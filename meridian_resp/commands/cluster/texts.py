@@ -93,7 +93,8 @@ def shards_reply(picture: ClusterPicture) -> Reply:
         Map([
             (text("slots"), array([integer(bound) for bound in bounds])),
             (text("nodes"), Array([
-                _shard_node(nodes[node], is_master=node == voters[0]) for node in voters
+                _shard_node(nodes[node], is_master=node == voters[0] and not nodes[node].master)
+                for node in voters
             ])),
         ])
         for voters, bounds in sorted(shards.items())

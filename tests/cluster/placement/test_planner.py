@@ -6,13 +6,14 @@ from fractions import Fraction
 from random import Random
 
 import pytest
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from cluster.identity import NodeId
 from cluster.placement.domains import Domains
 from cluster.placement.planner import place_replicas
 from cluster.ring import RingNode
+from tests.harness.effort import effort
 
 PARTITIONS = tuple(range(128))
 WEIGHTS = (0.5, 1.0, 2.0)
@@ -69,6 +70,7 @@ def check(plan: Plan, nodes: list[RingNode], partitions: tuple[int, ...] = PARTI
         assert abs(leads[node] - lead) <= max(1, lead / 10), (node, leads[node], lead)
 
 
+@settings(max_examples=effort(10, 100))
 @given(clusters)
 @example([node_at(i, i % 3, i) for i in range(5)])
 def test_a_fresh_plan_keeps_every_promise(nodes: list[RingNode]) -> None:
@@ -76,6 +78,7 @@ def test_a_fresh_plan_keeps_every_promise(nodes: list[RingNode]) -> None:
     check(planned(nodes), nodes)
 
 
+@settings(max_examples=effort(10, 100))
 @given(clusters, st.integers(0, 2**32))
 def test_a_changed_cluster_keeps_every_promise(nodes: list[RingNode], seed: int) -> None:
     """From any plan, after nodes came, went and changed weight, the promises hold again."""
@@ -88,6 +91,7 @@ def test_a_changed_cluster_keeps_every_promise(nodes: list[RingNode], seed: int)
     assert again == planned(changed, plan)
 
 
+@settings(max_examples=effort(10, 100))
 @given(clusters)
 def test_nothing_changes_without_a_reason(nodes: list[RingNode]) -> None:
     """Planning again from a plan moves nothing, and the order of the input does not matter."""
@@ -96,6 +100,7 @@ def test_nothing_changes_without_a_reason(nodes: list[RingNode]) -> None:
     assert plan == planned(nodes[::-1], partitions=PARTITIONS[::-1])
 
 
+@settings(max_examples=effort(10, 100))
 @given(st.integers(3, 20))
 def test_a_new_node_takes_its_share_and_no_more(count: int) -> None:
     """Adding one node to n copies about 1/(n+1) of all replicas, all of them to the new node."""
@@ -109,6 +114,7 @@ def test_a_new_node_takes_its_share_and_no_more(count: int) -> None:
     assert {nodes[-1].node} == set(changes)
 
 
+@settings(max_examples=effort(10, 100))
 @given(st.integers(4, 16))
 def test_a_lost_node_costs_only_its_replicas(count: int) -> None:
     """Taking a node out copies what it held, and hardly more."""
@@ -119,6 +125,7 @@ def test_a_lost_node_costs_only_its_replicas(count: int) -> None:
     assert held <= len(copies(before, after)) <= held + 1 + held // 10
 
 
+@settings(max_examples=effort(10, 100))
 @given(st.dictionaries(st.sampled_from(PARTITIONS), st.integers(0, 4), max_size=6))
 def test_pinned_partitions_stay_where_they_were_put(pins: dict[int, int]) -> None:
     """A leader chosen by hand leads, in the first plan as later; a missing one is ignored."""

@@ -16,6 +16,7 @@ from cluster.metadata.views import SlotView
 from cluster.placement.planning import live_members, make_cluster_plan, moves_to_start, replacement
 from cluster.slots import ALL_SLOTS
 from tests.cluster.metadata.maps import finish_moves, first_map, grown_map, member, node_id, run
+from tests.harness.effort import effort
 
 A, B, C, D, E, F = (node_id(number) for number in range(6))
 JOINED = run(first_map(3), c.AddMember(member(3)))
@@ -37,7 +38,7 @@ def settle(current: ClusterMap) -> ClusterMap:
     raise AssertionError("the plans do not converge")
 
 
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=effort(15, 500), deadline=None)
 @given(st.integers(0, 2**32))
 def test_plans_converge_from_any_map(seed: int) -> None:
     before = grown_map(Random(seed))

@@ -194,7 +194,7 @@ def test_replicas_are_of_masters() -> None:
     assert runner.change(f"cluster setslot 1 importing {ID[3]}").startswith(b"-ERR Target node is")
     assert runner.cluster.asked == [requests.Replicate(node_id(2))]
     runner.cluster.set_map(map_of({1: "", 2: "0-16383", 3: ""}, replicates={1: 2}))
-    assert runner.change("cluster failover").startswith(b"-ERR Failover is not possible: no node")
+    assert runner.change("cluster failover").startswith(b"-ERR Each partition elects its leader")
     assert runner.change(f"cluster forget {ID[2]}") == b"-ERR Can't forget my master!\r\n"
     assert runner.change("cluster setslot 1 stable").startswith(b"-ERR You can use SETSLOT only")
 

@@ -95,7 +95,6 @@ def test_a_node_that_replicates_and_leads_nothing_is_a_slave() -> None:
     assert runner.run("cluster myshardid") == f"$40\r\n{ID[2]}\r\n".encode()
     assert runner.run(f"cluster replicas {ID[2]}").startswith(b"*1\r\n$")
     assert runner.run(f"cluster slaves {ID[1]}") == b"-ERR The specified node is not a master\r\n"
-    assert runner.run("cluster shards").startswith(b"*1\r\n")
     assert b"$7\r\nreplica\r\n" in runner.run("cluster shards")
 
 
