@@ -8,7 +8,8 @@ BIN := $(VENV)/bin
 # the packages of the server, all other targets those of development too.
 SERVER_STAMP := $(VENV)/.installed-server
 STAMP := $(VENV)/.installed
-PYTEST_ARGS ?= -n 2 --dist worksteal
+# More workers than two cores can run, because the tests of real processes mostly wait.
+PYTEST_ARGS ?= -n 4 --dist worksteal
 # Options for `make run` and others, for example ARGS="--port 6379".
 ARGS ?=
 # Number of histories for `make simulate`.
@@ -16,6 +17,9 @@ SEEDS ?= 100
 MESSAGES ?= 10000
 # Duration of `make fuzz`.
 SECONDS ?= 60
+
+# Many container images set this. Every process that the tests start would compile all sources.
+unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help install run check test test-long test-quick system-packages lint format docs bench clean simulate simulate-hostile simulate-swim

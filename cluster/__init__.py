@@ -1,13 +1,7 @@
-"""The cluster: which nodes there are, which are well, and who owns what.
+"""The cluster: membership, the cluster map, and replication. It does not depend on Redis.
 
-Everything below this package is either a core (pure: `cluster/machine.py` gives its shape) or a
-shell that carries values between a core and the world. The package knows nodes, slots and that
-there are keys; it knows neither RESP nor what is in a key.
-
-Where to begin: `map.values` is what all nodes agree on, `control.plane` puts the cores of a node
-together to one machine, `node` is its shell, and `assembly` makes the node of a running server.
-What is needed of the server above are two protocols, `control.data_port` and
-`control.data_handler`; what it sees of a node is a protocol of its own.
+Start with `metadata.values` (the cluster map), `control.plane` (the protocols of one node, without
+I/O), `node` (their I/O) and `replication` (the logs of the partitions).
 """
 
 from __future__ import annotations

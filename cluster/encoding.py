@@ -1,10 +1,8 @@
-"""Structs as bytes, for messages between nodes, the cluster map and the journal.
+"""Encodes the structs of messages, the cluster map and the journal.
 
-A struct is a msgpack array of its fields. Ids are 16 bytes, as keys of a mapping their text. What
-is read is checked against the types of the fields: a value that does not fit, or a field that this
-version does not know, raises `EncodingError`.
-
-Rejected: pickle (it runs what it reads), and names instead of positions (four times the size).
+A struct is a msgpack array of its fields, a quarter of the size of a map with names. Ids are 16
+bytes, or text where they are keys of a mapping. The decoder checks types and bounds, and rejects
+unknown fields.
 """
 
 from __future__ import annotations
@@ -16,7 +14,7 @@ import msgspec
 from cluster.errors import ClusterError
 from cluster.identity import ClusterId, NodeId, id_from_bytes, id_to_bytes, parse_id
 
-#: Counters, terms and indexes end here, so that sums stay within 64 bits.
+#: The limit for counters, terms and indexes, so that sums fit into 64 bits.
 NUMBER_MAX = 1 << 62
 Number = Annotated[int, msgspec.Meta(ge=0, le=NUMBER_MAX)]
 
@@ -24,11 +22,11 @@ _T = TypeVar("_T")
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Base of all structs that nodes must understand in the same way, or not at all."""
+    """Base of the structs that are stored or sent. Unknown fields are an error."""
 
 
 class EncodingError(ClusterError):
-    """These bytes are not what they should be; `reason` names the first value that is wrong."""
+    """The bytes are invalid. `reason` names the first wrong value."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -39,16 +37,11 @@ class EncodingError(ClusterError):
 
 
 def encode(value: object) -> bytes:
-    """Return the bytes of a struct, or of a list or number."""
     return _encoder.encode(value)
 
 
 def decode(data: bytes | memoryview, kind: type[_T]) -> _T:
-    """Return the value of this type in `data`.
-
-    Raises:
-        EncodingError: there is none.
-    """
+    """Decodes a value of this type, or raises `EncodingError`."""
     try:
         value: _T = _decoder(kind).decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as failure:
@@ -57,17 +50,13 @@ def decode(data: bytes | memoryview, kind: type[_T]) -> _T:
 
 
 def encode_custom(value: object) -> bytes:
-    """Encode what msgspec does not know: ids."""
+    """The msgspec hook for ids."""
     assert isinstance(value, (NodeId, ClusterId)), value
     return id_to_bytes(value)
 
 
 def decode_custom(kind: type, value: object) -> object:
-    """Decode an id.
-
-    Raises:
-        ValueError: it is none.
-    """
+    """The msgspec hook for ids. Raises `ValueError` for other bytes."""
     if isinstance(value, bytes):
         return kind(id_from_bytes(value))
     if isinstance(value, str):

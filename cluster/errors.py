@@ -1,20 +1,13 @@
-"""What can go wrong in the cluster, as situations.
+"""The errors of the cluster package.
 
-ClusterError
-├─ OptionError              an option has a value outside its bounds
-├─ ClusterStopped           this process must not go on as a node of its cluster
-├─ LogCompactedError        a log was asked for entries that a snapshot has replaced
-└─ MembershipChangeError    a change of members that makes no sense from where the group is
-
-`assert` is for our own mistakes. What another node sends is never an exception: a message that
-does not fit is dropped or answered, as the protocol says.
+An invalid message from another node raises none of them: it is dropped or answered.
 """
 
 from __future__ import annotations
 
 
 class ClusterError(Exception):
-    """Base of every error that the cluster raises on purpose."""
+    """Base class of this package's errors."""
 
 
 class OptionError(ClusterError):
@@ -31,11 +24,7 @@ class OptionError(ClusterError):
 
 
 class ClusterStopped(ClusterError):
-    """This process must not go on as a node of its cluster; it ends.
-
-    Args:
-        reason: text for people.
-    """
+    """The node must stop. `reason` is a message for the operator."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -46,12 +35,7 @@ class ClusterStopped(ClusterError):
 
 
 class LogCompactedError(ClusterError):
-    """Entries were asked for that a snapshot has replaced.
-
-    Args:
-        index: the first entry asked for.
-        first_index: the first entry that is still there.
-    """
+    """The entry at `index` was requested, but the log begins at `first_index`."""
 
     def __init__(self, index: int, first_index: int) -> None:
         super().__init__(index, first_index)
@@ -63,11 +47,7 @@ class LogCompactedError(ClusterError):
 
 
 class MembershipChangeError(ClusterError):
-    """A change of members makes no sense from the configuration it was asked of.
-
-    Args:
-        reason: text for people.
-    """
+    """A membership change is invalid for the current configuration."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)

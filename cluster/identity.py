@@ -1,13 +1,8 @@
-"""Who a node is: its id, where it can be reached, and which of its lives is meant.
+"""Ids, endpoints and generations of nodes.
 
-A node id is a random UUID that is made once and kept in the data directory; 128 bits, written in
-the usual 36 characters and sent as 16 bytes. A `Generation` counts its starts. It is
-made durable before it is used, so what was said about an earlier life never holds for this one.
-Its nonce is drawn anew at each start: a cloned directory counts the same generations, and only
-the nonce tells the two processes apart. Within one life the incarnation counts refutations.
-
-`Precedence` orders everything that is claimed about a node: a later life beats an earlier one,
-and within a life a higher incarnation beats a lower one. Clocks play no part.
+A node id is a random UUID, stored in the data directory. A `Generation` counts the node's starts,
+and has a random nonce that distinguishes copies of one directory. Within a generation, the
+incarnation counts refutations. `Precedence` orders claims by these two numbers, without clocks.
 """
 
 from __future__ import annotations
@@ -22,7 +17,7 @@ import msgspec
 
 
 class NodeId(str):
-    """The id of a node: a UUID in its 36 characters, 16 bytes in messages."""
+    """A UUID: 36 characters as text, 16 bytes in messages."""
 
     __slots__ = ()
 
@@ -34,12 +29,12 @@ class ClusterId(str):
 
 
 ID_BYTES = 16
-#: A number that its owner counts up. One at the bound would leave no next one.
+#: A counter that can still be incremented.
 COUNTER_MAX = 1 << 48
 Counter = Annotated[int, msgspec.Meta(ge=0, lt=COUNTER_MAX)]
 Nonce = Annotated[int, msgspec.Meta(ge=0)]
 _ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
-#: Ids whose two forms are remembered: a map names the same few a thousand times.
+#: Size of the conversion caches. A cluster map contains the same few ids many times.
 _IDS_CACHED = 4096
 _HOSTS_CACHED = 4096
 _VERSION_4 = 0x4000 << 64
@@ -49,17 +44,13 @@ _VARIANT_MASK = 0xC000 << 48
 
 
 def new_id(rng: Random) -> str:
-    """Return a random UUID (version 4) in its 36 characters; callers wrap it in its type."""
+    """Returns a random UUID (version 4) as text."""
     number = rng.getrandbits(128) & ~_VERSION_MASK & ~_VARIANT_MASK
     return id_from_bytes((number | _VERSION_4 | _VARIANT).to_bytes(ID_BYTES, "big"))
 
 
 def parse_id(text: str) -> str:
-    """Return an id in its one spelling, lower case.
-
-    Raises:
-        ValueError: this is not a UUID in its 36 characters.
-    """
+    """Returns a UUID in lower case. Raises `ValueError` for other text."""
     lowered = text.lower()
     if not _ID.fullmatch(lowered):
         raise ValueError(f"not a UUID: {text!r}")
@@ -68,17 +59,12 @@ def parse_id(text: str) -> str:
 
 @lru_cache(_IDS_CACHED)
 def id_to_bytes(text: str) -> bytes:
-    """Return the 16 bytes of an id."""
     return bytes.fromhex(text.replace("-", ""))
 
 
 @lru_cache(_IDS_CACHED)
 def id_from_bytes(packed: bytes) -> str:
-    """Return the 36 characters of 16 bytes.
-
-    Raises:
-        ValueError: there are not 16.
-    """
+    """Raises `ValueError` unless there are 16 bytes."""
     if len(packed) != ID_BYTES:
         raise ValueError(f"an id of {len(packed)} bytes")
     digits = packed.hex()
@@ -86,14 +72,14 @@ def id_from_bytes(packed: bytes) -> str:
 
 
 class Endpoint(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """Where a node listens: a numeric address or a name, and a port of 1 to 65535."""
+    """An IP address or host name, and a port."""
 
     host: Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only processes on the same machine reach it."""
+        """Whether only processes on the same machine can reach it."""
         return is_loopback(self.host)
 
     def __str__(self) -> str:
@@ -101,13 +87,13 @@ class Endpoint(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether a numeric address stands for all addresses of the machine."""
+    """Returns whether an IP address means all addresses of the machine."""
     return host in ("0.0.0.0", "::")
 
 
 @lru_cache(_HOSTS_CACHED)
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach an address or a host name."""
+    """Returns whether only this machine can reach an address or host name."""
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -115,10 +101,10 @@ def is_loopback(host: str) -> bool:
 
 
 def parse_endpoint(text: str, default_port: int) -> Endpoint:
-    """Return the endpoint written as `host`, `host:port`, `[v6]` or `[v6]:port`.
+    """Parses `host`, `host:port`, `[v6]` or `[v6]:port`.
 
     Raises:
-        ValueError: the port is not a number of 1 to 65535, or there is no host.
+        ValueError: the host is missing or the port is invalid.
     """
     if text.startswith("["):
         host, closed, rest = text[1:].partition("]")
@@ -143,26 +129,25 @@ def parse_endpoint(text: str, default_port: int) -> Endpoint:
 
 
 class Generation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One life of a data directory: how many starts it has seen, and a number drawn at this one.
+    """One start of a node: its number, from 1, and a random nonce of 64 bits.
 
-    The generation is at least 1 and durable before the node says anything; the nonce has 64 bits.
+    It must be durable before the node sends any message.
     """
 
     number: Counter
     nonce: Nonce
 
     def next(self, rng: Random) -> Generation:
-        """Return the boot that a restart of this directory makes durable."""
+        """Returns the generation for the next start."""
         return Generation(self.number + 1, rng.getrandbits(64))
 
 
 def first_generation(rng: Random) -> Generation:
-    """Return the boot of a directory that was never started."""
     return Generation(1, rng.getrandbits(64))
 
 
 class Precedence(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """The age of a claim about a node; the greater one holds."""
+    """Orders the claims about a node. The greater one wins."""
 
     generation: Counter
     incarnation: Counter

@@ -1,12 +1,8 @@
-"""Who this node is, on disk: the file `cluster/node` of the data directory.
+"""The file `cluster/node` in the data directory, with the node's id and generation.
 
-Its id is drawn once. Each start draws the next boot and makes it durable before anybody hears of
-it, so nothing that was said about an earlier life holds for this one. The nonce in it is new at
-each start: of a directory that was cloned both copies go on with the same generation, and the
-other nodes tell the two processes apart by their nonces.
-
-The file is text, so that an operator can read it, with a version and a checksum; it is replaced by
-renaming. Bytes: docs/formats/cluster-journal.md.
+Each start makes the next generation durable before it sends a message, so claims about an earlier
+process never apply to this one. The file is text with a version and a checksum, and is replaced by
+renaming. See docs/formats/cluster-journal.md.
 """
 
 from __future__ import annotations
@@ -37,14 +33,13 @@ _FORMAT_LINE = re.compile(rb"meridian-node ([0-9]{1,9})\n")
 
 @frozen
 class Identity:
-    """Which node this is, and which of its lives."""
+    """A node id and its current generation."""
 
     node: NodeId
     generation: Generation
 
 
 def encode_identity(identity: Identity) -> bytes:
-    """Return the bytes of the file."""
     generation = identity.generation
     text = (
         f"meridian-node {FORMAT}\nid {identity.node}\n"
@@ -54,11 +49,11 @@ def encode_identity(identity: Identity) -> bytes:
 
 
 def decode_identity(data: bytes) -> Identity:
-    """Return what the file says.
+    """Parses the file.
 
     Raises:
         CorruptionError: the file is damaged.
-        FormatVersionError: written by a newer version.
+        FormatVersionError: it was written by a newer version.
     """
     text, separator, crc = data.rpartition(b"crc32c ")
     if not separator or crc != b"%08x\n" % checksum(text):
@@ -74,31 +69,29 @@ def decode_identity(data: bytes) -> Identity:
 
 
 def read_identity(files: FileSystem) -> Identity | None:
-    """Return who the directory was in its last life; None in a new one.
+    """Returns the identity of the last start; None in a new directory.
 
     Raises:
-        CorruptionError: the file is damaged.
-        FormatVersionError: written by a newer version.
-        OSError: the disk refuses.
+        CorruptionError, FormatVersionError, OSError: the file cannot be read.
     """
     return decode_identity(files.read(FILE_NAME)) if files.exists(FILE_NAME) else None
 
 
 def new_identity(rng: Random) -> Identity:
-    """Return somebody who never was before; `write_identity` makes it count."""
+    """Returns a new id with its first generation. Call `write_identity` before using it."""
     return Identity(NodeId(new_id(rng)), first_generation(rng))
 
 
 def next_life(former: Identity, rng: Random) -> Identity:
-    """Return the next life of a node; `write_identity` makes it count."""
+    """Returns the identity for the next start. Call `write_identity` before using it."""
     return Identity(former.node, former.generation.next(rng))
 
 
 def write_identity(files: FileSystem, identity: Identity) -> None:
-    """Begin a life: it is durable when this returns, and may be spoken of.
+    """Makes an identity durable.
 
     Raises:
-        OSError: after a crash either this or the former life is found; do not speak of it.
+        OSError: the file has either the old or the new identity. The new one must not be used.
     """
     file = files.create(TEMPORARY_NAME)
     try:
@@ -111,12 +104,10 @@ def write_identity(files: FileSystem, identity: Identity) -> None:
 
 
 def load_identity(files: FileSystem, rng: Random) -> Identity:
-    """Begin the next life of this directory, or the first; it is durable when this returns.
+    """Advances the directory to its next generation, or its first, and makes that durable.
 
     Raises:
-        CorruptionError: the file is damaged.
-        FormatVersionError: written by a newer version.
-        OSError: it cannot be made durable; this life has not begun.
+        CorruptionError, FormatVersionError, OSError: the file cannot be read or replaced.
     """
     former = read_identity(files)
     identity = new_identity(rng) if former is None else next_life(former, rng)

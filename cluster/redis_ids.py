@@ -1,8 +1,7 @@
-"""Node ids as Redis clients see them: 40 hexadecimal digits.
+"""Node ids in the form that Redis tools require: 40 hexadecimal digits.
 
-Redis' own ids have 40 digits and some tools insist on that. Ours are UUIDs, so the Redis face
-shows the UUID's 32 digits followed by eight zeros. Commands take that form, the 32 digits alone,
-and the UUID as `meridian-ctl` prints it.
+These are the 32 digits of the UUID and eight zeros. Commands also accept the 32 digits alone, and
+the UUID as `meridian-ctl` prints it.
 """
 
 from __future__ import annotations
@@ -16,16 +15,11 @@ _DIGITS = re.compile(r"([0-9a-f]{32})(?:0{8})?")
 
 
 def to_redis_id(node: NodeId) -> str:
-    """Return the 40 digits of a node id."""
     return id_to_bytes(node).hex() + _PADDING
 
 
 def from_redis_id(text: str) -> NodeId:
-    """Return the node id written in any of the three forms.
-
-    Raises:
-        ValueError: this is none of them.
-    """
+    """Parses any of the three forms, or raises `ValueError`."""
     lowered = text.strip().lower()
     digits = _DIGITS.fullmatch(lowered)
     if digits:

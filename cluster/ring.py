@@ -1,13 +1,10 @@
-"""The consistent-hash ring: where, going round from a point, replicas should stand.
+"""The consistent-hash ring, which proposes nodes for replicas. The cluster map decides.
 
-Each node owns a number of virtual nodes proportional to its capacity weight (128 at weight 1);
-their places are the first 64 bits of SHA-256 of `{node}:vn{i}`. A key's walk begins at its own
-hash and meets the nodes in a random order in which heavy nodes come early more often. Adding a
-node takes keys from all others and moves none between them.
+A node has virtual nodes in proportion to its capacity weight, 128 at weight 1. Their positions are
+the first 64 bits of the SHA-256 of `{node}:vn{i}`. A lookup walks the ring from the hash of its
+key. So a new node takes keys from all others, and no keys move between those.
 
-The ring proposes; what a node owns is said by the cluster map. Its answers are bounded: a list
-never holds a node twice and ends when there are no more nodes, whatever length was asked for.
-Preference lists are computed once per arc (the stretch between two virtual nodes) and length.
+Preference lists are cached per length and arc (the range between two virtual nodes).
 """
 
 from __future__ import annotations
@@ -26,10 +23,9 @@ VNODES_PER_WEIGHT = 128
 
 @frozen
 class RingNode:
-    """What the ring knows of a node: its weight, and the failure domains it shares with others.
+    """A node's weight and nested failure domains.
 
-    `machine` is meant within `rack`, `rack` within `datacenter`. An empty machine name stands
-    for a machine of its own.
+    A node with an empty machine name shares its machine with no other.
     """
 
     node: NodeId
@@ -40,22 +36,22 @@ class RingNode:
 
     @property
     def rack_key(self) -> tuple[str, str]:
-        """Tell racks of all datacenters apart."""
+        """Identifies the rack among all datacenters."""
         return self.datacenter, self.rack
 
     @property
     def machine_key(self) -> tuple[str, str, str]:
-        """Tell machines of all racks apart."""
+        """Identifies the machine among all racks."""
         return self.datacenter, self.rack, self.machine or f"node {self.node}"
 
 
 def place_of(text: str) -> int:
-    """Return the place of a text on the ring: 64 bits of SHA-256."""
+    """Returns the position of a text on the ring."""
     return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big")
 
 
 def virtual_nodes(weight: float, per_weight: int = VNODES_PER_WEIGHT) -> int:
-    """Return how many virtual nodes a node of this weight has; at least one."""
+    """Returns the number of virtual nodes for a weight, at least one."""
     return max(1, round(weight * per_weight))
 
 
@@ -79,15 +75,11 @@ class Ring:
         return len(self._nodes)
 
     def node_of(self, key: str) -> NodeId:
-        """Return the first node for a key.
-
-        Raises:
-            LookupError: the ring is empty.
-        """
+        """Returns the first node for a key. Raises `LookupError` if the ring is empty."""
         return next(self.walk(key))
 
     def walk(self, key: str) -> Iterator[NodeId]:
-        """Yield every node once, in the order in which the ring is met from a key's place.
+        """Yields each node once, in ring order from the key's position.
 
         Raises:
             LookupError: the ring is empty.
@@ -97,11 +89,10 @@ class Ring:
         return self._walk_from(self._arc_of(key))
 
     def preference_list(self, key: str, count: int) -> tuple[NodeId, ...]:
-        """Return up to `count` nodes for the replicas of a key, the first one first.
+        """Returns up to `count` distinct nodes for the replicas of a key, the best first.
 
-        Going round, a node is taken when its datacenter is new; then, going round again for
-        what is missing, when its rack is; then its machine; then any. So two replicas share a
-        machine only when there are fewer machines than replicas.
+        The first pass takes nodes of new datacenters, the second of new racks, the third of new
+        machines, and the last any node.
         """
         assert count >= 0, count
         if not self._owners:
@@ -113,7 +104,6 @@ class Ring:
         return found
 
     def check_invariants(self) -> None:
-        """Assert that places are in order and every node has its share of them."""
         assert self._places == sorted(self._places)
         assert len(self._places) == len(self._owners)
         assert set(self._owners) == set(self._nodes)

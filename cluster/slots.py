@@ -1,9 +1,6 @@
-"""Slots: the unit in which keys are owned, and sets of them as ranges.
+"""Sets of hash slots. `storage.keys` computes the slot of a key, as in Redis Cluster.
 
-A key's slot is Redis Cluster's (CRC16 of the key or of its hash tag, modulo 16384); it is computed
-in `storage.keys`, where it is the beginning of every storage key, and only named here. Ownership
-is told in ranges (`0-5460`), in CLUSTER NODES as in plans, so a set of slots is kept as sorted,
-disjoint ranges that do not touch: equal sets are equal values, whatever they were made from.
+A set is stored as sorted ranges that neither overlap nor touch, so equal sets have equal bytes.
 """
 
 from __future__ import annotations
@@ -23,16 +20,12 @@ Slot = Annotated[int, Meta(ge=0, lt=SLOT_COUNT)]
 
 
 class SlotSet(Value, frozen=True):
-    """An immutable set of slots; `ranges` holds (first, last), both included."""
+    """An immutable set of slots. `ranges` contains (first, last), both inclusive."""
 
     ranges: tuple[tuple[Slot, Slot], ...] = ()
 
     def __post_init__(self) -> None:
-        """Refuse another spelling of a set: its bytes must be the same on all nodes.
-
-        Raises:
-            ValueError: ranges overlap, touch, or are not in order.
-        """
+        """Raises `ValueError` if ranges overlap, touch or are out of order."""
         before = -2
         for first, last in self.ranges:
             if not before + 1 < first <= last:
@@ -41,11 +34,7 @@ class SlotSet(Value, frozen=True):
 
     @staticmethod
     def of(slots: Iterable[int]) -> SlotSet:
-        """Return the set of these slots, in any order, repeats allowed.
-
-        Raises:
-            ValueError: a number is not a slot.
-        """
+        """Accepts duplicates and any order. Raises `ValueError` for an invalid slot."""
         ranges: list[tuple[int, int]] = []
         for slot in sorted(set(slots)):
             if not 0 <= slot < SLOT_COUNT:
@@ -58,7 +47,6 @@ class SlotSet(Value, frozen=True):
 
     @staticmethod
     def union(sets: Iterable[SlotSet]) -> SlotSet:
-        """Return the slots that are in any of the sets."""
         ranges: list[tuple[int, int]] = []
         for first, last in sorted(span for slots in sets for span in slots.ranges):
             if ranges and first <= ranges[-1][1] + 1:
@@ -69,17 +57,13 @@ class SlotSet(Value, frozen=True):
 
     @staticmethod
     def span(first: int, last: int) -> SlotSet:
-        """Return the slots from `first` to `last`, both included."""
+        """Returns the slots from `first` to `last`, inclusive."""
         assert 0 <= first <= last < SLOT_COUNT, (first, last)
         return SlotSet(((first, last),))
 
     @staticmethod
     def parse(text: str) -> SlotSet:
-        """Return the set written as `0-99 200 300-301`, the form that `str` gives.
-
-        Raises:
-            ValueError: a word is neither a slot nor a range of slots.
-        """
+        """Parses the output of `str`, such as `0-99 200`. Raises `ValueError` for other text."""
         slots: list[int] = []
         for word in text.split():
             first, _, last = word.partition("-")
@@ -100,7 +84,7 @@ class SlotSet(Value, frozen=True):
         return SlotSet.union((self, other))
 
     def __and__(self, other: SlotSet) -> SlotSet:
-        # Ranges against ranges: most pairs of partitions have nothing in common.
+        # Compare ranges, not slots: most pairs of partitions are disjoint.
         common: list[tuple[int, int]] = []
         mine, theirs = list(reversed(self.ranges)), list(reversed(other.ranges))
         while mine and theirs:
@@ -123,7 +107,7 @@ class SlotSet(Value, frozen=True):
         )
 
     def pieces(self, count: int) -> list[SlotSet]:
-        """Divide the slots, in order, into `count` nearly equal sets; never into empty ones."""
+        """Splits the slots, in order, into at most `count` non-empty sets of similar size."""
         slots = list(self)
         count = min(count, len(slots))
         return [

@@ -19,13 +19,13 @@ import os
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from compat_tests.ports import free_port
 from compat_tests.raw_client import Address, ConnectionClosedError, RawClient
 
 START_DEADLINE_S = 20.0
@@ -41,14 +41,6 @@ _MERIDIAN_OPTIONS = (
 
 class ServerNotRunningError(Exception):
     """A server ended, or stayed silent instead of answering PING; the text holds its output."""
-
-
-def free_port() -> int:
-    """Return a TCP port that nobody listens on at this moment."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 @dataclass

@@ -152,7 +152,7 @@ class Memtable:
 
         A step takes 0.02 ms, mostly cache misses. The memtable must not change in the meantime.
         """
-        for shard in self.shards:
+        for shard in filter(None, self.shards):
             keys, records = iter(shard), iter(shard.values())
             while sizes := list(map(len, islice(records, _STEP_RECORDS))):
                 key_bytes = sum(map(len, islice(keys, _STEP_RECORDS)))

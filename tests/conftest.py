@@ -1,8 +1,7 @@
-"""Settings shared by all tests: how Hypothesis searches.
+"""Settings shared by all tests.
 
-The default profile tries the same examples in each run, so that a test fails because of a change
-and not by chance. `HYPOTHESIS_PROFILE=ci` and `HYPOTHESIS_PROFILE=deep` (when hunting) look
-further, at other examples each time; a failure prints the blob that replays it.
+Hypothesis tries the same examples in each run, so that only a change makes a test fail.
+`HYPOTHESIS_PROFILE=ci` and `HYPOTHESIS_PROFILE=deep` try more, and new ones each time.
 """
 
 from __future__ import annotations
@@ -11,6 +10,8 @@ import gc
 import os
 
 from hypothesis import HealthCheck, settings
+
+from tests.harness.effort import effort
 
 # No deadline: two processes share two cores, so one slow example says nothing about the code.
 settings.register_profile(
@@ -22,7 +23,7 @@ settings.register_profile(
 )
 settings.register_profile("deep", settings.get_profile("ci"), max_examples=5000)
 settings.register_profile("default", settings.get_profile("ci"), max_examples=40, derandomize=True)
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", effort("default", "ci")))
 
 
 def pytest_configure() -> None:

@@ -179,6 +179,8 @@ class _Contents:
         """Adds all records to a builder in key order and frees their memory on the way."""
         written = 0
         for number in range(SYSTEM_SHARD):
+            if not self._shards[number]:
+                continue
             shard, self._shards[number] = self._shards[number], {}
             for keys in self._parts(shard):
                 builder.extend(keys, [shard[key] for key in keys])

@@ -116,6 +116,6 @@ class SegmentReader:
         step = 1 << 20
         for start in range(position, self._stop, step):
             chunk = bytes(self._data[start : min(start + step, self._stop)])
-            if chunk.strip(b"\x00"):
+            if chunk != bytes(len(chunk)):  # much faster than `strip`
                 return False
         return True

@@ -299,7 +299,8 @@ def _holds_bytes(files: FileSystem, name: str) -> bool:
     That is enough, since records are written in order. Reading all of a spare segment would slow
     down every start.
     """
-    return bool(files.read(name, HEADER_BYTES, _WRITE_BYTES).strip(b"\x00"))
+    head = files.read(name, HEADER_BYTES, _WRITE_BYTES)
+    return head != bytes(len(head))
 
 
 def _settle(

@@ -7,6 +7,8 @@ with `commits=False`). MULTI queues as in the server. Time stands still until a 
 
 from __future__ import annotations
 
+import copy
+import functools
 import random
 from typing import cast
 
@@ -107,7 +109,7 @@ class CommandRunner(Context):
         keyspace.key_bytes_max = settings.key_size_max_bytes
         self.recorder = RunnerServer(self)
         server = cast(ServerPort, self.recorder)
-        super().__init__(keyspace, settings, table or build_table(), server, random.Random(1))
+        super().__init__(keyspace, settings, table or command_table(), server, random.Random(1))
         self.now_ms = now_ms
         self.commits = True
         self.session = self.new_session()
@@ -179,3 +181,13 @@ class CommandRunner(Context):
             self.effects.clear()
             return error(refusal.text)
         return reply
+
+
+def command_table() -> CommandTable:
+    """Returns a table of all commands that the caller may change, faster than `build_table`."""
+    table = copy.copy(_shared_table())
+    vars(table).update({name: copy.copy(value) for name, value in vars(table).items()})
+    return table
+
+
+_shared_table = functools.cache(build_table)

@@ -11,18 +11,11 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from compat_tests.ports import free_port
 from tests.harness.simulated_server import line
 
 #: A server that does not answer for so long hangs.
 PATIENCE_S = 20
-
-
-def free_port() -> int:
-    """Returns an unused port."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 class Wire:

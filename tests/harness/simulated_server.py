@@ -20,13 +20,13 @@ from meridian_resp.config.component_options import storage_options
 from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.server.cluster_serving import ClusterParts
-from meridian_resp.server.command_table import build_table
 from meridian_resp.server.node import Node, open_keyspace
 from meridian_resp.server.reactor import Reactor
 from meridian_resp.session.registry import CommandSpec, CommandTable
 from meridian_resp.session.session import Session
 from storage.blocking import run_inline
 from storage.engine import Engine
+from tests.harness.command_runner import command_table
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.memory_io import BUFFER_BYTES, MemoryClient, MemoryIo
 
@@ -57,7 +57,7 @@ class SimulatedServer:
         self.engine = Engine(
             engine_options, self.files, run_blocking=run_inline, unix_ms=self.io.wall_ms
         )
-        self.table = build_table()
+        self.table = command_table()
         if extra:
             self.table = CommandTable([*_flattened(self.table), *extra])
         self.node: Node = None  # type: ignore[assignment] # set by `open_node`

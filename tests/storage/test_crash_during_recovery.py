@@ -16,7 +16,6 @@ the same one in every run. With the profile `deep` it is all, and 20,000 pairs.
 from __future__ import annotations
 
 import errno
-import os
 from collections.abc import Iterator
 from random import Random
 
@@ -34,13 +33,13 @@ from tests.harness.directory_states import (
     live,
     make_engine,
 )
+from tests.harness.effort import IS_LONG, effort
 from tests.harness.failing_files import crash_at, fail_at
 
 KILLED = "killed"
 ENDS = (KILLED, *MODES)
 #: Try everything instead of a sample: minutes instead of seconds, so with `--timeout 0`.
-EXHAUSTIVE = os.environ.get("HYPOTHESIS_PROFILE") == "deep"
-PAIRS = 1000 if EXHAUSTIVE else 8
+PAIRS = effort(4, 1000)
 
 PROBE = metadata_key(0, b"probe")
 
@@ -123,14 +122,14 @@ def check_goes_on(engine: Engine, files: CrashableFileSystem, state: State, wher
 
 def first_ends(name: str) -> tuple[str, ...]:
     """Return how the former process' directory is found: killed and one other way, or all."""
-    return ENDS if EXHAUSTIVE else (KILLED, Random(name).choice(MODES[1:]))
+    return ENDS if IS_LONG else (KILLED, Random(name).choice(MODES[1:]))
 
 
 def calls_and_ends(calls: int, where: str) -> Iterator[tuple[int, str]]:
     """Yield every call with the ways in which its crash is found: one by turns, or all."""
     first = Random(where).randrange(len(ENDS))
     for number in range(1, calls + 1):
-        chosen = ENDS if EXHAUSTIVE else (ENDS[(first + number) % len(ENDS)],)
+        chosen = ENDS if IS_LONG else (ENDS[(first + number) % len(ENDS)],)
         yield from ((number, end) for end in chosen)
 
 
@@ -165,11 +164,11 @@ def test_crash_in_the_recovery_from_a_crash_in_recovery(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SITUATIONS)
-@pytest.mark.parametrize(("code", "count"), [(errno.EIO, 1), (errno.ENOSPC, 3)])
+@pytest.mark.parametrize(("code", "count"), [(errno.EIO, 1), *effort([], [(errno.ENOSPC, 3)])])
 def test_error_at_every_call_of_a_start(name: str, code: int, count: int) -> None:
     """A start with I/O errors reports them or works; either way the next one finds all."""
     directory = leave_directory(name)
-    for first in first_ends(name) if EXHAUSTIVE else (KILLED,):
+    for first in first_ends(name) if IS_LONG else (KILLED,):
         files = found_after(directory.files, first, name)
         for number, end in calls_and_ends(count_calls(files), f"{name}, {first}, {code}"):
             where = f"{name}, {first}; error {code} at call {number}, {end}"

@@ -13,7 +13,6 @@ the state after the first k batches, with k at least the number of batches known
 from __future__ import annotations
 
 import errno
-import os
 from random import Random
 
 import pytest
@@ -28,11 +27,11 @@ from storage.keys import metadata_key
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string, encode_tombstone, is_tombstone
 from tests.harness.crashable_files import MODES, CrashableFileSystem, SimulatedCrash
+from tests.harness.effort import IS_LONG, effort
 from tests.harness.failing_files import crash_at, fail_at
 
 SEED = 20261122
 #: Look at the crashed disk in every mode at every call.
-EXHAUSTIVE = os.environ.get("HYPOTHESIS_PROFILE") == "deep"
 KEY_COUNT = 24
 STEPS = 48
 KEYS = [metadata_key(0, b"key:%d" % number) for number in range(KEY_COUNT)]
@@ -178,19 +177,19 @@ def count_calls(policy: FsyncPolicy) -> int:
     return files.calls
 
 
-@pytest.mark.timeout(300)  # ten seconds of processor time, on a machine that may be busy
 @pytest.mark.parametrize("policy", [FsyncPolicy.ALWAYS, FsyncPolicy.EVERYSEC])
 def test_crash_at_every_call(policy: FsyncPolicy) -> None:
     """At every call: recovery gives a prefix with all synced batches, and does so twice."""
     calls = count_calls(policy)
-    for number in range(1, calls + 1):
+    stride = 1 if policy is FsyncPolicy.ALWAYS else effort(4, 1)
+    for number in range(1, calls + 1, stride):
         files = CrashableFileSystem()
         workload = Workload(files, policy)
         files.on_call = crash_at(number)
         with pytest.raises(SimulatedCrash):
             trio.run(workload.run)
         files.on_call = None
-        for mode in MODES if EXHAUSTIVE else {"torn", MODES[number % len(MODES)]}:
+        for mode in MODES if IS_LONG else {"torn", MODES[number % len(MODES)]}:
             where = f"seed {SEED}, policy {policy.value}, crash at call {number}, {mode}"
             rng = Random(number)
             clone = files.crash_clone(rng, mode)
@@ -200,7 +199,6 @@ def test_crash_at_every_call(policy: FsyncPolicy) -> None:
         assert found == again, f"{where}: opening twice differs"
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("code", "count", "stride"), [(errno.EIO, 1, 1), (errno.ENOSPC, 3, 2), (errno.EIO, 5, 3)]
 )
@@ -213,7 +211,7 @@ def test_error_at_every_call(code: int, count: int, stride: int) -> None:
     policy = FsyncPolicy.ALWAYS
     calls = count_calls(policy)
     opening = count_opening_calls(policy)
-    for number in range(opening + 1, calls + 1, stride):
+    for number in range(opening + 1, calls + 1, stride * effort(3, 1)):
         files = CrashableFileSystem()
         workload = Workload(files, policy)
         files.on_call = fail_at(number, code, count)
@@ -222,7 +220,7 @@ def test_error_at_every_call(code: int, count: int, stride: int) -> None:
         where = f"seed {SEED}, error {code} at call {number}"
         assert workload.refused < STEPS // 2, f"{where}: service did not go on"
         assert workload.synced > STEPS // 2, f"{where}: nothing became durable any more"
-        for mode in MODES if EXHAUSTIVE else ("kept", MODES[1 + number // stride % 2]):
+        for mode in MODES if IS_LONG else ("kept", MODES[1 + number // stride % 2]):
             found = trio.run(recover, files.crash_clone(Random(number), mode), policy, number)
             check_recovered(found, workload, f"{where}, {mode}")
             if mode == "kept":

@@ -12,6 +12,7 @@ from cluster.membership.messages import (
     SyncEntry,
     SyncStates,
 )
+from cluster.membership.options import SwimOptions
 from tests.cluster.membership.lone_node import HOME, OWN, PEERS, LoneNode, alive, at, endpoint_of
 
 A, B, C = PEERS[:3]
@@ -87,10 +88,9 @@ def test_dead_nodes_are_asked_again() -> None:
 
 
 def test_long_dead_nodes_are_forgotten() -> None:
-    """After a day the table no longer knows them."""
-    node = LoneNode(1)
+    node = LoneNode(1, options=SwimOptions(dead_retention_s=100.0))
     node.hear(B, Dead(A, at(1, 0), B))
-    node.pass_time(24 * 3600.0 + 31)
+    node.pass_time(131)
     assert node.status(A) is None
 
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from cluster.identity import ClusterId, new_id
 from cluster.membership.messages import MemberStatus, Packet, Suspect
 from cluster.membership.swim import Swim
+from tests.harness.effort import effort
 from tests.sim.swim_experiments import formed, measure_calm, measure_death, measure_spread
 from tests.sim.swim_network import NetworkOptions
 from tests.sim.swim_world import World
@@ -25,7 +26,7 @@ def test_nodes_find_each_other(seed: int) -> None:
     assert world.now <= world.options.sync_interval_s
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(effort(1, 3)))
 def test_rumours_spread_within_ten_intervals(seed: int) -> None:
     """99 % of 50 nodes at 10 % loss know news within 10 gossip intervals: the median of five."""
     world = formed(50, seed, network=NetworkOptions(loss=0.1))
@@ -33,7 +34,7 @@ def test_rumours_spread_within_ten_intervals(seed: int) -> None:
     assert sorted(rumour.most_s for rumour in spread)[2] <= 10 * 0.2
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(effort(1, 3)))
 def test_slow_nodes_are_not_held_dead(seed: int) -> None:
     """Two minutes at 2 % loss in which 30 % of the nodes stall up to 3 s: nobody is dead."""
     world = formed(20, seed, network=NetworkOptions(loss=0.02))

@@ -3,12 +3,13 @@ from __future__ import annotations
 import pytest
 
 from cluster.raft.log import RaftLog
+from tests.harness.effort import effort
 from tests.sim import raft_simulation
 from tests.sim.raft_simulation import run_seed
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, 24, 4))
+@pytest.mark.parametrize("first", range(0, effort(8, 200), 4))
 def test_seeds(first: int) -> None:
     """Under loss, partitions, crashes and changes every promise of figure 3 holds."""
     for seed in range(first, first + 4):

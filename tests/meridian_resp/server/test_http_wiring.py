@@ -12,6 +12,7 @@ import trio
 
 from cluster.control.heartbeats import PhiReading
 from cluster.membership.phi import Level
+from compat_tests.ports import free_port
 from meridian_resp.config.sources import Origin, Provenance
 from meridian_resp.routing.forwarding import ForwardingStatistics
 from meridian_resp.server.cluster_serving import ClusterServing
@@ -21,14 +22,6 @@ from tests.cluster.metadata.maps import first_map, node_id
 from tests.harness.failing_files import FailWhile
 from tests.harness.simulated_server import LiveClient, serving
 from tests.harness.told_cluster import FORWARDING, told_cluster
-
-
-def free_port() -> int:
-    """Returns an unused port."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 async def get(port: int, path: str) -> tuple[int, bytes]:

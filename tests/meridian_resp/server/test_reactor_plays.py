@@ -13,6 +13,7 @@ import random
 
 import pytest
 
+from tests.harness.effort import effort
 from tests.harness.memory_io import MemoryClient
 from tests.harness.simulated_server import SimulatedServer, request
 
@@ -187,7 +188,7 @@ class Play:
                     moved = True
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(effort(7, 100)))
 def test_every_reply_comes_once_and_in_order(seed: int) -> None:
     """Also at the longest bounds of a turn and at the shortest, for everybody who stays."""
     play = Play(seed)

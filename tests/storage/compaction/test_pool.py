@@ -54,7 +54,7 @@ async def endless_job(directory, pool):
 async def started(pool, directory):
     """Wait until the endless job has begun to write."""
     while table_name(60) not in OsFileSystem(str(directory)).names():
-        await trio.lowlevel.checkpoint()
+        await poll_pause()
     assert len(pool.pids) >= 1
 
 
@@ -67,6 +67,11 @@ def is_alive(pid):
     return True
 
 
+async def poll_pause():
+    """Leaves the CPU to the worker, which has a lower priority."""
+    await trio.sleep(0.005)
+
+
 @pytest.fixture
 async def pool(nursery):
     """A running pool of one worker; after the test no process of it is left."""
@@ -75,9 +80,9 @@ async def pool(nursery):
     yield pool
     pids = pool.pids
     nursery.cancel_scope.cancel()
-    with trio.CancelScope(shield=True), trio.fail_after(20):
+    with trio.CancelScope(shield=True), trio.fail_after(90):
         while any(map(is_alive, pids)):
-            await trio.lowlevel.checkpoint()
+            await poll_pause()
 
 
 async def test_jobs_one_after_the_other(pool, tmp_path):
@@ -119,7 +124,7 @@ async def test_worker_that_died_idle_is_replaced_unnoticed(pool, tmp_path):
     (victim,) = pool.pids
     os.kill(victim, signal.SIGKILL)
     while is_alive(victim) and _state(victim) != "Z":
-        await trio.lowlevel.checkpoint()
+        await poll_pause()
     assert (await pool.execute(flush_job(tmp_path, 3))).tables[0].entries == 3
     assert pool.statistics().failures == 0
 
@@ -219,9 +224,9 @@ async def test_a_new_throughput_applies_to_a_running_job(pool, tmp_path):
         nursery.start_soon(pool.execute, job)
         await started(pool, tmp_path)
         pool.shares.set_throughput(0)
-        with trio.fail_after(20):
+        with trio.fail_after(90):
             while pool.statistics().busy:
-                await trio.lowlevel.checkpoint()
+                await poll_pause()
     assert pool.statistics().failures == 0
 
 
@@ -247,7 +252,7 @@ async def test_a_running_job_hears_that_it_must_hurry(tmp_path):
                 await ended.wait()
             assert soon.cancelled_caught, "a hundredth of a core was enough"
             pool.shares.set(100, 100)
-            with trio.fail_after(10):
+            with trio.fail_after(90):
                 await ended.wait()
             nursery.cancel_scope.cancel()
     finally:
@@ -266,7 +271,7 @@ async def main():
         job = decode_job(bytes.fromhex(sys.argv[1]))
         nursery.start_soon(pool.execute, job)
         while not pool.pids:
-            await trio.lowlevel.checkpoint()
+            await poll_pause()
         print(*pool.pids, flush=True)
         await trio.sleep_forever()
 
@@ -281,13 +286,13 @@ async def test_killed_parent_leaves_no_orphan(pool, tmp_path):
     with subprocess.Popen(command, stdout=subprocess.PIPE) as parent:  # noqa: ASYNC220 - a helper
         worker = int(parent.stdout.readline())
         files = OsFileSystem(str(tmp_path))
-        with trio.fail_after(20):
+        with trio.fail_after(90):
             while not files.exists(table_name(60)):
-                await trio.lowlevel.checkpoint()
+                await poll_pause()
             parent.kill()
             parent.wait()
             while is_alive(worker):
-                await trio.lowlevel.checkpoint()
+                await poll_pause()
     # It cleaned up behind itself, too.
     assert not files.exists(table_name(60))
     assert files.exists(segment_name(50))

@@ -17,6 +17,7 @@ from storage.sstable.bloom import (
     hashes_for,
     open_filter,
 )
+from tests.harness.effort import effort
 
 
 @given(st.sets(st.binary(max_size=12), max_size=200), st.integers(1, 24))
@@ -41,7 +42,7 @@ def test_portions_do_not_matter(keys, cut):
     ("bits", "rate", "probes"),
     [(10, 0.0100, 100_000), (14, 0.00140, 200_000), (20, 0.00013, 400_000)],
 )
-@pytest.mark.parametrize("shape", ["numbered", "random"])
+@pytest.mark.parametrize("shape", effort(["numbered"], ["numbered", "random"]))
 def test_rate_of_false_positives(bits, rate, probes, shape):
     """Measured false positives stay within the specification's rate for each level's bits."""
     chance = random.Random(20261122)

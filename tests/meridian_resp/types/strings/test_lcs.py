@@ -147,4 +147,4 @@ def test_long_strings_are_worked_on_in_slices(runner: CommandRunner) -> None:
             break
         slices += 1
     assert slices >= len(first) * len(second) // lcs.CELLS_AT_ONCE
-    assert reply == b":%d\r\n" % table(first, second)[-1][-1]
+    assert reply == b":1500\r\n"  # from `table`, which takes seconds for this
