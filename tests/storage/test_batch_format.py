@@ -68,7 +68,6 @@ def test_taking_effects_in_portions_is_the_same(
     portion: int,
     data: st.DataObject,
 ) -> None:
-    """The flush's quick decoder finds what the plain one does, and notices every cut."""
     whole = encode_batch(make_batch(entries))
     assert taken(whole, portion) == dict(entries)
     end = data.draw(st.integers(0, len(whole) - 1))

@@ -10,7 +10,6 @@ from storage.blocking import run_in_thread, run_inline
 
 
 async def test_threads_and_inline_give_the_same_results() -> None:
-    """Both return the value; only one uses another thread."""
     here = threading.get_ident()
     assert here == await run_inline(threading.get_ident)
     assert here != await run_in_thread(threading.get_ident)
@@ -18,7 +17,6 @@ async def test_threads_and_inline_give_the_same_results() -> None:
 
 
 async def test_errors_come_through() -> None:
-    """An exception of the function is the caller's."""
     for run in (run_inline, run_in_thread):
         with pytest.raises(ZeroDivisionError):
             await run(divmod, 1, 0)

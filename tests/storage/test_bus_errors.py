@@ -56,18 +56,15 @@ def run(*arguments: str) -> subprocess.CompletedProcess[bytes]:
     ],
 )
 def test_unreadable_pages_read_as_zeros(tmp_path: object, arguments: tuple[str, ...]) -> None:
-    """Several threads read behind the end of a truncated file, and the process goes on."""
     finished = run(str(tmp_path), *arguments)
     assert finished.stdout == b"alive\n", finished
 
 
 def test_other_files_end_the_process(tmp_path: object) -> None:
-    """Nothing says that their readers would notice zeros."""
     assert run(str(tmp_path), "MANIFEST_0000000001").returncode == -7
 
 
 def test_a_python_without_ctypes_can_map_files(tmp_path: object) -> None:
-    """It says once that unreadable pages end the process."""
     program = """
 import sys
 sys.modules["_ctypes"] = None

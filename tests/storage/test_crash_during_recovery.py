@@ -1,16 +1,11 @@
-"""Crashes and errors at every system call of opening a directory, once and twice in a row.
+"""Crashes and I/O errors at every system call of recovery.
 
-Goal: a start that is interrupted changes nothing that a later start needs. Whatever a former
-process left behind, wherever the first start ends and wherever the second one does, the third
-start opens the directory, nothing acknowledged under `always` is missing, the data is that after
-some number of whole batches, and what is written then survives the next power cut.
+After one or two interrupted starts, the next one must find all writes that were acknowledged under
+`always`, only whole batches, and must be able to write durably.
 
-Method: `tests/harness/directory_states.py` leaves directories. Each is found after a kill (the
-machine stays up: un-synced pages and names are still seen, and still not durable) or after a
-power cut (un-synced pages kept, dropped or torn). Every start is counted once, then repeated with
-a crash or an error at each of its calls; what that leaves is found in the same ways again. One
-interruption is tried at every call; of pairs, and of what is found after one, a sample is tried,
-the same one in every run. With the profile `deep` it is all, and 20,000 pairs.
+`tests/harness/directory_states.py` prepares the directories. An interruption is a kill, after
+which unsynced pages are still visible, or a power failure, which keeps, drops or tears them. `make
+test-long` tries all combinations and 20,000 pairs of crashes; `make test` tries a sample.
 """
 
 from __future__ import annotations
@@ -38,7 +33,6 @@ from tests.harness.failing_files import crash_at, fail_at
 
 KILLED = "killed"
 ENDS = (KILLED, *MODES)
-#: Try everything instead of a sample: minutes instead of seconds, so with `--timeout 0`.
 PAIRS = effort(4, 1000)
 
 PROBE = metadata_key(0, b"probe")
@@ -121,12 +115,12 @@ def check_goes_on(engine: Engine, files: CrashableFileSystem, state: State, wher
 
 
 def first_ends(name: str) -> tuple[str, ...]:
-    """Return how the former process' directory is found: killed and one other way, or all."""
+    """Returns the ways in which the former process ends."""
     return ENDS if IS_LONG else (KILLED, Random(name).choice(MODES[1:]))
 
 
 def calls_and_ends(calls: int, where: str) -> Iterator[tuple[int, str]]:
-    """Yield every call with the ways in which its crash is found: one by turns, or all."""
+    """Yields each system call with the kinds of crash to try there."""
     first = Random(where).randrange(len(ENDS))
     for number in range(1, calls + 1):
         chosen = ENDS if IS_LONG else (ENDS[(first + number) % len(ENDS)],)
@@ -135,7 +129,6 @@ def calls_and_ends(calls: int, where: str) -> Iterator[tuple[int, str]]:
 
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_crash_at_every_call_of_a_start(name: str) -> None:
-    """The second start finds all, wherever the first one ended."""
     directory = leave_directory(name)
     for first in first_ends(name):
         files = found_after(directory.files, first, name)
@@ -148,7 +141,6 @@ def test_crash_at_every_call_of_a_start(name: str) -> None:
 
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_crash_in_the_recovery_from_a_crash_in_recovery(name: str) -> None:
-    """The third start finds all, wherever the first and the second one ended."""
     directory = leave_directory(name)
     rng = Random(name)
     for _ in range(PAIRS):
@@ -166,7 +158,6 @@ def test_crash_in_the_recovery_from_a_crash_in_recovery(name: str) -> None:
 @pytest.mark.parametrize("name", SITUATIONS)
 @pytest.mark.parametrize(("code", "count"), [(errno.EIO, 1), *effort([], [(errno.ENOSPC, 3)])])
 def test_error_at_every_call_of_a_start(name: str, code: int, count: int) -> None:
-    """A start with I/O errors reports them or works; either way the next one finds all."""
     directory = leave_directory(name)
     for first in first_ends(name) if IS_LONG else (KILLED,):
         files = found_after(directory.files, first, name)
@@ -186,7 +177,6 @@ def test_error_at_every_call_of_a_start(name: str, code: int, count: int) -> Non
 
 @pytest.mark.parametrize("name", SITUATIONS)
 def test_start_after_many_failed_starts(name: str) -> None:
-    """One start after the other fails at the next call, with the machine up; then one works."""
     directory = leave_directory(name)
     files = directory.files.process_clone()
     for number in range(1, count_calls(files) + 1):

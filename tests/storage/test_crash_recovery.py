@@ -1,13 +1,10 @@
-"""Crashes at every system call of a storage workload, on a simulated disk.
+"""Crashes and I/O errors at the system calls of a workload, on a simulated disk.
 
-Goal: whatever the moment of a power cut, and whatever the disk kept of what was not synced, the
-directory opens again, nothing that was durable is missing, nothing appears that was never
-written, batches are there as a whole or not at all, and opening again gives the same.
+A seeded workload commits, syncs, flushes and compacts. It runs once to count its calls, and then
+with a fault at each call. Unsynced pages are kept, dropped or torn. Recovery must find the state
+after the first k batches, including all synced ones, and a second recovery must find the same.
 
-Method: a deterministic workload (commits, syncs, rotations, flushes, compactions)
-runs on `CrashableFileSystem` once to count its calls, then once per call with a crash there. The
-crashed disk is cloned with un-synced pages kept, dropped and torn. What recovery finds must equal
-the state after the first k batches, with k at least the number of batches known to be synced.
+`make test` crashes at every call under `always` and samples the other cases.
 """
 
 from __future__ import annotations
@@ -31,7 +28,6 @@ from tests.harness.effort import IS_LONG, effort
 from tests.harness.failing_files import crash_at, fail_at
 
 SEED = 20261122
-#: Look at the crashed disk in every mode at every call.
 KEY_COUNT = 24
 STEPS = 48
 KEYS = [metadata_key(0, b"key:%d" % number) for number in range(KEY_COUNT)]
@@ -58,7 +54,7 @@ def make_options(policy: FsyncPolicy) -> StorageOptions:
 
 
 def make_engine(files: CrashableFileSystem, policy: FsyncPolicy, seed: int) -> Engine:
-    """An engine without threads, clock or chance of its own."""
+    """An engine without threads, and with a fixed clock and seed."""
     salts = Random(seed)
     return Engine(
         make_options(policy),
@@ -109,7 +105,7 @@ class Workload:
         engine.open()
         for step in range(1, STEPS + 1):
             batch, after = self.make_batch(rng, step)
-            # Until the commit returns nobody knows which of the two states the disk holds.
+            # Until the commit returns, the disk may contain either state.
             self.states.append(after)
             offset = self.commit(engine, batch)
             if offset is None:
@@ -203,11 +199,7 @@ def test_crash_at_every_call(policy: FsyncPolicy) -> None:
     ("code", "count", "stride"), [(errno.EIO, 1, 1), (errno.ENOSPC, 3, 2), (errno.EIO, 5, 3)]
 )
 def test_error_at_every_call(code: int, count: int, stride: int) -> None:
-    """An I/O error at any call: answered, service goes on, nothing acknowledged is lost.
-
-    After the error the workload ends undisturbed, and a power cut that drops all un-synced bytes
-    still leaves every synced batch. Batches that were refused do not come back.
-    """
+    """After an I/O error, writes resume, synced batches survive and refused ones stay absent."""
     policy = FsyncPolicy.ALWAYS
     calls = count_calls(policy)
     opening = count_opening_calls(policy)

@@ -183,7 +183,6 @@ class Case:
 
 @pytest.mark.parametrize("seed", range(DAMAGES))
 def test_damage_is_an_error_or_does_no_harm(seed: int) -> None:
-    """See the module's docstring."""
     case = Case(seed)
     trio.run(case.write)
     done = [case.damage() for _ in range(case.rng.choice((1, 1, 2)))]

@@ -6,7 +6,6 @@ from storage.statistics import COMPACTION_BUCKETS_S, Durations
 
 
 def test_buckets_hold_what_is_at_most_their_bound() -> None:
-    """A duration equal to a bound belongs to it; longer than all goes to the last place."""
     durations = Durations()
     assert durations.levels() == 0
     durations.add(1, COMPACTION_BUCKETS_S[2])

@@ -65,8 +65,9 @@ def versions(engine: Engine) -> dict[bytes, int]:
     return {key: version_of(record) for key, record in engine.store.scan(*EVERYTHING)}
 
 
-async def test_always_syncs_and_tells(autojump_clock: trio.testing.MockClock) -> None:
-    """Under `always` a commit is soon durable, and the hook says so."""
+async def test_always_syncs_each_commit_and_calls_on_synced(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with running(CrashableFileSystem()) as engine:
         told: list[int] = []
         engine.on_synced = lambda: told.append(engine.synced_offset)
@@ -77,7 +78,6 @@ async def test_always_syncs_and_tells(autojump_clock: trio.testing.MockClock) ->
 
 
 async def test_everysec_syncs_within_a_second(autojump_clock: trio.testing.MockClock) -> None:
-    """Under `everysec` nothing is synced at once, everything after a second."""
     async with running(CrashableFileSystem(), FsyncPolicy.EVERYSEC) as engine:
         end = put(engine, 1)
         await trio.testing.wait_all_tasks_blocked()
@@ -86,10 +86,9 @@ async def test_everysec_syncs_within_a_second(autojump_clock: trio.testing.MockC
         assert end == engine.synced_offset
 
 
-async def test_a_second_of_megabytes_was_kept_in_memory(
+async def test_a_full_segment_is_synced_immediately(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A full segment is synced at once, so that no more than about one is kept for a rewrite."""
     async with running(CrashableFileSystem(), FsyncPolicy.EVERYSEC) as engine:
         for number in range(100):
             put(engine, number, size=1000)
@@ -103,7 +102,6 @@ async def test_a_second_of_megabytes_was_kept_in_memory(
 async def test_closing_syncs_and_reopening_finds_everything(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A stop by cancellation leaves everything durable, whatever the policy."""
     files = CrashableFileSystem()
     async with running(files, FsyncPolicy.NO) as engine:
         for number in range(200):
@@ -142,7 +140,6 @@ async def test_segments_become_tables(autojump_clock: trio.testing.MockClock) ->
 async def test_full_disk_refuses_writes_and_recovers(
     autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Without room for the next segment: refused before the open one is full, reads go on."""
     files = CrashableFileSystem()
     async with running(files) as engine:
         await trio.testing.wait_all_tasks_blocked()
@@ -165,7 +162,6 @@ async def test_full_disk_refuses_writes_and_recovers(
 async def test_failed_append_is_undone_and_probed(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A commit that cannot be logged changes nothing; writes come back when the disk does."""
     files = CrashableFileSystem()
     async with running(files) as engine:
         put(engine, 1)
@@ -220,7 +216,6 @@ async def test_failed_sync_is_survived_without_trusting_the_file(
 async def test_flush_survives_a_damaged_segment(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A sealed segment that cannot be read any more is flushed from memory."""
     files = CrashableFileSystem()
     async with running(files) as engine:
         await trio.testing.wait_all_tasks_blocked()
@@ -236,7 +231,6 @@ async def test_flush_survives_a_damaged_segment(
 async def test_back_pressure_grows_with_waiting_flushes(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """No delay normally; a delay when flushes cannot keep up; none when they have."""
     files = CrashableFileSystem()
     async with running(files) as engine:
         assert engine.delay_s() == 0.0
@@ -273,7 +267,6 @@ async def test_directory_is_locked(tmp_path: Path) -> None:
 
 @pytest.mark.process
 async def test_worker_processes_flush_and_compact(tmp_path: Path) -> None:
-    """On a real disk with real workers: data ends in tables and is all there."""
     given = StorageOptions(
         str(tmp_path / "data"),
         segment_bytes_override=1 << 16,

@@ -1,4 +1,4 @@
-"""Texts of errors: they are read by people in a hurry."""
+"""The texts of storage errors."""
 
 from __future__ import annotations
 
@@ -32,6 +32,5 @@ def test_texts(error: errors.StorageError, text: str) -> None:
 
 
 def test_disk_full_is_a_refusal() -> None:
-    """Code that handles refused writes also handles a full disk."""
     assert issubclass(errors.DiskFullError, errors.WriteRefusedError)
     assert issubclass(errors.WriteRefusedError, errors.StorageError)

@@ -31,5 +31,4 @@ def test_names_without_number() -> None:
     "name", ["", "notes.txt", "segment_1.wal", "segment_0000000001.sst", "table_000000000x.sst"]
 )
 def test_foreign_files_are_left_alone(name: str) -> None:
-    """A file that is not ours has no kind, so nothing ever removes it."""
     assert parse_name(name) is None

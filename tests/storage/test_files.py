@@ -1,4 +1,4 @@
-"""Both disks, the real and the simulated one, keep the promises of the protocol."""
+"""The real and the simulated file system behave alike."""
 
 from __future__ import annotations
 

@@ -21,7 +21,6 @@ def model(sources):
 
 
 def in_chunks(source, size):
-    """The entries of a dict as sorted chunks of a size."""
     keys = sorted(source)
     for start in range(0, len(keys), size):
         part = keys[start : start + size]
@@ -30,7 +29,6 @@ def in_chunks(source, size):
 
 @given(runs, st.integers(1, 7))
 def test_chunks_merge_to_the_newest(sources, size):
-    """However sources are cut, each key comes once, in order, from its newest source."""
     chunks = list(merge_chunks([in_chunks(source, size) for source in sources]))
     assert all(len(keys) == len(records) > 0 for keys, records in chunks)
     merged = [pair for keys, records in chunks for pair in zip(keys, records, strict=True)]
@@ -39,20 +37,17 @@ def test_chunks_merge_to_the_newest(sources, size):
 
 @given(runs)
 def test_pairs_merge_to_the_newest(sources):
-    """Pairs merge like chunks."""
     scans = [iter(sorted(source.items())) for source in sources]
     assert model(sources) == list(merge_pairs(scans))
 
 
-def test_single_source_passes_untouched():
-    """Chunks of a source that is alone are handed on as the same objects."""
+def test_chunks_of_a_single_source_are_not_copied():
     keys, records = [b"a", b"b"], [b"1", b"2"]
     ((got_keys, got_records),) = merge_chunks([iter([(keys, records)]), iter([])])
     assert got_keys is keys and got_records is records
 
 
 def test_short_scans_read_little_ahead():
-    """Taking one merged pair takes at most a small first chunk from each source."""
     taken = []
 
     def source(prefix):

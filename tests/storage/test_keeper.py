@@ -23,7 +23,6 @@ def make(files: CrashableFileSystem) -> tuple[Store, Keeper]:
 
 
 async def test_first_step_opens_a_segment_and_reserves_the_next() -> None:
-    """A store that could not write can after one step, and has a spare."""
     store, keeper = make(CrashableFileSystem())
     assert store.refusal is not None
     await keeper.step()
@@ -32,7 +31,6 @@ async def test_first_step_opens_a_segment_and_reserves_the_next() -> None:
 
 
 async def test_refusal_lasts_as_long_as_its_cause() -> None:
-    """Without room nothing can be reserved; once there is, one step clears it."""
     files = CrashableFileSystem()
     store, keeper = make(files)
     fault = FailWhile(errno.ENOSPC, lambda operation, name: operation == "preallocate")
@@ -46,7 +44,6 @@ async def test_refusal_lasts_as_long_as_its_cause() -> None:
 
 
 async def test_wanted_seals_happen_without_a_commit() -> None:
-    """A full segment is sealed by the keeper when no commit comes."""
     store, keeper = make(CrashableFileSystem())
     await keeper.step()
     batch = WriteBatch()

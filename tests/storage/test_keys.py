@@ -29,7 +29,6 @@ GENERATIONS = st.integers(0, 2**64 - 1)
     ],
 )
 def test_slots_are_those_of_redis_cluster(user_key: bytes, slot: int) -> None:
-    """Slots equal CLUSTER KEYSLOT of Redis 7."""
     assert slot == keys.slot_of(user_key)
     assert slot.to_bytes(2, "big") == keys.metadata_key(0, user_key)[:2]
 
@@ -78,7 +77,6 @@ def test_order_follows_user_keys(one: bytes, other: bytes) -> None:
 
 
 def test_system_keys_lie_behind_all_slots() -> None:
-    """System records sort after the last slot and are told apart."""
     key = keys.system_key("keyspaces")
     assert key > keys.slot_range(keys.SLOT_COUNT - 1)[1]
     assert keys.is_system_key(key)
@@ -87,7 +85,6 @@ def test_system_keys_lie_behind_all_slots() -> None:
 
 
 def test_ranges_enclose_exactly_their_slot() -> None:
-    """A slot's range and a keyspace's range hold their keys and not their neighbours'."""
     key = keys.metadata_key(5, b"foo")
     start, end = keys.slot_range(12182)
     assert start <= key < end
@@ -105,6 +102,5 @@ def test_damaged_keys_are_refused(key: bytes) -> None:
 
 
 def test_after_prefix_of_ff_bytes() -> None:
-    """A prefix without a successor gets a bound beyond every key."""
     assert keys.after_prefix(b"\xff\xff") == b"\xff" * 64
     assert keys.after_prefix(b"a\xff\xff") == b"b"

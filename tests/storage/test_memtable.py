@@ -57,7 +57,6 @@ def compare_with_a_dict(actions: list[tuple[str, object]]) -> None:
 
 
 def test_many_new_keys_between_scans() -> None:
-    """The sorted view follows both few and many new keys."""
     memtable = Memtable()
     for step in (1, 10, 1000, 3):
         count = memtable.count()
@@ -67,7 +66,6 @@ def test_many_new_keys_between_scans() -> None:
 
 
 def test_scan_goes_on_while_keys_come() -> None:
-    """A scan that is under way yields what was there and still is."""
     memtable = Memtable()
     memtable.apply([(b"\x01%d" % number, encode_string(1, b"")) for number in range(5)])
     scan = memtable.scan(b"", b"\xff")
@@ -95,15 +93,13 @@ def estimates(memtable: Memtable) -> tuple[int, int]:
 
 @given(st.lists(st.tuples(KEYS, st.binary(max_size=300)), max_size=16))
 def test_an_estimate_from_few_records_is_exact(entries: list[tuple[bytes, bytes]]) -> None:
-    """All of them are looked at, some twice."""
     memtable = Memtable()
     memtable.apply([(bytes([n]) + key, record) for n, (key, record) in enumerate(entries)])
     estimated, counted = estimates(memtable)
     assert estimated == counted
 
 
-def test_counting_a_shard_held_everybody_up() -> None:
-    """A sample is enough: of records of mixed lengths it is a tenth off at most."""
+def test_a_sample_estimates_memory_within_ten_percent() -> None:
     rng = random.Random(3)
     memtable = Memtable()
     memtable.apply([(b"\x01%06d" % n, bytes(rng.randrange(50, 150))) for n in range(20_000)])
@@ -127,7 +123,6 @@ def test_counting_a_shard_held_everybody_up() -> None:
 
 @pytest.mark.parametrize("lengths", [(10, 1000, 10), (1000, 10, 1000), (10, 10, 1000)])
 def test_long_records_between_short_ones_are_not_overlooked(lengths: tuple[int, ...]) -> None:
-    """What neither end of a shard shows is in the mean of all puts: memory stays bounded."""
     memtable = Memtable()
     for phase, length in enumerate(lengths):
         entries = [(b"\x01%d %06d" % (phase, n), bytes(length)) for n in range(5000)]
@@ -138,7 +133,6 @@ def test_long_records_between_short_ones_are_not_overlooked(lengths: tuple[int, 
 
 
 def test_a_counter_that_is_written_all_the_time_does_not_hide_long_records() -> None:
-    """They are seldom among the puts, and at the ends of their shards."""
     memtable = Memtable()
     for number in range(300):
         memtable.apply([(b"\x01%06d" % number, bytes(10_000))])
@@ -149,7 +143,6 @@ def test_a_counter_that_is_written_all_the_time_does_not_hide_long_records() -> 
 
 
 def test_many_new_keys_are_sorted_with_the_old_ones() -> None:
-    """Thousands of keys at once, then some more: the view of the shard is in order each time."""
     rng = random.Random(5)
     memtable = Memtable()
     for count in (3000, 40, 700):
@@ -159,8 +152,7 @@ def test_many_new_keys_are_sorted_with_the_old_ones() -> None:
         memtable.check_invariants()
 
 
-def test_a_shard_was_sorted_in_one_go() -> None:
-    """9,000 keys took 5 ms; in steps each sorts a thousand, and the scan has only to merge."""
+def test_a_shard_is_sorted_in_steps() -> None:
     rng = random.Random(5)
     memtable = Memtable()
     keys = [b"\x01" + rng.randbytes(8) for _ in range(9500)]

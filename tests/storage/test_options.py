@@ -11,7 +11,6 @@ from storage.options import StorageOptions
 
 
 def test_defaults_are_valid_and_the_specified_ones() -> None:
-    """Sizes, ratio and bloom bits are those of the specification."""
     options = StorageOptions("data")
     options.validate()
     megabyte = 1 << 20
@@ -32,7 +31,6 @@ def test_defaults_are_valid_and_the_specified_ones() -> None:
     ],
 )
 def test_values_out_of_bounds_are_named(changes: dict[str, Any]) -> None:
-    """A wrong value is refused with its name and what was given."""
     options = StorageOptions(**{"directory": "data", **changes})
     with pytest.raises(OptionError) as caught:
         options.validate()
@@ -40,6 +38,5 @@ def test_values_out_of_bounds_are_named(changes: dict[str, Any]) -> None:
 
 
 def test_compression_is_for_deep_levels() -> None:
-    """Levels 0 and 1 are rewritten soon and stay uncompressed."""
     options = StorageOptions("data", compression_level=3)
     assert [options.table_options(level).compression_level for level in range(3)] == [0, 0, 3]

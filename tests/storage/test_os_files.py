@@ -13,7 +13,6 @@ from storage.os_files import OsFileSystem, release_pages
 
 
 def test_appends_go_to_the_position(tmp_path: Path) -> None:
-    """`append` writes at `position`, which the caller may set; other writes do not move it."""
     files = OsFileSystem(str(tmp_path / "new" / "directory"))
     file = files.create("a")
     file.append(b"hello")
@@ -37,7 +36,6 @@ def test_appends_go_to_the_position(tmp_path: Path) -> None:
 def test_parts_are_appended_as_one(
     most: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also if the kernel takes only some of the bytes; after an error the position stays."""
     file = OsFileSystem(str(tmp_path)).create("a")
     file.append(b"ab")
     whole = os.pwritev
@@ -107,7 +105,6 @@ def test_lock_names_its_holder(tmp_path: Path) -> None:
 
 
 def test_released_pages_can_still_be_read(tmp_path: Path) -> None:
-    """Releasing parts of a mapping, odd bounds and plain bytes included, changes no byte."""
     files = OsFileSystem(str(tmp_path))
     file = files.create("a")
     content = bytes(range(256)) * 64

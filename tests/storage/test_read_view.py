@@ -20,11 +20,9 @@ class DictSource:
         self.records = {key: encode_string(version, b"") for key, version in versions.items()}
 
     def get(self, key: bytes) -> bytes | None:
-        """Look up."""
         return self.records.get(key)
 
     def scan(self, start: bytes, end: bytes) -> Iterator[Entry]:
-        """Iterate in order."""
         return iter(sorted((k, r) for k, r in self.records.items() if start <= k < end))
 
 
@@ -54,6 +52,5 @@ def test_batch_lies_over_everything() -> None:
 
 
 def test_merge_of_nothing_is_empty() -> None:
-    """No sources, or empty ones, give an empty scan."""
     assert list(merge_newest([])) == []
     assert list(merge_newest([iter(()), iter(())])) == []

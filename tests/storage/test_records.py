@@ -41,7 +41,6 @@ def test_round_trip(record: Record) -> None:
 
 
 def test_plain_string_is_the_documented_bytes() -> None:
-    """A plain string is flags 0, version, value: what GET's fast path relies on."""
     data = records.encode_string(77, b"value")
     assert struct.pack(">BQ", 0, 77) + b"value" == data
     assert Record(77, b"value") == records.decode_record(data)

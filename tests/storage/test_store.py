@@ -50,7 +50,6 @@ def put(store: Store, key: bytes, version: int, size: int = 10) -> int:
 
 
 def test_commits_are_read_back_across_seals() -> None:
-    """The newest record wins wherever it is; scans merge."""
     store = open_store(CrashableFileSystem())
     put(store, b"\x01a", 1)
     put(store, b"\x01b", 1)
@@ -80,16 +79,14 @@ def test_sealing_nothing_does_nothing() -> None:
 
 
 def test_empty_batch_is_not_logged() -> None:
-    """Committing nothing returns the present offset."""
     store = open_store(CrashableFileSystem())
     end = put(store, b"\x01a", 1)
     assert end == store.commit(WriteBatch()) == store.log.appended_offset
 
 
-def test_superseded_values_were_encoded_to_learn_how_long_they_are(
+def test_superseded_long_values_are_not_encoded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """That doubled the memory of a pipeline of APPENDs."""
     encoded: list[int] = []
 
     def count(batch: WriteBatch) -> bytes:
@@ -105,8 +102,7 @@ def test_superseded_values_were_encoded_to_learn_how_long_they_are(
     assert encoded == [1]
 
 
-def test_every_step_of_a_growing_value_was_logged() -> None:
-    """A pipeline of APPENDs logged all lengths of the value; now a long batch logs the last."""
+def test_a_large_batch_logs_only_the_last_value_of_a_key() -> None:
     files = CrashableFileSystem()
     store = open_store(files, 1 << 22)
     batch = WriteBatch()
@@ -124,7 +120,6 @@ def test_every_step_of_a_growing_value_was_logged() -> None:
 
 
 def test_full_segment_is_sealed_by_the_next_commit() -> None:
-    """When the spare is there; without one the open segment goes on."""
     store = open_store(CrashableFileSystem())
     put(store, b"\x01a", 1, size=4000)
     put(store, b"\x01a", 2)
@@ -155,8 +150,7 @@ def test_overwrites_do_not_seal() -> None:
     assert store.seals == []
 
 
-def test_memory_was_estimated_without_the_event_loop() -> None:
-    """25 stops per estimate, each felt by all who wrote: commit does it by itself, seldom."""
+def test_commits_update_the_memory_estimate_rarely() -> None:
     store = open_store(CrashableFileSystem(), segment_bytes=1 << 18)
     rung = 0
 
@@ -175,7 +169,6 @@ def test_memory_was_estimated_without_the_event_loop() -> None:
 
 
 def test_memory_seals_before_the_segment_is_full() -> None:
-    """Many small records take more memory than log; the new estimate confirms it and seals."""
     store = open_store(CrashableFileSystem(), segment_bytes=1 << 16)
     fill_until_estimated(store, keys=100_000)
     spare(store)
@@ -196,7 +189,6 @@ def test_oversized_batch_is_refused() -> None:
 
 
 def test_too_many_waiting_memtables_refuse_softly() -> None:
-    """Flushes far behind set `refusal`, but what must be logged still can be."""
     store = open_store(CrashableFileSystem())
     for version in range(3):
         put(store, b"\x01a", version)
@@ -207,7 +199,6 @@ def test_too_many_waiting_memtables_refuse_softly() -> None:
 
 
 def test_failed_append_changes_nothing_and_blocks() -> None:
-    """After an error nothing of the batch is there and writes raise until probed."""
     files = CrashableFileSystem()
     store = open_store(files)
     put(store, b"\x01a", 1)
@@ -224,7 +215,6 @@ def test_failed_append_changes_nothing_and_blocks() -> None:
 
 
 def test_closed_store_takes_no_writes() -> None:
-    """Before opening and after closing, writes raise ClosedError."""
     store = open_store(CrashableFileSystem())
     store.close()
     with pytest.raises(ClosedError):
@@ -232,7 +222,6 @@ def test_closed_store_takes_no_writes() -> None:
 
 
 def test_a_scan_is_prepared_bit_by_bit_in_all_memtables() -> None:
-    """The open and the sealed ones, of the shard where it starts and of the next."""
     store = open_store(CrashableFileSystem(), 1 << 22)
     for version, shard in enumerate((b"\x01", b"\x02", b"\x09"), 1):
         batch = WriteBatch()

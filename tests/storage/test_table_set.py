@@ -41,7 +41,6 @@ def install(tables: TableSet, edit: VersionEdit) -> list[str]:
 
 
 def test_edits_change_sources_and_survive_reopening() -> None:
-    """Level 0 is read newest first, deeper levels as one source; reopening gives the same."""
     files = CrashableFileSystem()
     tables = open_set(files)
     level1 = [AddedTable(1, build(files, n, [b"%d" % n])) for n in (1, 2)]
@@ -54,7 +53,6 @@ def test_edits_change_sources_and_survive_reopening() -> None:
 
 
 def test_removed_tables_are_unlinked_but_stay_readable() -> None:
-    """A table that left is named for unlinking; who holds it still reads it."""
     files = CrashableFileSystem()
     tables = open_set(files)
     install(tables, VersionEdit(added=(AddedTable(0, build(files, 1, [b"a"])),)))
@@ -80,7 +78,6 @@ def test_orphans_are_removed() -> None:
 
 
 def test_no_file_number_is_used_twice() -> None:
-    """Not even if a process ends without installing what it wrote under its numbers."""
     files = CrashableFileSystem()
     used: set[int] = set()
     for _ in range(3):
@@ -94,7 +91,6 @@ def test_no_file_number_is_used_twice() -> None:
 
 
 def test_state_of_the_log_is_remembered() -> None:
-    """A new directory starts at segment 1; a malformed value is damage."""
     files = CrashableFileSystem()
     tables = open_set(files)
     assert log_state(tables.state) == LogState()

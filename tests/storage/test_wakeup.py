@@ -1,4 +1,4 @@
-"""The doorbell."""
+"""The reusable event."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from storage.wakeup import Wakeup
 
 
 async def test_a_ring_before_waiting_is_remembered_once() -> None:
-    """Two signals without a waiter end one wait. The next one blocks."""
     wakeup = Wakeup()
     wakeup.ring()
     wakeup.ring()

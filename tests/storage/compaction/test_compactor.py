@@ -66,7 +66,6 @@ async def test_two_tables_become_one() -> None:
 
 
 async def test_dead_keyspaces_go_and_expired_keys_are_reported() -> None:
-    """The hooks decide: data of other keyspaces is dropped, expired keys are told."""
     engine = open_engine(CrashableFileSystem())
     engine.live_keyspaces = lambda: frozenset({1})
     told: list[tuple[bytes, int]] = []
@@ -82,7 +81,7 @@ async def test_dead_keyspaces_go_and_expired_keys_are_reported() -> None:
 
 
 async def test_keys_of_a_deleted_database_go_only_after_its_deletion_is_durable() -> None:
-    """Otherwise a power failure forgets the deletion and brings back a part of the keys."""
+    """Otherwise a power failure would undo the deletion and restore only some of the keys."""
     files = CrashableFileSystem()
     engine = open_engine(files)
     keys = [(metadata_key(2, name), encode_string(1, b"")) for name in (b"a", b"b")]

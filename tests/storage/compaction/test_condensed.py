@@ -14,8 +14,9 @@ PIECES = st.lists(st.lists(st.tuples(BYTES, BYTES), min_size=1, max_size=5), max
 
 
 @given(PIECES)
-def test_pieces_come_back(pieces: list[list[tuple[bytes, bytes]]]) -> None:
-    """In their order, each with the bytes that it takes."""
+def test_pieces_are_read_in_order_with_their_sizes(
+    pieces: list[list[tuple[bytes, bytes]]],
+) -> None:
     split = [([key for key, _ in piece], [record for _, record in piece]) for piece in pieces]
     data = b"".join([encode_piece(keys, records) for keys, records in split])
     found = list(read_pieces(data, "name", len(data)))
@@ -24,8 +25,7 @@ def test_pieces_come_back(pieces: list[list[tuple[bytes, bytes]]]) -> None:
 
 
 @given(st.data())
-def test_damage_is_found(data: st.DataObject) -> None:
-    """A changed byte, a missing end and a longer file are errors, and nothing else comes out."""
+def test_changed_truncated_and_extended_files_raise(data: st.DataObject) -> None:
     whole = encode_piece([b"a", b"b"], [b"1", b"2"]) + encode_piece([b"c"], [b"3"])
     place = data.draw(st.integers(0, len(whole) - 1))
     change = data.draw(st.integers(1, 255))

@@ -1,4 +1,4 @@
-"""Flushing a memtable whose keys were written over and over: from a copy without the old ones."""
+"""Flushing a memtable with many overwrites from a condensed copy."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PUTS = 9100
 
 
 class FlushShares(Shares):
-    """Remembers what flushes could take."""
+    """Records the CPU shares of flushes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -85,7 +85,7 @@ def overwrite(engine: Engine, version: int, *, puts: int = PUTS) -> None:
 
 @asynccontextmanager
 async def resting_engine() -> AsyncIterator[tuple[Engine, Recorder]]:
-    """An engine whose flusher runs, with one seal that may rest."""
+    """An engine with a running flusher and one seal whose flush is delayed."""
     engine, recorder = open_engine(CrashableFileSystem())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(engine._flusher.run)
@@ -119,8 +119,7 @@ def leftovers(files: CrashableFileSystem) -> list[str]:
     return [name for name in files.names() if name.endswith(".tmp")]
 
 
-async def test_a_flush_decoded_what_later_effects_had_overwritten() -> None:
-    """9,100 effects of 700 keys: a worker reads 700, and the table is that of all effects."""
+async def test_a_flush_reads_only_the_last_record_of_each_key() -> None:
     files = CrashableFileSystem()
     engine, recorder = open_engine(files)
     overwrite(engine, 1)
@@ -151,7 +150,6 @@ async def test_several_become_one_table() -> None:
 async def test_a_copy_that_cannot_be_written_costs_only_time(
     operation: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The worker reads the log then; nothing is left behind."""
     files = CrashableFileSystem()
     engine, recorder = open_engine(files)
     overwrite(engine, 1)
@@ -166,8 +164,9 @@ async def test_a_copy_that_cannot_be_written_costs_only_time(
     assert leftovers(files) == []
 
 
-async def test_a_copy_took_the_last_space_of_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """On a disk with little room what is left is for the log and the tables."""
+async def test_no_condensed_copy_is_written_on_a_nearly_full_disk(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     files = CrashableFileSystem()
     engine, recorder = open_engine(files)
     overwrite(engine, 1)
@@ -180,7 +179,6 @@ async def test_a_copy_took_the_last_space_of_the_log(caplog: pytest.LogCaptureFi
 
 
 async def test_a_damaged_copy_is_flushed_from_memory(caplog: pytest.LogCaptureFixture) -> None:
-    """Its checksums say so, and the memtable has everything."""
     files = CrashableFileSystem()
     engine, _ = open_engine(files)
     overwrite(engine, 1)
@@ -199,7 +197,6 @@ async def test_a_damaged_copy_is_flushed_from_memory(caplog: pytest.LogCaptureFi
 
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_crash_in_the_middle_leaves_the_log(mode: str) -> None:
-    """Whatever has become of the copy: recovery forgets it and replays the segment."""
     for crash_at in range(1, 60):
         files = CrashableFileSystem()
         engine, _ = open_engine(files)
@@ -220,8 +217,7 @@ async def test_a_crash_in_the_middle_leaves_the_log(mode: str) -> None:
     raise AssertionError("the flush did not end")
 
 
-async def test_small_seals_rest_until_there_are_a_few(autojump_clock: object) -> None:
-    """One rests for a minute; who waits for it does not; three are flushed at once."""
+async def test_small_seals_are_delayed_until_there_are_three(autojump_clock: object) -> None:
     async with resting_engine() as (engine, recorder):
         assert recorder.jobs == [] and engine.delay_s() == 0.0
         await engine.flush()
@@ -244,8 +240,7 @@ async def test_small_seals_rest_until_there_are_a_few(autojump_clock: object) ->
     assert_newest(engine, 1 + (RESTING_MAX + 1) * PUTS)
 
 
-async def test_on_a_full_disk_the_segments_that_could_go_rested(autojump_clock: object) -> None:
-    """What rests is flushed as soon as no segment can be reserved or writes are refused."""
+async def test_a_full_disk_ends_the_delay_of_flushes(autojump_clock: object) -> None:
     async with resting_engine() as (engine, recorder):
         assert recorder.jobs == []
         engine.store.note_reserve_error(OSError(errno.ENOSPC, "no space"))
@@ -253,8 +248,7 @@ async def test_on_a_full_disk_the_segments_that_could_go_rested(autojump_clock: 
         assert len(recorder.jobs) == 1
 
 
-async def test_what_would_rest_hurried_the_flush_before_it() -> None:
-    """Seals behind a flush count only if they are work of their own."""
+async def test_delayed_seals_do_not_speed_up_the_running_flush() -> None:
     files = CrashableFileSystem()
     engine, _ = open_engine(files)
     flusher = engine._flusher
@@ -270,8 +264,7 @@ async def test_what_would_rest_hurried_the_flush_before_it() -> None:
     flusher._under_way = []
 
 
-async def test_refused_writes_waited_for_a_gentle_flush() -> None:
-    """With so much piled up that writes are refused the flush takes all of a core."""
+async def test_a_flush_takes_a_whole_core_while_writes_are_refused() -> None:
     files = CrashableFileSystem()
     engine, recorder = open_engine(files)
     for number in range(2 * engine.store.options.sealed_memtables_max + 1):
@@ -283,8 +276,7 @@ async def test_refused_writes_waited_for_a_gentle_flush() -> None:
     assert recorder.flush_shares.flush[0] == WHOLE_PERCENT
 
 
-async def test_a_small_flush_taught_a_wrong_price() -> None:
-    """Its fixed cost divided by a few bytes made the next flush 200 times as dear."""
+async def test_a_small_flush_does_not_change_the_cost_estimate() -> None:
     engine, _ = open_engine(CrashableFileSystem())
     flusher = engine._flusher
     before = flusher._cpu_s_per_byte
@@ -296,8 +288,7 @@ async def test_a_small_flush_taught_a_wrong_price() -> None:
     assert flusher._cpu_s_per_byte == 60e-9
 
 
-async def test_large_records_made_pieces_of_megabytes() -> None:
-    """Each is written between two turns of the event loop, so it is bounded in bytes as well."""
+async def test_pieces_are_limited_in_bytes() -> None:
     memtable = Memtable()
     memtable.apply([(b"\x01%04d" % key, b"v" * 60_000) for key in range(300)])
     memtable.apply([(b"\x02%04d" % key, b"v") for key in range(300)])

@@ -29,8 +29,7 @@ def finish(work):
             return end.value
 
 
-def test_both_kinds_and_their_times():
-    """A flush and then a compaction of its table run to the end; times come from the clocks."""
+def test_flush_and_compaction_report_their_durations():
     files, batch = MemoryFiles(), WriteBatch()
     batch.put(b"k", encode_string(1, b"v"))
     limit = write_segment(files, 1, [batch])

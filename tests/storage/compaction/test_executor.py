@@ -17,7 +17,6 @@ JOB = FlushJob("simulated", (), 1, TableOptions())
 
 
 async def test_slices_let_other_tasks_run() -> None:
-    """Between two slices other tasks get their turn."""
     turns: list[str] = []
 
     def slices() -> Generator[int, None, JobResult]:
@@ -57,7 +56,6 @@ async def test_cancelled_job_cleans_up() -> None:
 
 
 async def test_job_runs_here_when_workers_fail_twice(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two worker failures, then the same job in this process."""
     executor = WorkerExecutor(CrashableFileSystem(), 1)
     attempts: list[Job] = []
 

@@ -103,8 +103,7 @@ def test_damage_is_not_flushed():
     assert [segment_name(1)] == files.names()
 
 
-def test_many_small_slices():
-    """A big flush yields often, and the bytes it tells of add up to what it read and wrote."""
+def test_a_large_flush_yields_often_and_reports_all_bytes():
     files = MemoryFiles()
     batches = []
     for start in range(0, 9000, 100):

@@ -40,7 +40,6 @@ async def seal(engine: Engine, *entries: bytes | tuple[bytes, bytes]) -> None:
 
 
 async def test_small_seals_are_flushed_together() -> None:
-    """Two small seals become one table; their segments go, the data stays."""
     files = CrashableFileSystem()
     engine = open_engine(files)
     await seal(engine, b"\x01a")
@@ -54,7 +53,6 @@ async def test_small_seals_are_flushed_together() -> None:
 
 
 async def test_system_records_do_not_depend_on_tables() -> None:
-    """The newest one is found whether it is in the log or flushed, also after a restart."""
     files = CrashableFileSystem()
     engine = open_engine(files)
     clock, counts = system_key("clock"), system_key("counts")
@@ -88,8 +86,7 @@ async def test_failed_flush_keeps_everything() -> None:
     assert encode_string(1, b"") == engine.store.get(b"\x01a")
 
 
-async def test_the_more_seals_wait_the_more_of_a_core_a_flush_takes() -> None:
-    """Workers hear of it at once, in the middle of a job too, and of the end of the hurry."""
+async def test_the_cpu_share_of_a_flush_grows_with_the_waiting_seals() -> None:
     files = CrashableFileSystem()
     engine = open_engine(files)
     told: list[int] = []
@@ -110,8 +107,7 @@ async def test_the_more_seals_wait_the_more_of_a_core_a_flush_takes() -> None:
     assert told[-1] <= GENTLE_FLUSH_PERCENT
 
 
-async def test_who_waits_for_a_flush_was_not_counted(autojump_clock: object) -> None:
-    """SAVE took twice as long; the flush hurries while somebody waits for it."""
+async def test_a_flush_speeds_up_while_a_caller_waits_for_it(autojump_clock: object) -> None:
     files = CrashableFileSystem()
     engine = open_engine(files)
     told: list[int] = []
@@ -131,8 +127,9 @@ async def test_who_waits_for_a_flush_was_not_counted(autojump_clock: object) -> 
     assert told[-1] <= GENTLE_FLUSH_PERCENT
 
 
-async def test_who_waited_for_a_seal_that_a_failed_sync_took_back(autojump_clock: object) -> None:
-    """Its records are written again to another segment; SAVE hung, and now flushes that one."""
+async def test_flush_returns_after_a_failed_sync_has_moved_its_records(
+    autojump_clock: object,
+) -> None:
     files = CrashableFileSystem()
     options = StorageOptions("sim", segment_bytes_override=1 << 20, workers=0, cache_size_mb=1)
     engine = Engine(options, files, run_blocking=run_inline)

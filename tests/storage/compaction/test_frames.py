@@ -19,15 +19,13 @@ from storage.errors import CorruptionError, WorkerError
 
 @given(st.sampled_from(Kind), st.binary(max_size=20), st.booleans())
 def test_messages_round_trip(kind, body, leaving):
-    """Length, kind and the sign of leaving come back from the head."""
     message = encode_message(kind, body, leaving=leaving)
     assert (len(body), kind, leaving) == decode_head(message[:HEAD_BYTES])
     assert body == message[HEAD_BYTES:]
 
 
 @given(st.binary(min_size=HEAD_BYTES, max_size=HEAD_BYTES))
-def test_garbage_heads(head):
-    """Any five bytes are a head with a sane length, or corruption."""
+def test_any_five_bytes_decode_as_a_header_or_raise(head):
     try:
         length, _, _ = decode_head(head)
     except CorruptionError:
@@ -35,8 +33,7 @@ def test_garbage_heads(head):
     assert 0 <= length <= 64 << 20
 
 
-def test_errors_arrive_as_what_they_are():
-    """Corruption keeps its place, a system error its number, anything else its text."""
+def test_errors_keep_their_type_and_details():
     for offset in (None, 0, 70):
         told = decode_error(*encode_error(CorruptionError("t", offset, "bad"), ""), "flush")
         assert isinstance(told, CorruptionError)

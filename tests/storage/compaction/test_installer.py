@@ -51,7 +51,6 @@ async def test_manifest_errors_are_retried(autojump_clock: trio.testing.MockCloc
 
 
 async def test_damaged_table_is_not_installed() -> None:
-    """A table that does not open never reaches the manifest."""
     files = CrashableFileSystem()
     store, installer, edit = make(files)
     files.open_append(table_name(9)).truncate(10)

@@ -44,14 +44,12 @@ def test_newer_memtables_win() -> None:
 
 
 def test_nothing_to_flush_writes_nothing() -> None:
-    """Empty memtables give no table."""
     files = CrashableFileSystem()
     assert run(files, [Memtable()]).tables == ()
     assert files.names() == []
 
 
 def test_an_error_leaves_no_file() -> None:
-    """A failed write removes the output."""
     files = CrashableFileSystem()
     memtable = Memtable()
     memtable.apply([(b"\x01a", encode_string(1, b""))])

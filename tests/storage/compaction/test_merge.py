@@ -1,4 +1,4 @@
-"""Compaction against a model: what can be read stays, what cannot goes."""
+"""Compaction, compared with a model of the visible records."""
 
 from __future__ import annotations
 
@@ -118,7 +118,6 @@ def element(generation, name=b"f", key=KEY):
 
 
 def test_elements_of_past_generations_go():
-    """Elements below the generation of their metadata record go; its own and later ones stay."""
     entries = {KEY: collection(9, 2)}
     entries.update({element(generation): encode_string(5, b"") for generation in range(4)})
     found, _ = one_source(entries, deeper=(EVERYTHING,), others=(EVERYTHING,))
@@ -126,20 +125,18 @@ def test_elements_of_past_generations_go():
 
 
 def test_elements_without_metadata_stay():
-    """Where the metadata record is not in the job, no element is judged; nor by a neighbour's."""
+    """Elements are only compared with the metadata record of their own key in the same job."""
     other = metadata_key(0, b"k\x00z")
     entries = {KEY: collection(9, 5), element(1, key=other): encode_string(5, b"")}
     assert entries == one_source(entries)[0]
 
 
 def test_elements_of_a_deleted_collection_go_with_it():
-    """At the bottom a deleted collection disappears as a whole."""
     entries = {KEY: collection(9, 3, tombstone=True), element(2): encode_string(5, b"")}
     assert one_source(entries)[0] == {}
 
 
 def test_tombstones_stay_above_older_data():
-    """A tombstone stays as long as a deeper table may hold its key, and goes at the bottom."""
     for key, record in ((KEY, encode_tombstone(9)), (element(1), encode_tombstone(9))):
         below = KeyRange(key, key + b"\x00")
         assert {key: record} == one_source({key: record}, deeper=(below,))[0]
@@ -148,7 +145,6 @@ def test_tombstones_stay_above_older_data():
 
 
 def test_generation_tombstones_stay_above_elements_anywhere():
-    """A tombstone with a generation stays while any other table may hold elements of its key."""
     record = collection(9, 3, tombstone=True)
     behind = KeyRange(element(0), element(0) + b"\x00")
     assert {KEY: record} == one_source({KEY: record}, others=(behind,))[0]
@@ -181,7 +177,6 @@ def test_dead_keyspaces_go():
 
 
 def test_expired_metadata_is_kept_and_reported():
-    """Expired metadata records stay and are named, up to the bound; others are not."""
     entries = {
         metadata_key(0, b"k%d" % number): encode_record(
             Record(number, b"v", expiry_ms=1000 + number)
@@ -204,8 +199,7 @@ def test_expired_metadata_is_kept_and_reported():
     ),
     st.booleans(),
 )
-def test_what_can_be_read_never_changes(entries, has_others):
-    """With live, dead and past-generation records of all kinds, what is alive reads as before."""
+def test_compaction_does_not_change_visible_records(entries, has_others):
     records = {
         key: encode_record(Record(version, b"v", RecordType.HASH, tombstone, None, generation))
         for key, (version, generation, tombstone) in entries.items()
@@ -226,8 +220,7 @@ def test_what_can_be_read_never_changes(entries, has_others):
             assert entries[key][1] == 0
 
 
-def test_output_size_and_count():
-    """Outputs end at about their size; past the reserved numbers the last one takes the rest."""
+def test_the_last_output_takes_what_exceeds_the_reserved_numbers():
     entries = {
         metadata_key(0, b"%04d" % number): encode_string(1, bytes(90)) for number in range(400)
     }
@@ -292,8 +285,7 @@ def test_ended_early_leaves_nothing():
     st.binary(max_size=2),
     st.binary(max_size=2),
 )
-def test_key_ranges(pairs, start, end):
-    """A set of ranges covers and meets what one of its ranges does."""
+def test_a_set_of_key_ranges_equals_the_union_of_its_ranges(pairs, start, end):
     united = KeyRanges(KeyRange(low, high) for low, high in pairs)
     assert any(low <= start < high for low, high in pairs) == united.covers(start)
     if start < end:

@@ -1,4 +1,4 @@
-"""The picker: every job it gives keeps the layout right, and it always comes to rest."""
+"""The picker: its jobs keep the levels valid, and compaction always finishes."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class Store:
         return pick(version, self.options, None, pointers=pointers, busy=busy)
 
     def run(self, job):
-        """Install what a worker would make of the job."""
+        """Installs the result that a worker would produce."""
         check_job(self.state.version, job, self.options)
         job = job.started(self.state.next_file_number, 0)
         result = None if job.is_move else JobResult(tables=tuple(self.outputs(job)))
@@ -119,8 +119,7 @@ flushes = st.lists(
 
 @pytest.mark.parametrize("options", [LEVELED, TIERED], ids=["leveled", "tiered"])
 @given(given_flushes=flushes)
-def test_every_layout_comes_to_rest(options, given_flushes):
-    """After any flushes, running what is picked ends soon, in a layout where nothing is due."""
+def test_compaction_finishes_for_every_layout(options, given_flushes):
     store = Store(options)
     for low, length, size, tombstones in given_flushes:
         store.flush(low, low + length, size, tombstones)
@@ -137,8 +136,7 @@ def test_every_layout_comes_to_rest(options, given_flushes):
 
 
 @given(flushes, st.integers(0, 2**32))
-def test_concurrent_jobs_do_not_meet(given_flushes, seed):
-    """Jobs picked while others run share no input, and any order of finishing keeps the layout."""
+def test_concurrent_jobs_share_no_input(given_flushes, seed):
     store, chance, running = Store(LEVELED), random.Random(seed), []
     for low, length, size, tombstones in given_flushes:
         store.flush(low, low + length, size, tombstones)
@@ -164,7 +162,6 @@ def test_nothing_due():
 
 
 def test_level0_takes_all_and_what_it_overlaps():
-    """Level 0 goes as a whole, newest first, with the tables of level 1 below it."""
     version = version_of(
         [table(5, 1, 9), table(4, 3, 5), table(3, 30, 31)], [table(1, 0, 20), table(2, 40, 50)]
     )
@@ -176,7 +173,6 @@ def test_level0_takes_all_and_what_it_overlaps():
 
 
 def test_round_robin_within_a_level():
-    """Tables of a level take turns: each job goes on behind the last one's key."""
     level1 = [table(number, 10 * number, 10 * number + 5) for number in range(6)]
     version, pointers, seen = version_of([], level1), {}, []
     for _ in range(7):
@@ -196,7 +192,6 @@ def test_most_urgent_level_first():
 
 
 def test_busy_tables_are_left_alone():
-    """If the best table is busy the next one is taken; if level 0 is busy it waits."""
     level1 = [table(number, 10 * number, 10 * number + 5) for number in range(6)]
     assert pick(version_of([], level1), LEVELED, None, busy={0}).inputs[0].table.number == 1
     level0 = [table(30 + number, 0, 5) for number in range(3)]
@@ -215,7 +210,6 @@ def test_trivial_moves():
 
 
 def test_no_move_onto_many_grandparents():
-    """A table that lies over very much two levels down is merged now rather than moved."""
     level1 = [table(0, 0, 95, 400)]
     level3 = [table(10 + number, number, number, 100) for number in range(30)]
     assert not pick(version_of([], level1, [], level3), LEVELED, None).is_move
@@ -223,7 +217,6 @@ def test_no_move_onto_many_grandparents():
 
 
 def test_tiered_merges_runs_of_like_size():
-    """Tiered takes level 0 and the runs that are not larger, and leaves larger ones alone."""
     level0 = [table(number, 0, 9) for number in (5, 4, 3)]
     job = pick(version_of(level0), TIERED, None)
     assert (job.output_level, len(job.inputs)) == (3, 3)

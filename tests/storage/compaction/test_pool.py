@@ -86,7 +86,6 @@ async def pool(nursery):
 
 
 async def test_jobs_one_after_the_other(pool, tmp_path):
-    """One process does many jobs; errors of a job arrive and cost no process."""
     for number in (2, 3):
         result = await pool.execute(flush_job(tmp_path, number))
         assert result.tables[0].number == number
@@ -119,7 +118,6 @@ async def test_killed_worker_is_replaced(pool, tmp_path):
 
 
 async def test_worker_that_died_idle_is_replaced_unnoticed(pool, tmp_path):
-    """A process killed between jobs costs no job."""
     await pool.execute(flush_job(tmp_path))
     (victim,) = pool.pids
     os.kill(victim, signal.SIGKILL)
@@ -135,7 +133,6 @@ def _state(pid):
 
 
 async def test_cancelled_job_kills_its_worker(pool, tmp_path):
-    """Cancelling `execute` ends the process that has the job; the pool goes on."""
     job = await endless_job(tmp_path, pool)
     (victim,) = pool.pids
     async with trio.open_nursery() as nursery:
@@ -185,8 +182,7 @@ async def test_stopping_leaves_no_process(tmp_path):
         await pool.execute(job)
 
 
-async def test_bad_commands_are_reported(tmp_path):
-    """A worker that cannot start, greets wrongly or ends at once fails the job by name."""
+async def test_a_worker_that_does_not_start_properly_fails_the_job(tmp_path):
     job = flush_job(tmp_path)
     for command, error in (
         (["/nonexistent/python"], FileNotFoundError),
@@ -202,8 +198,7 @@ async def test_bad_commands_are_reported(tmp_path):
             nursery.cancel_scope.cancel()
 
 
-async def test_too_many_jobs(pool, tmp_path):
-    """Jobs beyond the bound of the queue are refused, not hoarded."""
+async def test_jobs_beyond_the_queue_limit_are_refused(pool, tmp_path):
     job = await endless_job(tmp_path, pool)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pool.execute, job)
@@ -218,7 +213,6 @@ async def test_too_many_jobs(pool, tmp_path):
 
 
 async def test_a_new_throughput_applies_to_a_running_job(pool, tmp_path):
-    """A compaction that would take hours at its old rate ends at once without one."""
     job = await endless_job(tmp_path, pool)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pool.execute, job)
@@ -230,10 +224,9 @@ async def test_a_new_throughput_applies_to_a_running_job(pool, tmp_path):
     assert pool.statistics().failures == 0
 
 
-async def test_a_running_job_hears_that_it_must_hurry(tmp_path):
-    """Its share was fixed when it began, so writers who came later waited for its naps."""
+async def test_a_running_job_follows_a_change_of_its_cpu_share(tmp_path):
     cores = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, {min(cores)})  # on a shared core only does a worker give way
+    os.sched_setaffinity(0, {min(cores)})  # a worker yields only if it shares a core
     try:
         pool = WorkerPool(1)
         pool.shares.set(1, 1)
@@ -271,7 +264,7 @@ async def main():
         job = decode_job(bytes.fromhex(sys.argv[1]))
         nursery.start_soon(pool.execute, job)
         while not pool.pids:
-            await poll_pause()
+            await trio.sleep(0.005)
         print(*pool.pids, flush=True)
         await trio.sleep_forever()
 
@@ -280,7 +273,6 @@ trio.run(main)
 
 
 async def test_killed_parent_leaves_no_orphan(pool, tmp_path):
-    """A worker in the middle of a job ends by itself when its parent is killed with -9."""
     job = await endless_job(tmp_path, pool)
     command = [sys.executable, "-c", PARENT, encode_job(job).hex()]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as parent:  # noqa: ASYNC220 - a helper
@@ -293,13 +285,11 @@ async def test_killed_parent_leaves_no_orphan(pool, tmp_path):
             parent.wait()
             while is_alive(worker):
                 await poll_pause()
-    # It cleaned up behind itself, too.
     assert not files.exists(table_name(60))
     assert files.exists(segment_name(50))
 
 
-async def test_a_second_process_was_started_though_one_was_idle(tmp_path):
-    """A job goes to the process that had the last one; two jobs at a time start another."""
+async def test_an_idle_worker_is_reused_before_another_starts(tmp_path):
     pool = WorkerPool(3)
     async with trio.open_nursery() as nursery:
         await nursery.start(pool.run)

@@ -1,4 +1,4 @@
-"""What is done about what waits: gentle first, then all of a core, then writers are slowed."""
+"""Back-pressure: first the workers get more CPU, then writers are slowed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ OPTIONS = StorageOptions("sim")
     ("gentle", "percents"), [(2, [2, 2, 15, 100, 100]), (10, [10, 10, 30, 100, 100])]
 )
 def test_a_flush_in_the_background_uses_little_cpu(gentle: int, percents: list[int]) -> None:
-    """One sealed memtable is the one being flushed; with two it hurries, then it takes all."""
     assert [flush_percent(sealed, gentle, OPTIONS) for sealed in range(5)] == percents
 
 
@@ -38,16 +37,14 @@ def test_a_flush_in_the_background_uses_little_cpu(gentle: int, percents: list[i
         (0.0, 0.0, GENTLE_FLUSH_PERCENT),
     ],
 )
-def test_a_flush_took_a_fifth_of_the_core_whatever_there_was_to_do(
+def test_a_flush_gets_enough_cpu_to_end_before_the_next_memtable_is_full(
     cpu_s: float, filling_s: float, percent: int
 ) -> None:
-    """It takes what it needs to end before the next memtable is full."""
     assert gentle_flush_percent(cpu_s, filling_s) == percent
 
 
 @given(st.floats(0, 100), st.floats(0, 1e6))
-def test_the_share_of_a_flush_is_one_that_workers_know(cpu_s: float, filling_s: float) -> None:
-    """Between its bounds, whatever was measured."""
+def test_the_cpu_share_of_a_flush_stays_within_its_bounds(cpu_s: float, filling_s: float) -> None:
     percent = gentle_flush_percent(cpu_s, filling_s)
     assert LEAST_FLUSH_PERCENT <= percent <= GENTLE_FLUSH_PERCENT
 
@@ -56,7 +53,6 @@ def test_the_share_of_a_flush_is_one_that_workers_know(cpu_s: float, filling_s: 
     ("tables", "percent"), [(0, 10), (4, 10), (7, 10), (8, 40), (11, 40), (12, 100), (99, 100)]
 )
 def test_a_compaction_hurries_as_level_0_grows(tables: int, percent: int) -> None:
-    """All of a core before writers are slowed, which is at 16 tables."""
     assert compaction_percent(tables, OPTIONS) == percent
 
 
@@ -75,7 +71,6 @@ def test_a_compaction_hurries_as_level_0_grows(tables: int, percent: int) -> Non
 def test_writers_are_slowed_a_little_and_then_fully(
     sealed: int, tables: int, pause_s: float
 ) -> None:
-    """Half way to the bound of memtables, and from the slow bound of level 0 on."""
     assert delay_s(sealed, tables, OPTIONS) == pytest.approx(pause_s)
 
 
@@ -84,7 +79,6 @@ GENTLE = st.integers(LEAST_FLUSH_PERCENT, GENTLE_FLUSH_PERCENT)
 
 @given(st.integers(0, 20), st.integers(0, 80), GENTLE)
 def test_more_waiting_never_means_less_pressure(sealed: int, tables: int, gentle: int) -> None:
-    """Every measure grows with what waits."""
     percent = flush_percent(sealed, gentle, OPTIONS)
     for more_sealed, more_tables in ((sealed + 1, tables), (sealed, tables + 1)):
         assert delay_s(more_sealed, more_tables, OPTIONS) >= delay_s(sealed, tables, OPTIONS)
@@ -93,8 +87,9 @@ def test_more_waiting_never_means_less_pressure(sealed: int, tables: int, gentle
 
 
 @given(st.integers(1, 1000), st.integers(0, 1000), GENTLE)
-def test_writers_waited_for_a_flush_that_napped(sealed_max: int, sealed: int, gentle: int) -> None:
-    """Where few memtables may wait, the flush has all of a core before anybody is slowed."""
+def test_a_flush_gets_a_whole_core_before_writers_are_slowed(
+    sealed_max: int, sealed: int, gentle: int
+) -> None:
     options = StorageOptions("sim", sealed_memtables_max=sealed_max)
     if delay_s(sealed, 0, options) > 0.0:
         assert flush_percent(sealed, gentle, options) == 100

@@ -26,7 +26,7 @@ MANY = 6
 
 
 def memtable_of(keys: int, puts: int, record: bytes = b"record") -> Memtable:
-    """A memtable that took so many records of so many keys."""
+    """A memtable after `puts` writes to `keys` keys."""
     memtable = Memtable()
     for first in range(0, puts, keys):
         count = min(keys, puts - first)
@@ -51,8 +51,7 @@ def full(number: int) -> Seal:
     return seal(number, memtable_of(keys=10_000, puts=10_000))
 
 
-def test_what_is_left_is_measured_in_bytes_of_the_log() -> None:
-    """Exactly what a batch of the same records takes, and the longest of them."""
+def test_live_records_are_measured_in_log_bytes() -> None:
     memtable = memtable_of(keys=10, puts=100)
     memtable.apply([(b"\x05k", b"longer than the others")])
     batch = WriteBatch()
@@ -76,8 +75,7 @@ def test_overwritten_is_a_memtable_with_less_than_half_of_its_effects() -> None:
     assert not is_overwritten(unmeasured)
 
 
-def test_values_of_mixed_sizes_were_judged_by_their_number() -> None:
-    """Counters written over and over beside large values: little of the segment is gone."""
+def test_overwrites_are_measured_in_bytes_not_in_records() -> None:
     memtable = memtable_of(keys=10, puts=10_000)
     memtable.apply([(b"\x01large%03d" % key, b"v" * 40_000) for key in range(15)])
     mixed = seal(1, memtable)
@@ -87,14 +85,12 @@ def test_values_of_mixed_sizes_were_judged_by_their_number() -> None:
 
 
 def test_long_records_are_left_to_the_log() -> None:
-    """Copying them would hold up the event loop."""
     memtable = memtable_of(keys=10, puts=10_000)
     memtable.apply([(b"\x01large", b"v" * 70_000)])
     assert not is_overwritten(seal(1, memtable))
 
 
-def test_small_ones_rest_until_they_are_a_few() -> None:
-    """A start replays unflushed segments, so the wait is limited."""
+def test_small_seals_are_delayed_up_to_a_limit() -> None:
     seals = [small(number) for number in range(RESTING_MAX)]
     assert work_bytes(seals[0]) < SEGMENT // 4
     for count in range(1, RESTING_MAX + 1):
@@ -102,8 +98,7 @@ def test_small_ones_rest_until_they_are_a_few() -> None:
         assert together(seals[:count], SEGMENT) == seals[:count]
 
 
-def test_what_is_half_a_segment_does_not_rest() -> None:
-    """Memory stays within what a full memtable takes."""
+def test_a_seal_of_half_a_segment_is_not_delayed() -> None:
     large = [seal(number, memtable_of(keys=19_000, puts=65_000)) for number in range(2)]
     assert all(map(is_overwritten, large))
     assert may_rest(large[:1], SEGMENT, MANY)
@@ -111,15 +106,13 @@ def test_what_is_half_a_segment_does_not_rest() -> None:
 
 
 @pytest.mark.parametrize(("sealed_max", "resting"), [(1, 0), (2, 1), (3, 2), (6, 2)])
-def test_writers_were_refused_for_what_rested(sealed_max: int, resting: int) -> None:
-    """Where few memtables may wait, fewer rest."""
+def test_delayed_seals_never_cause_refused_writes(sealed_max: int, resting: int) -> None:
     seals = [small(number) for number in range(5)]
     counts = [count for count in range(1, 6) if may_rest(seals[:count], SEGMENT, sealed_max)]
     assert counts == [*range(1, resting + 1)]
 
 
-def test_one_that_is_not_overwritten_takes_the_others_along() -> None:
-    """It has to be flushed, and those before it first; what is too much waits for its turn."""
+def test_a_full_seal_is_flushed_with_the_small_ones_before_it() -> None:
     seals = [small(0), full(1)]
     assert not may_rest(seals, SEGMENT, MANY)
     assert together(seals, SEGMENT) == seals[:1]

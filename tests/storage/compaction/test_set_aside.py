@@ -1,4 +1,4 @@
-"""Setting damaged tables aside keeps, for every key, the order of age of its tables."""
+"""Setting damaged tables aside preserves the order in which reads check tables."""
 
 from __future__ import annotations
 
@@ -46,7 +46,6 @@ versions = st.lists(
 
 @given(versions, st.lists(st.integers(0, 25), max_size=4))
 def test_reads_ask_the_same_tables_in_the_same_order(version: Version, damaged: list[int]) -> None:
-    """Whatever is set aside, and when all of it comes back."""
     before = paths(version)
     for number in damaged:
         edit = set_aside(version, number, LEVELS_MAX)
@@ -66,7 +65,6 @@ def test_reads_ask_the_same_tables_in_the_same_order(version: Version, damaged: 
 
 
 def test_only_older_tables_of_the_same_keys_move_along() -> None:
-    """Everything else is compacted as before."""
     older, other, newer = table(2, 5, 9), table(3, 20, 30), table(4, 0, 39)
     added = (AddedTable(2, older), AddedTable(2, other), AddedTable(0, newer))
     version = Version().apply(VersionEdit(added=(AddedTable(1, table(1, 0, 9)), *added)))

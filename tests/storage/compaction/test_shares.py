@@ -1,4 +1,4 @@
-"""The memory that tells workers their share."""
+"""The shared memory with the CPU shares of workers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ COMPACTION = CompactionJob("sim", (), 1, TableOptions(), 1 << 20)
 
 
 def test_a_worker_sees_each_change() -> None:
-    """What was set before opening counts as well, and it all survives the end of the server."""
     shares = Shares()
     shares.set(20, 30)
     shares.set_throughput(1 << 40)
@@ -37,7 +36,6 @@ def test_a_worker_sees_each_change() -> None:
 
 
 def test_closing_gives_the_descriptor_back() -> None:
-    """It is not left to the garbage collector."""
     shares = Shares()
     shares.open()
     descriptor = shares.descriptor
@@ -48,8 +46,7 @@ def test_closing_gives_the_descriptor_back() -> None:
 
 
 @pytest.mark.parametrize("percent", [0, 101])
-def test_no_share_is_nothing_or_more_than_all(percent: int) -> None:
-    """A share of nothing would never end a job."""
+def test_shares_are_between_1_and_100_percent(percent: int) -> None:
     with pytest.raises(AssertionError):
         Shares().set(percent, 50)
 
@@ -59,7 +56,6 @@ def test_no_share_is_nothing_or_more_than_all(percent: int) -> None:
     st.lists(st.tuples(st.integers(0, 2000), st.floats(0, 3)), min_size=1, max_size=30),
 )
 def test_a_compaction_keeps_to_its_throughput(rate: int, slices: list[tuple[int, float]]) -> None:
-    """At any time, after the waits, it has written no more than the rate allows."""
     shares = Shares()
     shares.set_throughput(rate)
     now = 0.0
@@ -75,8 +71,7 @@ def test_a_compaction_keeps_to_its_throughput(rate: int, slices: list[tuple[int,
     assert total <= rate * (now + 0.0011)
 
 
-def test_a_new_throughput_counts_from_the_next_look() -> None:
-    """A wait in progress ends soon when the rate rises; without a rate there is none."""
+def test_a_new_throughput_shortens_a_running_wait() -> None:
     shares = Shares()
     throttle = Throttle(shares, COMPACTION, 0.0)
     assert throttle.wait_s(1 << 40, 1.0) == 0.0

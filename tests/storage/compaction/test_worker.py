@@ -64,8 +64,7 @@ def flush_job(directory, count=3):
     return FlushJob(str(directory), (SegmentInput(1, limit),), 2, TableOptions())
 
 
-def test_jobs_and_errors(worker, tmp_path):
-    """One process answers job after job: results, damage, missing files, and nonsense."""
+def test_one_worker_reports_results_and_errors_of_many_jobs(worker, tmp_path):
     job = flush_job(tmp_path)
     kind, body = ask(worker, encode_job(job))
     assert kind is Kind.RESULT
@@ -91,7 +90,6 @@ def test_jobs_and_errors(worker, tmp_path):
 
 
 def test_only_modules_of_this_process_are_imported(tmp_path):
-    """Neither the current directory nor PYTHONPATH can put a module into a worker."""
     names = ("storage", "attrs", "crc32c", "zstandard", "struct", "sitecustomize", "usercustomize")
     for name in names:
         (tmp_path / f"{name}.py").write_text("open('imported', 'w').close()\nraise SystemExit")
@@ -118,7 +116,6 @@ def test_it_loads_little():
 
 
 def test_run_job_waits_between_slices(tmp_path):
-    """Every slice is followed by a wait; a wait that raises ends the job without output."""
     waits = []
     result = run_job(flush_job(tmp_path, 5000), Shares(), waits.append)
     assert len(waits) >= 4 and set(waits) == {0.0}
@@ -135,8 +132,7 @@ def test_run_job_waits_between_slices(tmp_path):
     assert OsFileSystem(str(tmp_path / "other")).names() == ["segment_0000000001.wal"]
 
 
-def test_a_worker_on_a_shared_core_held_it_for_whole_scheduler_slices(tmp_path):
-    """With a share a job naps after its bursts, so that it takes about that; else not."""
+def test_a_job_sleeps_between_bursts_to_keep_to_its_share(tmp_path):
     job = flush_job(tmp_path, 20_000)
     naps = []
     shares = Shares()
@@ -149,8 +145,7 @@ def test_a_worker_on_a_shared_core_held_it_for_whole_scheduler_slices(tmp_path):
     run_job(evolve(job, output_number=3), shares, lambda seconds: None, pytest.fail)
 
 
-def test_a_job_that_dawdled_held_writers_back(tmp_path):
-    """Its share was that of the moment it began: 587 ms for others at the 99th percentile."""
+def test_a_job_reads_its_share_again_while_it_runs(tmp_path):
     naps = []
     shares = Shares()
     shares.set(33, 33)
@@ -165,7 +160,7 @@ def test_a_job_that_dawdled_held_writers_back(tmp_path):
 
 
 class Core:
-    """A core that a worker has all of, by two clocks."""
+    """A simulated core with a wall clock and a CPU clock."""
 
     def __init__(self, percent):
         self.cpu_s, self.now_s = 5.0, 100.0
@@ -173,7 +168,7 @@ class Core:
         self.pace = Pace(lambda: self.percent, self.cpu_s, self.now_s)
 
     def work(self, seconds, waiting=0.0):
-        """Work, the core being taken by others for some time meanwhile; the nap that follows."""
+        """Simulates work and time taken by other processes; returns the following sleep."""
         self.cpu_s += seconds
         self.now_s += seconds + waiting
         nap_s = self.pace.nap_s(self.cpu_s, lambda: self.now_s)
@@ -182,7 +177,6 @@ class Core:
 
 
 def test_a_share_of_all_takes_no_naps():
-    """Whoever may take the whole core never naps; others not before a burst is over."""
     assert Core(WHOLE_PERCENT).work(5.0) == 0.0
     core = Core(25)
     assert core.work(BURST_S / 2) == 0.0
@@ -191,19 +185,16 @@ def test_a_share_of_all_takes_no_naps():
 
 
 def test_a_small_share_is_taken_in_long_bursts():
-    """Few requests meet a burst then, and caches stay warm."""
     core = Core(LONG_BURST_PERCENT_MAX)
     assert core.work(LONG_BURST_S / 2) == 0.0
     assert core.work(LONG_BURST_S / 2 + 1e-9) > LONG_BURST_S
 
 
 def test_a_long_slice_is_followed_by_a_short_nap():
-    """The worker looks for its parent between slices, so it must not sleep for seconds."""
     assert Core(1).work(1.0) == 0.2
 
 
-def test_a_worker_that_waited_for_the_core_had_half_of_its_share():
-    """What it waits counts as a nap, yet it never takes the core without any."""
+def test_waiting_for_the_core_counts_as_sleep():
     core = Core(25)
     began_s, began_cpu_s = core.now_s, core.cpu_s
     naps = [core.work(2 * BURST_S, waiting=2 * BURST_S) for _ in range(100)]
@@ -213,8 +204,7 @@ def test_a_worker_that_waited_for_the_core_had_half_of_its_share():
     assert late.work(2 * BURST_S, waiting=1.0) == pytest.approx(0.0005)
 
 
-def test_a_job_that_had_to_hurry_napped_off_its_debts():
-    """Slices longer than their share allows are forgotten, or a larger share came late."""
+def test_long_slices_do_not_add_up_to_a_long_sleep():
     core = Core(2)
     for _ in range(60):
         core.work(0.01)

@@ -1,4 +1,4 @@
-"""The manifest log: durable edits, torn tails, rotation, doubt."""
+"""The manifest log: durable edits, torn writes, rotation and failed appends."""
 
 from __future__ import annotations
 
@@ -76,7 +76,6 @@ def test_reopening_gives_the_state(count, rotate_bytes, reopened):
 
 
 def test_rotation_keeps_the_file_short():
-    """A thousand edits leave a file of about the rotation bound, not of a thousand edits."""
     files, log = filled(0, rotate_bytes=4000)
     for number in range(1000):
         log.append(value(number % 3))
@@ -85,7 +84,6 @@ def test_rotation_keeps_the_file_short():
 
 
 def test_append_that_a_crash_cut_off_is_forgotten():
-    """Wherever the last write ended, the edits before it are there, and the log goes on."""
     files, log = filled(3)
     name = manifest_name(log.number)
     before = files.read(name)
@@ -124,8 +122,7 @@ def test_damage_never_passes(count, data):
     assert found(state) == set(range(count))
 
 
-def test_failed_appends_are_in_doubt():
-    """After a failure at any call the next append succeeds and the state is what it says."""
+def test_an_append_succeeds_after_any_failed_one():
     for fail in range(1, 12):
         files, log = filled(3)
         before = log.state
@@ -169,11 +166,7 @@ def test_failed_rotation_changes_nothing():
 
 @pytest.mark.parametrize("hook", [crash_at, lambda call: fail_at(call, errno.EIO)])
 @pytest.mark.parametrize("rotate_bytes", [1, 4000])
-def test_edit_of_a_killed_process_counted_and_was_not_durable(hook, rotate_bytes):
-    """What a restart read, and may remove files because of, a power cut does not take back.
-
-    The former process ended at any call of an append: killed there, or after an error.
-    """
+def test_edits_that_a_restart_has_read_survive_a_power_failure(hook, rotate_bytes):
     for number in range(1, 13):
         files = CrashableFileSystem()
         log = open_manifest(files, rotate_bytes=rotate_bytes)
@@ -193,7 +186,6 @@ def test_edit_of_a_killed_process_counted_and_was_not_durable(hook, rotate_bytes
 
 
 def test_edit_that_does_not_fit_writes_nothing():
-    """A wrong edit is refused before the first byte."""
     files, log = filled(2)
     steps, state = len(files.steps), log.state
     with pytest.raises(CorruptionError):
@@ -227,7 +219,6 @@ def test_missing_files_are_corruption():
 
 
 def test_directory_with_an_interrupted_first_start_is_new():
-    """The first manifest may be there before CURRENT names it."""
     files = CrashableFileSystem()
     files.on_call = FailWhile(errno.EIO, lambda operation, name: operation == "rename")
     with pytest.raises(OSError, match="Input/output"):
@@ -237,7 +228,6 @@ def test_directory_with_an_interrupted_first_start_is_new():
 
 @pytest.mark.parametrize("operation", ["append", "sync", "rename", "sync_dir"])
 def test_manifest_that_cannot_be_written_leaves_one_file_at_most(operation):
-    """However often it is tried, whichever call fails; then only the new one is left."""
     files = CrashableFileSystem()
     log = open_manifest(files)
     log.append(value(1))
@@ -256,7 +246,6 @@ def test_manifest_that_cannot_be_written_leaves_one_file_at_most(operation):
 
 
 def test_manifests_of_a_killed_process_are_removed():
-    """`settle` leaves the one that is in use."""
     files = CrashableFileSystem()
     log = open_manifest(files)
     log.append(value(1))
@@ -267,7 +256,6 @@ def test_manifests_of_a_killed_process_are_removed():
 
 
 def test_damage_to_the_last_edit_is_noticed():
-    """Its mark is durable when the append returns."""
     files = CrashableFileSystem()
     log = open_manifest(files)
     log.append(value(1))
@@ -283,8 +271,7 @@ def log_end(files):
     return files.size(manifest_name(1))
 
 
-def test_headers_are_checked():
-    """A manifest's header is right, damaged, or of a later version."""
+def test_damaged_and_newer_headers_are_refused():
     header = encode_header(9)
     mark = encode_mark(1234, checksum(header))
     assert len(header + mark) == HEADER_BYTES
@@ -301,7 +288,6 @@ def test_headers_are_checked():
 
 
 def test_records_of_another_file_do_not_count():
-    """A record's checksum depends on the file's header, so old bytes of a reused disk are torn."""
     assert encode_record(b"edit", 5) != encode_record(b"edit", 6)
 
 

@@ -31,7 +31,6 @@ steps = st.lists(
 
 @given(steps, st.integers(0, 60))
 def test_random_edits_keep_the_invariants(given_steps, key_number):
-    """An edit gives a right layout or is refused whole; candidates are as brute force finds."""
     version = Version()
     for number, (level, low, length, removes) in enumerate(given_steps):
         new = table(number, low, low + length)
@@ -76,7 +75,6 @@ def test_level0_is_newest_first():
 
 
 def test_levels_answer_before_deeper_levels():
-    """Candidates come from shallow to deep, at most one per deeper level."""
     version = Version()
     for level in (2, 1, 0):
         version = version.apply(

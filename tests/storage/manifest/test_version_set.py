@@ -1,4 +1,4 @@
-"""Pins: a file goes exactly when no held version names it."""
+"""A table file is removed exactly when no pinned version contains it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def version_of(numbers):
 
 
 class Pins(RuleBasedStateMachine):
-    """Installs, pins and releases at random; files told to go are checked against the holders."""
+    """Installs, pins and releases versions at random, and checks which files are removed."""
 
     def __init__(self):
         super().__init__()
@@ -39,20 +39,17 @@ class Pins(RuleBasedStateMachine):
 
     @rule()
     def pin(self):
-        """A reader comes."""
         self.pins.append(self.set.pin())
 
     @precondition(lambda self: self.pins)
     @rule(data=st.data())
     def release(self, data):
-        """A reader goes, perhaps twice."""
         pin = self.pins.pop(data.draw(st.integers(0, len(self.pins) - 1)))
         pin.release()
         pin.release()
 
     @invariant()
     def exactly_the_unneeded_are_gone(self):
-        """Gone is what was ever there and is in no version that is newest or pinned."""
         self.set.check_invariants()
         needed = set(self.set.newest.numbers()).union(
             *(pin.version.numbers() for pin in self.pins)

@@ -32,7 +32,6 @@ def test_round_trip(entries, other):
     assert len(keys) == len(block)
     assert all(entries[key] == block.get(key) for key in keys)
     assert tuple(entries[key] for key in keys) == block.records()
-    # Now the payload has been given up for the records.
     assert all(entries[key] == block.get(key) for key in keys)
     assert entries.get(other) == block.get(other)
 
@@ -46,7 +45,6 @@ def test_codec_round_trip(entries, level):
 
 
 def test_compression_only_where_it_saves():
-    """Random bytes are stored as they are, repetition is compressed."""
     noise = random.Random(1).randbytes(2000)
     codec = BlockCodec(3)
     assert codec.seal(noise)[-5] == COMPRESSION_NONE

@@ -62,7 +62,6 @@ def test_rate_of_false_positives(bits, rate, probes, shape):
 
 
 def test_small_filters_are_good_too():
-    """A table of few keys does not get a filter so small that steps collide."""
     for count in (1, 10, 300):
         keys = [b"key%d" % number for number in range(count)]
         may_contain = open_filter(build_filter(keys, 20))

@@ -15,7 +15,6 @@ from tests.harness.tables import SMALL_BLOCKS, MemoryFiles, build_table, entries
 
 @given(entries_of_tables, st.integers(0, 40))
 def test_how_entries_come_does_not_matter(entries, cut):
-    """One by one, or in bulk in any portions: the same bytes and metadata."""
     files = MemoryFiles()
     expected = build_table(files, 1, entries)
     keys = sorted(entries)
@@ -28,8 +27,7 @@ def test_how_entries_come_does_not_matter(entries, cut):
 
 
 @given(entries_of_tables)
-def test_metadata_tells_the_truth(entries):
-    """Bounds, counts and versions are those of the entries."""
+def test_metadata_matches_the_entries(entries):
     files = MemoryFiles()
     metadata = build_table(files, 7, entries)
     assert metadata.number == 7
@@ -56,8 +54,7 @@ def test_order_is_enforced():
         builder.extend([b"a"], [record])
 
 
-def test_short_records_are_refused():
-    """What has no header is no record."""
+def test_records_without_a_header_are_refused():
     builder = TableBuilder(MemoryFiles().create("t"), SMALL_BLOCKS)
     builder.add(b"a", b"short")
     with pytest.raises(ValueError, match="header"):
@@ -65,7 +62,6 @@ def test_short_records_are_refused():
 
 
 def test_blocks_have_the_wanted_size():
-    """Bytes written grow as entries come, and smaller blocks mean a larger file."""
     entries = {b"key%04d" % number: encode_string(number, bytes(50)) for number in range(500)}
     files = MemoryFiles()
     small = build_table(files, 1, entries, options=TableOptions(block_bytes=512))
@@ -88,7 +84,6 @@ def test_tombstones_only():
 
 
 def test_failed_writes_close_the_file():
-    """A write error in `finish` comes through; abandoning afterwards is allowed."""
     files = MemoryFiles()
     builder = TableBuilder(files.create("t"), SMALL_BLOCKS)
     builder.add(b"a", encode_string(1, b""))
@@ -99,8 +94,7 @@ def test_failed_writes_close_the_file():
 
 
 @given(st.binary(max_size=6), st.binary(max_size=6))
-def test_separators(left, right):
-    """A separator is greater than the key before, not greater than the key behind, and short."""
+def test_a_separator_is_the_shortest_key_between_two_blocks(left, right):
     low, high = sorted((left, right))
     if low < high:
         between = separator(low, high)

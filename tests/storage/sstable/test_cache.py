@@ -1,4 +1,4 @@
-"""The block cache: bounded, and kind to what is used."""
+"""The block cache: its size limit and eviction."""
 
 from __future__ import annotations
 
@@ -46,8 +46,7 @@ def test_what_is_used_stays():
     assert 0 < statistics.bytes <= statistics.bytes_max
 
 
-def test_no_room_holds_nothing():
-    """A bound of zero is a cache that is always empty; a block too large is not held."""
+def test_blocks_larger_than_the_cache_are_not_stored():
     cache = BlockCache(0)
     cache.insert(1, block_of(1))
     assert cache.get(1) is None
@@ -67,8 +66,7 @@ def test_resize_evicts_at_once():
     assert 1 <= cache.statistics().blocks <= 3
 
 
-def test_tables_do_not_meet():
-    """Two tables' bases leave room for four billion blocks each."""
+def test_cache_keys_of_two_tables_do_not_collide():
     cache = BlockCache(0)
     first, second = cache.reserve(), cache.reserve()
     assert second - first >= 1 << 32

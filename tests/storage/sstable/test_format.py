@@ -62,7 +62,6 @@ def test_damage_is_named():
 
 
 def test_later_versions_are_refused():
-    """A footer of a later format, in itself sound, is refused as such."""
     head = Footer(*SECTIONS).encode()[: FOOTER_BYTES - 16] + (3).to_bytes(4, "big")
     later = head + checksum(head).to_bytes(4, "big") + MAGIC
     with pytest.raises(FormatVersionError):

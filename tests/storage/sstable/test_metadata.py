@@ -27,7 +27,6 @@ metadata = st.builds(
 
 @given(metadata)
 def test_round_trip(table):
-    """Every field survives."""
     assert table == decode_metadata(encode_metadata(table))
 
 

@@ -1,4 +1,4 @@
-"""The table reader against a dict, and against damage."""
+"""The table reader, compared with a dict, and with damaged files."""
 
 from __future__ import annotations
 
@@ -44,7 +44,6 @@ def test_get_like_a_dict(entries, options, cache_bytes, others):
 
 @given(entries_of_tables, table_options, caches, short_keys, st.none() | short_keys)
 def test_scan_like_a_sorted_dict(entries, options, cache_bytes, start, end):
-    """A scan gives what lies in its range, in order; so do chunks that bypass the cache."""
     files = MemoryFiles()
     table = opened(files, 1, build_table(files, 1, entries, options=options), cache_bytes)
     expected = [
@@ -75,12 +74,11 @@ FLIP_OPTIONS = [TableOptions(64, 10, 0), TableOptions(64, 10, 3), TableOptions(6
 
 @pytest.mark.parametrize("options", FLIP_OPTIONS)
 def test_every_flipped_byte_is_found(options):
-    """Damage anywhere raises when it is read: a get is right or raises, `verify` raises."""
     files = MemoryFiles()
     metadata = build_table(files, 1, ENTRIES, options)
     sound = bytes(files.contents[table_name(1)])
     bloom = decode_footer(sound, "").filter
-    # The filter of a tiny table is 8 KB of nearly nothing: one byte in 97 of it will do.
+    # The filter of a tiny table is 8 KB of mostly zeros, so a sample is enough.
     places = [
         place
         for place in range(len(sound))
@@ -108,7 +106,6 @@ def _answers_are_right_or_refused(files, metadata):
 
 @given(entries_of_tables, table_options, st.data())
 def test_truncated_files_are_complete_or_refused(entries, options, data):
-    """A table that lost its tail does not open, unless all of its blocks are left."""
     files = MemoryFiles()
     metadata = build_table(files, 1, entries, options=options)
     content = files.contents[table_name(1)]
@@ -126,7 +123,6 @@ def test_truncated_files_are_complete_or_refused(entries, options, data):
 
 @given(entries_of_tables, table_options, st.data())
 def test_without_an_index_all_keys_are_found(entries, options, data):
-    """Damage behind the blocks hides nothing, is noted, and found by `verify`."""
     files, damage = MemoryFiles(), KnownDamage()
     metadata = build_table(files, 1, entries, options=options)
     content = files.contents[table_name(1)]
@@ -169,7 +165,6 @@ def test_bloom_counters():
 
 @pytest.mark.parametrize("is_open", [False, True])
 def test_degraded_tables_hide_no_keys(is_open):
-    """Whenever the filter is damaged, every key is found; the damage is noted once."""
     files, damage = MemoryFiles(), KnownDamage()
     metadata = build_table(files, 1, ENTRIES)
     table = Table(files, table_name(1), metadata, None, damage)
@@ -187,7 +182,6 @@ def test_degraded_tables_hide_no_keys(is_open):
 
 
 def test_a_damaged_block_fails_its_keys_only():
-    """The error names file, place and reason, other blocks are read, the damage is noted once."""
     files, damage = MemoryFiles(), KnownDamage()
     table = Table(files, table_name(1), build_table(files, 1, ENTRIES), None, damage)
     files.contents[table_name(1)][20] ^= 1
@@ -199,8 +193,7 @@ def test_a_damaged_block_fails_its_keys_only():
     assert str(damage.tables[table_name(1)]).endswith("checksum does not match")
 
 
-def test_what_the_map_has_lost_is_read_from_the_file():
-    """An I/O error that has passed, or a file that was restored, is no damage any more."""
+def test_pages_that_the_mapping_has_lost_are_read_from_the_file():
     files = MemoryFiles()
     metadata = build_table(files, 1, ENTRIES)
     sound = bytes(files.contents[table_name(1)])
@@ -220,7 +213,6 @@ def test_what_the_map_has_lost_is_read_from_the_file():
 
 
 def test_cache_is_used_and_shared():
-    """The second lookup in a block parses nothing; two tables share one bound."""
     files = MemoryFiles()
     cache = BlockCache(1 << 20)
     tables = [
@@ -236,8 +228,7 @@ def test_cache_is_used_and_shared():
     assert misses == cache.statistics().misses == cache.statistics().blocks
 
 
-def test_closed_tables_say_so():
-    """After `close` nothing is answered wrongly: a lookup raises."""
+def test_a_lookup_in_a_closed_table_raises():
     files = MemoryFiles()
     table = opened(files, 1, build_table(files, 1, ENTRIES), 0)
     scan = table.scan()
@@ -251,7 +242,6 @@ def test_closed_tables_say_so():
 
 
 def test_real_file_outlives_its_name(tmp_path):
-    """A mapped table answers after its file was unlinked, and what it gave is plain bytes."""
     files = OsFileSystem(str(tmp_path))
     builder = TableBuilder(files.create(table_name(1)), TableOptions(64), number=1)
     for key, record in ENTRIES.items():
@@ -265,7 +255,6 @@ def test_real_file_outlives_its_name(tmp_path):
 
 
 def test_a_released_table_still_answers(tmp_path):
-    """A retired table is let go bit by bit; a scan that still holds it reads on."""
     files = OsFileSystem(str(tmp_path))
     builder = TableBuilder(files.create(table_name(1)), TableOptions(64), number=1)
     for key, record in ENTRIES.items():

@@ -56,7 +56,6 @@ class Directory:
 
 
 async def test_flushed_segments_are_archived_and_removed() -> None:
-    """A copy is a gzip file with the time in its name; segments that are needed stay."""
     directory = Directory(2)
     assert await directory.flushed.step()
     assert directory.segments() == [3]
@@ -69,7 +68,6 @@ async def test_flushed_segments_are_archived_and_removed() -> None:
 
 
 async def test_without_an_archive_flushed_segments_are_removed() -> None:
-    """Those that a former process left as well."""
     directory = Directory(2, is_archived=False)
     assert await directory.flushed.step()
     assert directory.segments() == [3]
@@ -93,7 +91,6 @@ async def test_old_copies_are_removed() -> None:
 async def test_segment_stays_until_it_is_archived(
     autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It is tried again with pauses; the log and the statistics say so, and when it is over."""
     directory = Directory(2)
     fault = FailWhile(errno.ENOSPC, lambda operation, name: operation == "append")
     directory.archive.on_call = fault
@@ -115,7 +112,6 @@ async def test_segment_stays_until_it_is_archived(
 async def test_oldest_segments_go_unarchived_beyond_the_bound(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """An archive that is gone must not fill the disk."""
     directory = Directory(5, backlog_mb=3)
     directory.archive.on_call = FailWhile(errno.EIO, lambda operation, name: True)
     for _ in range(2):
@@ -126,7 +122,6 @@ async def test_oldest_segments_go_unarchived_beyond_the_bound(
 
 
 async def test_an_engine_archives_what_a_stop_left_over(tmp_path: Path) -> None:
-    """The process ended between the flush of a segment and its copy."""
     files = CrashableFileSystem()
     options = StorageOptions("sim", segment_bytes_override=4096, workers=0, cache_size_mb=1)
     engine = Engine(options, files, run_blocking=run_inline)

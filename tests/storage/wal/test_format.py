@@ -18,20 +18,17 @@ def test_header_round_trip() -> None:
 
 
 def test_reserved_segment_has_no_header() -> None:
-    """Zeros, or an empty file, are a segment that was never started."""
     assert decode_header(bytes(HEADER_BYTES), "name") is None
     assert decode_header(b"", "name") is None
 
 
 def test_header_that_was_cut_short_is_none() -> None:
-    """A header whose write ended before its checksum was never written."""
     data = HEADER.encode(77)
     assert decode_header(data[:32] + bytes(32), "name") is None
 
 
 @pytest.mark.parametrize("place", range(HEADER_BYTES))
 def test_no_flipped_bit_gives_another_header(place: int) -> None:
-    """A damaged header raises; of the mark there are two copies."""
     data = bytearray(HEADER.encode(77))
     data[place] ^= 0x10
     if place >= MARK_AT:
@@ -42,7 +39,6 @@ def test_no_flipped_bit_gives_another_header(place: int) -> None:
 
 
 def test_mark_that_was_half_written_leaves_the_former_one() -> None:
-    """Wherever the write of a new mark ends, one of both marks is read."""
     former, new = HEADER.encode(77), HEADER.encode(500)
     for end in range(MARK_AT, HEADER_BYTES + 1):
         found = decode_header(new[:end] + former[end:], "name")

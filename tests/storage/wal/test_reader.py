@@ -44,7 +44,6 @@ def test_clean_end() -> None:
 
 
 def test_end_of_file_directly_behind_the_last_record() -> None:
-    """A segment filled to its last byte ends cleanly too."""
     data, positions = make_segment()
     payloads, reader = read(data[: positions[-1]])
     assert payloads == PAYLOADS and reader.damage is None
@@ -52,7 +51,6 @@ def test_end_of_file_directly_behind_the_last_record() -> None:
 
 @pytest.mark.parametrize("index", range(len(PAYLOADS)))
 def test_every_damaged_byte_ends_reading_before_its_record(index: int) -> None:
-    """Whichever byte of a record is wrong, the records before it are read and it is not."""
     data, positions = make_segment()
     record = range(positions[index], positions[index] + RECORD_BYTES + len(PAYLOADS[index]))
     for place in [*record[:24], record[-1]]:
@@ -65,7 +63,6 @@ def test_every_damaged_byte_ends_reading_before_its_record(index: int) -> None:
 
 
 def test_lost_first_page_of_a_torn_record_is_not_a_clean_end() -> None:
-    """Zeros with bytes behind them are damage, not the end."""
     data, positions = make_segment()
     data[positions[2] : positions[2] + 512] = bytes(512)
     payloads, reader = read(data)
@@ -101,6 +98,5 @@ def test_record_inside_a_value_is_never_replayed() -> None:
 
 
 def test_segment_without_header_is_refused() -> None:
-    """Reading a segment that was never started is a mistake of the caller's or of the disk."""
     with pytest.raises(CorruptionError):
         SegmentReader(bytes(100), "segment")

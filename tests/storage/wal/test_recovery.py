@@ -102,7 +102,6 @@ def test_segments_in_order() -> None:
 
 
 def test_torn_end_drops_all_that_follows() -> None:
-    """Un-synced damage in one segment drops its rest and later segments, for good."""
     log = Log()
     log.segment(1, [1, 2])
     log.segment(2, [3])
@@ -117,7 +116,6 @@ def test_torn_end_drops_all_that_follows() -> None:
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_damage_below_the_mark_of_any_segment_is_refused(number: int) -> None:
-    """Also in the last records, which no record follows; nothing is changed."""
     log = Log()
     log.segment(1, [1, 2])
     log.segment(2, [3, 4])
@@ -131,7 +129,6 @@ def test_damage_below_the_mark_of_any_segment_is_refused(number: int) -> None:
 
 
 def test_missing_truncated_and_exchanged_segments_are_refused() -> None:
-    """The manifest lists them; the error names the file."""
     log = Log()
     for number in (1, 2, 3):
         log.segment(number, [number])
@@ -158,7 +155,6 @@ def test_missing_truncated_and_exchanged_segments_are_refused() -> None:
 
 
 def test_log_without_any_segment_is_refused_if_it_was_durable() -> None:
-    """A new log has none either."""
     log = Log()
     assert found(log.recover()) == []
     log.state = LogState(durable_offset=100)
@@ -176,7 +172,6 @@ def test_flushed_segments_are_ignored() -> None:
 
 
 def test_rewritten_records_supersede_the_old_ones() -> None:
-    """After a failed sync: old copies behind the new segment's base are ignored, whole or not."""
     log = Log()
     log.segment(1, [1])
     log.mark(1)
@@ -191,14 +186,12 @@ def test_rewritten_records_supersede_the_old_ones() -> None:
 
 
 def test_used_up_segment_is_not_reopened() -> None:
-    """A segment that is nearly full stays sealed; appending goes on in a new one."""
     log = Log()
     log.segment(1, list(range(1, 25)))
     assert reopen_last(log.files, log.recover(), 2048) is None
 
 
 def test_power_failure_while_segments_are_dropped() -> None:
-    """Whichever removals it keeps, the next start drops the same."""
     log = Log()
     log.segment(1, [1, 2])
     log.segment(2, [3])
@@ -217,8 +210,7 @@ def test_power_failure_while_segments_are_dropped() -> None:
             assert found(recover_log(torn, log.state)) == [1]
 
 
-def test_records_whose_sync_had_failed_were_taken_for_durable() -> None:
-    """After a failed sync and a restart, a later sync alone would not write the lost pages."""
+def test_recovery_writes_records_again_whose_sync_had_failed() -> None:
     log = Log()
     log.segment(1, [1])
     log.mark(1)
@@ -238,8 +230,7 @@ def test_records_whose_sync_had_failed_were_taken_for_durable() -> None:
     assert found(recover_log(after, log.state)) == [1, 2, 3]
 
 
-def test_header_that_was_cut_short_kept_the_log_from_opening() -> None:
-    """A segment whose header could only be written in part was never started."""
+def test_a_segment_with_a_torn_header_counts_as_never_started() -> None:
     log = Log()
     log.segment(1, [1])
     log.segment(2, [])
@@ -248,8 +239,7 @@ def test_header_that_was_cut_short_kept_the_log_from_opening() -> None:
     assert found(recovered) == [1] and recovered.last_number == 1
 
 
-def test_a_last_segment_without_its_header_was_dropped_without_a_word() -> None:
-    """Its first page was lost and others were not; an empty spare is nothing to speak of."""
+def test_a_dropped_segment_without_header_is_reported() -> None:
     log = Log()
     log.segment(1, [1, 2])
     log.sync()

@@ -41,7 +41,6 @@ def put(store: Store, version: int) -> int:
 
 
 async def test_sync_now_covers_what_was_appended() -> None:
-    """After `sync_now` everything is durable; a second one has nothing to do."""
     store, _, syncer = await make(CrashableFileSystem())
     end = put(store, 1)
     await syncer.sync_now()
@@ -51,10 +50,9 @@ async def test_sync_now_covers_what_was_appended() -> None:
 
 
 @pytest.mark.parametrize("policy", [FsyncPolicy.ALWAYS, FsyncPolicy.EVERYSEC])
-async def test_copies_of_durable_records_were_kept_without_writes(
+async def test_an_idle_store_drops_its_copies_of_durable_records(
     policy: FsyncPolicy, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """An idle server drops them all, although no append does."""
     store, _, syncer = await make(CrashableFileSystem(), policy)
     for version in range(1, 301):
         put(store, version)
@@ -68,7 +66,6 @@ async def test_copies_of_durable_records_were_kept_without_writes(
 
 
 async def test_failed_sync_stops_writes_until_written_again() -> None:
-    """The failure is an error of `sync_now`; writes are refused, then nothing is lost."""
     files = CrashableFileSystem()
     store, keeper, syncer = await make(files)
     put(store, 1)

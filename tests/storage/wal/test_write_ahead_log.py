@@ -1,4 +1,4 @@
-"""The row of segments: rotation, syncing, and writing again after a failed sync."""
+"""The write-ahead log: rotation, syncs, and rewriting after a failed sync."""
 
 from __future__ import annotations
 
@@ -53,7 +53,6 @@ def test_rotation_continues_offsets() -> None:
 
 
 def test_sync_covers_sealed_and_open_segments_in_order() -> None:
-    """One target holds every file with bytes that are not durable; then nothing is left."""
     files = CrashableFileSystem()
     log = open_log(files)
     log.append(b"one")
@@ -72,7 +71,6 @@ def test_sync_covers_sealed_and_open_segments_in_order() -> None:
 
 
 def test_idle_log_is_marked_by_one_more_sync() -> None:
-    """A sync writes the mark of what it made durable; the next one makes the mark durable."""
     files = CrashableFileSystem()
     log = open_log(files)
     log.append(b"one")
@@ -88,8 +86,7 @@ def test_idle_log_is_marked_by_one_more_sync() -> None:
     assert log.sync_target() is None
 
 
-def test_closing_removed_segments_held_everybody_up() -> None:
-    """Their blocks are freed then: it is done where the sync blocks, only for sealed ones."""
+def test_sealed_segments_are_closed_in_the_sync_thread() -> None:
     log = open_log(CrashableFileSystem())
     log.append(b"one")
     sealed = log.writer
@@ -108,8 +105,7 @@ def test_closing_removed_segments_held_everybody_up() -> None:
     assert log.unsynced_payloads() == (b"three",)
 
 
-def test_a_segment_sealed_during_a_sync_was_never_closed() -> None:
-    """Though all in it was durable; it is closed by the next sync, even if nothing is new."""
+def test_a_segment_sealed_during_a_sync_is_closed_by_the_next_one() -> None:
     log = open_log(CrashableFileSystem())
     log.append(b"one")
     writer = log.writer
@@ -130,8 +126,7 @@ def test_a_segment_sealed_during_a_sync_was_never_closed() -> None:
         writer.file.sync()
 
 
-def test_copies_of_another_policy_were_written_again_behind_newer_records() -> None:
-    """Of what came under `no` nothing was kept, so nothing before its end is written again."""
+def test_copies_kept_under_a_former_policy_are_not_rewritten() -> None:
     log = open_log(CrashableFileSystem())
     log.append(b"kept")
     log.keep_copies(False)
