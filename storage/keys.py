@@ -29,6 +29,8 @@ SYSTEM_SLOT = 0xFFFF
 SYSTEM_PREFIX = b"\xff\xff"
 TERMINATOR = b"\x00\x00"
 PREFIX_BYTES = 6  # slot and keyspace id
+#: The kind of the element that marks a generation which is still being written.
+DRAFT_MARKER = b"\x00"
 
 _PREFIX = struct.Struct(">HI")
 _GENERATION_AND_KIND = struct.Struct(">QB")
@@ -128,6 +130,12 @@ def metadata_length(key: bytes) -> int:
     if position < 0:
         raise CorruptionError("", None, f"storage key {key[:40]!r} has no terminator")
     return position + 2
+
+
+def owner_of(key: bytes) -> bytes:
+    """Returns the metadata key at the start of an element key; empty for any other key."""
+    end = key.find(TERMINATOR, PREFIX_BYTES) + 2
+    return key[:end] if 1 < end < len(key) else b""
 
 
 def is_metadata_key(key: bytes) -> bool:

@@ -2,14 +2,7 @@
 
 There is one dict per first key byte (64 for slots, one for system records), so that no dict is so
 large that rehashing or freeing it blocks the node: with two million keys, a shard has 31,000. A
-put is one dict store (0.04 us). For scans and flushes, each shard has a sorted list of its keys,
-which is updated on demand. Since dicts keep insertion order, the new keys are the last ones of the
-dict, and `list.sort` merges them as one run (0.6 us per key in total; an insertion into a
-SortedDict takes 1.5 us). For scans that run in slices, `sort_step` sorts a thousand keys at a
-time, and the next scan only merges these runs.
-
-Invariants: the sorted list and the runs of a shard together have the first keys of its dict, in
-insertion order; each of them is sorted. Every key is in the shard of its first byte.
+put is one dict store (0.04 us). Keys are sorted when a scan needs them (key_order.py).
 
 Memory use is estimated during writes, from the logged bytes and a constant per entry. This counts
 overwritten records as well. Before a memtable is sealed because of its size, the estimate is
@@ -18,21 +11,21 @@ corrected with a sample of the records.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from storage.key_order import KeyOrder
+from storage.keys import owner_of
+
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sized
+    from collections.abc import Iterator, Sequence
 
 
 SHARDS = 256
 SYSTEM_SHARD = 255  # no data key begins with this byte
 # Two bytes objects, with 33 bytes of overhead each, and a dict entry at a load of 2/3.
 ENTRY_BYTES = 170
-_INSORT_MAX = 32
-_RUN_KEYS = 1000
-_SCAN_KEYS = 128
+_GROUPING_PUTS = 2048
 _STEP_RECORDS = 64
 # Approximate size of the sample: records from both ends of all shards.
 _SAMPLE_RECORDS = 256
@@ -46,10 +39,11 @@ class Memtable:
         estimated_bytes: memory use; usually too high, more exact after `reestimate`.
         logged_bytes: size of all batches in the log, including overwritten records.
         puts: number of records stored, including overwritten ones.
+        grouping_at: value of `puts` from which on `group_elements` is due.
     """
 
     __slots__ = (
-        "_runs", "_sorted", "estimated_bytes", "logged_bytes", "puts", "shards",
+        "_orders", "estimated_bytes", "grouping_at", "logged_bytes", "puts", "shards",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -57,8 +51,8 @@ class Memtable:
         self.estimated_bytes = 0
         self.logged_bytes = 0
         self.puts = 0
-        self._sorted: list[list[bytes]] = [[] for _ in range(SHARDS)]
-        self._runs: dict[int, list[list[bytes]]] = {}
+        self.grouping_at = _GROUPING_PUTS
+        self._orders: dict[int, KeyOrder] = {}
 
     def apply(self, entries: list[tuple[bytes, bytes]]) -> None:
         """Stores records in order."""
@@ -66,6 +60,23 @@ class Memtable:
         for key, record in entries:
             shards[key[0]][key] = record
         self.puts += len(entries)
+        if self.puts > self.grouping_at:
+            self.group_elements(entries)
+
+    def group_elements(self, entries: Sequence[tuple[bytes, bytes]]) -> None:
+        """Sets apart the element keys in the shards that a sample of a batch has elements in.
+
+        One collection can fill a whole memtable. The next scan would have to look at all its keys.
+        """
+        self.grouping_at = self.puts + _GROUPING_PUTS
+        for key, _ in entries[:: len(entries) // 32 + 1]:
+            if owner_of(key):
+                self._order(key[0]).take_new()
+
+    def _order(self, number: int) -> KeyOrder:
+        if number not in self._orders:
+            self._orders[number] = KeyOrder(self.shards[number])
+        return self._orders[number]
 
     def apply_logged(self, entries: list[tuple[bytes, bytes]], length: int) -> None:
         """Stores records that take `length` bytes in the log; `Store.apply` does the same."""
@@ -84,7 +95,9 @@ class Memtable:
     def get(self, key: bytes) -> bytes | None:
         return self.shards[key[0]].get(key)
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def scan(
+        self, start: bytes, end: bytes, *, with_elements: bool = True
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Yields (key, record) of `[start, end)` in order.
 
         Writes may happen during the scan. It yields all keys that exist when their shard is
@@ -96,51 +109,13 @@ class Memtable:
         last = end[0] if end else 0
         for number in range(first, last + 1):
             shard = self.shards[number]
-            if not shard:
-                continue
-            keys = self.sorted_keys(number)
-            low = bisect_left(keys, start) if number == first else 0
-            # In parts, because most scans end soon: copying thousands of keys and freeing them
-            # takes up to 1 ms. New keys may have shifted the list between two parts, so the
-            # position is searched again.
-            while part := keys[low : low + _SCAN_KEYS]:
-                for key in part:
-                    if key >= end:
-                        return
+            if shard:
+                for key in self._order(number).between(start, end, with_elements=with_elements):
                     yield key, shard[key]
-                keys = self._sorted[number]
-                low = bisect_right(keys, part[-1])
 
-    def sorted_keys(self, number: int) -> list[bytes]:
-        """Returns the sorted keys of a shard. The caller must not change the list."""
-        shard = self.shards[number]
-        keys = self._sorted[number]
-        runs = self._runs.pop(number, ())
-        for run in runs:
-            keys += run
-        missing = len(shard) - len(keys)
-        if missing or runs:
-            newest = islice(reversed(shard), missing)
-            if not runs and missing <= _INSORT_MAX and keys:
-                for key in newest:
-                    insort(keys, key)
-            else:
-                # A single sort is faster than dividing the keys first: 4.5 instead of 6 ms for
-                # 9,000 keys.
-                keys.extend(newest)
-                keys.sort()
-        return keys
-
-    def sort_step(self, number: int) -> bool:
-        """Sorts a thousand keys of a shard for a later scan; returns False if few are unsorted."""
-        shard = self.shards[number]
-        runs = self._runs.get(number, [])
-        missing = len(shard) - len(self._sorted[number]) - sum(map(len, runs))
-        if missing <= _RUN_KEYS:
-            return False
-        newest = list(islice(reversed(shard), missing))
-        self._runs.setdefault(number, []).append(sorted(newest[-_RUN_KEYS:]))
-        return True
+    def sort_step(self, number: int, owner: bytes = b"") -> bool:
+        """Prepares a later scan of a shard; see `KeyOrder.sort_step`."""
+        return bool(self.shards[number]) and self._order(number).sort_step(owner)
 
     def count(self) -> int:
         """Returns the number of records."""
@@ -191,15 +166,4 @@ class Memtable:
         Freeing a million records at once takes 54 ms. Drop the memtable first, then these parts
         one by one. Views that still read a part keep it alive.
         """
-        parts: tuple[Sized, ...] = (*self.shards, *self._sorted, *self._runs.values())
-        return [part for part in parts if part]
-
-    def check_invariants(self) -> None:
-        """Verifies the invariants of the module's docstring; for tests."""
-        for number, shard in enumerate(self.shards):
-            keys = self._sorted[number]
-            order = iter(shard)
-            for run in (keys, *self._runs.get(number, ())):
-                assert run == sorted(set(run)), number
-                assert set(islice(order, len(run))) == set(run), number
-            assert all(key[0] == number for key in shard), number
+        return [*filter(None, self.shards), *self._orders.values()]

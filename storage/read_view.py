@@ -14,12 +14,15 @@ from __future__ import annotations
 import heapq
 from typing import TYPE_CHECKING, Protocol
 
+from storage.keys import after_prefix, owner_of
 from storage.records import WriteBatch
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 Entry = tuple[bytes, bytes]
+#: After so many elements in a row, seeking is faster than reading on.
+_PASSED_ELEMENTS_MAX = 16
 
 
 class Source(Protocol):
@@ -54,9 +57,30 @@ class ReadView:
         """
         scans = [source.scan(start, end) for source in self.sources]
         if batch:
-            overlay = {key: record for key, record in batch.entries if start <= key < end}
-            scans.insert(0, iter(sorted(overlay.items())))
+            scans.insert(0, overlay_of(batch, start, end))
         return merge_newest(scans)
+
+
+def overlay_of(batch: WriteBatch, start: bytes, end: bytes) -> Iterator[Entry]:
+    """Returns the last record of each key of a batch in `[start, end)`, in order."""
+    newest = {key: record for key, record in batch.entries if start <= key < end}
+    return iter(sorted(newest.items()))
+
+
+def without_elements(source: Source, start: bytes, end: bytes) -> Iterator[Entry]:
+    """Scans a source, and seeks past the elements of collections."""
+    while start < end:
+        passed = 0
+        for entry in source.scan(start, end):
+            owner = owner_of(entry[0])
+            if not owner:
+                passed = 0
+                yield entry
+            elif (passed := passed + 1) > _PASSED_ELEMENTS_MAX:
+                start = after_prefix(owner)
+                break
+        else:
+            return
 
 
 def merge_newest(scans: Sequence[Iterator[Entry]]) -> Iterator[Entry]:

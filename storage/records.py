@@ -42,12 +42,13 @@ class RecordType(enum.IntEnum):
     reuse one.
     """
 
-    STRING = 0  # also used for all elements of collections
+    STRING = 0
     LIST = 1
     SET = 2
     SORTED_SET = 3
     HASH = 4
     STREAM = 5
+    ELEMENT = 14  # of a collection of any type
     SYSTEM = 15
 
 
@@ -102,7 +103,7 @@ class WriteBatch:
 
 
 def encode_string(version: int, value: bytes) -> bytes:
-    """Returns the record of a string or element without expiry and generation."""
+    """Returns the record of a string without expiry and generation."""
     return _pack_header(0, version) + value
 
 

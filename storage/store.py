@@ -31,9 +31,10 @@ from attrs import Factory, define
 from storage.batch_format import encode_batch
 from storage.errors import ClosedError, DiskFullError, StorageError, WriteRefusedError
 from storage.group_logs import GroupLogs, has_entries
+from storage.keys import owner_of
 from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Memtable
 from storage.options import FsyncPolicy, StorageOptions
-from storage.read_view import Entry, ReadView, Source
+from storage.read_view import Entry, ReadView, Source, merge_newest, overlay_of, without_elements
 from storage.records import WriteBatch
 from storage.wakeup import Wakeup
 from storage.wal.log_state import ListedSegment, LogState
@@ -169,15 +170,32 @@ class Store:
         """
         return self.view().scan(start, end, batch)
 
+    def scan_keys(
+        self, start: bytes, end: bytes, batch: WriteBatch | None = None
+    ) -> Iterator[Entry]:
+        """Like `scan`, but skips the elements of collections, however many there are."""
+        scans = [
+            source.scan(start, end, with_elements=False)
+            if isinstance(source, Memtable)
+            else without_elements(source, start, end)
+            for source in self.view().sources
+        ]
+        if batch:
+            scans.insert(0, (one for one in overlay_of(batch, start, end) if not owner_of(one[0])))
+        return merge_newest(scans)
+
     def prepare_scan(self, start: bytes) -> bool:
         """Sorts a part of the keys (0.5 ms) for a scan from `start`; returns whether more are
         left.
 
         For scans in slices. Without it, the first slice of each memtable shard takes 5 ms with
-        100,000 keys.
+        100,000 keys. If `start` is an element key, the elements of its collection are sorted,
+        otherwise the keys for `scan_keys`.
         """
         first = start[0] if start else 0
         memtables = self.memtables()
+        if owner := owner_of(start):
+            return any(memtable.sort_step(first, owner) for memtable in memtables)
         return any(
             memtable.sort_step(number)
             for number in range(first, min(first + 2, SHARDS))
@@ -253,6 +271,8 @@ class Store:
             shards[key[0]][key] = record
         memtable = self._memtable
         memtable.puts += len(entries)
+        if memtable.puts > memtable.grouping_at:
+            memtable.group_elements(entries)
         memtable.logged_bytes += length
         memtable.estimated_bytes += length + ENTRY_BYTES * len(entries)
         if memtable.estimated_bytes > self._memtable_bytes_max:

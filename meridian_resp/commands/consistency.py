@@ -79,3 +79,12 @@ def consistency(context: Context, arguments: list[bytes]) -> Reply:
     context.session.consistency = level
     context.server.change_state(context.session)
     return OK
+
+
+def split_level(arguments: list[bytes]) -> tuple[str, list[bytes]]:
+    """Returns (level, command) of `CONSISTENCY level command ...`; otherwise ("", arguments)."""
+    if len(arguments) > 2 and arguments[0].lower() == b"consistency":
+        level = parse_level(arguments[1])
+        if level is not None:
+            return level, arguments[2:]
+    return "", arguments

@@ -14,6 +14,7 @@ from meridian_resp.commands.declarations import (
     integer,
     word,
 )
+from meridian_resp.commands.long_work import draft_of
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import (
     COPY_IN_CLUSTERS,
@@ -23,6 +24,7 @@ from meridian_resp.errors import (
     CommandError,
     not_in_clusters,
 )
+from meridian_resp.keyspace.collection import Summary, Unloaded
 from meridian_resp.keyspace.values import TYPE_NAMES, Entry, Kind, Live
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
@@ -38,6 +40,7 @@ ALL_DELETED: Final = Keys(("RM", "delete"), last=-1)
 ALL_LOOKED_AT: Final = Keys(("RO",), last=-1)
 SUMMED_UP: Final = ("request_policy:multi_shard", "response_policy:agg_sum")
 NEW_KEY: Final = Argument("newkey", "key", key_spec_index=1)
+REWRITING: Final = "O(N) where N is the number of elements of a collection; O(1) for strings."
 TYPE_REPLIES: Final = {kind: b"+%b\r\n" % name.encode() for kind, name in TYPE_NAMES.items()}
 
 
@@ -122,7 +125,7 @@ def rename_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[s
 
 @command(
     "RENAME", arity=3, flags=Flag.WRITE, group=Group.GENERIC, since="1.0.0",
-    summary="Renames a key; overwrites an existing key.", complexity="O(1)",
+    summary="Renames a key; overwrites an existing key.", complexity=REWRITING,
     keys=[READ_AND_DELETE, Keys(("OW", "update"), first=2)], categories=["@keyspace"],
     arguments=[KEY, NEW_KEY],
     event=rename_events,
@@ -135,7 +138,7 @@ def rename(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "RENAMENX", arity=3, flags=Flag.WRITE | Flag.FAST, group=Group.GENERIC, since="1.0.0",
-    summary="Renames a key unless the new name exists.", complexity="O(1)",
+    summary="Renames a key unless the new name exists.", complexity=REWRITING,
     keys=[READ_AND_DELETE, Keys(("OW", "insert"), first=2)], categories=["@keyspace"],
     arguments=[KEY, NEW_KEY],
     history=[(
@@ -157,15 +160,14 @@ def _rename(context: Context, arguments: list[bytes], *, only_if_free: bool) -> 
         raise CommandError(NO_SUCH_KEY)
     if key == new_key or (only_if_free and database.get(new_key) is not None):
         return False
-    context.effects.delete(database, key)
-    context.effects.put(database, new_key, live)
+    _move(context, arguments, live, database, new_key)
     return True
 
 
 @command(
     "COPY", arity=-3, flags=Flag.WRITE | Flag.DENYOOM, group=Group.GENERIC, since="6.2.0",
     summary="Copies what is stored at a key, with its expiry, to another key.",
-    complexity="O(N) where N is the number of elements of a collection; O(1) for strings.",
+    complexity=REWRITING,
     keys=[READ, Keys(("OW", "update"), first=2)], categories=["@keyspace"],
     arguments=[
         Argument("source", "key", key_spec_index=0),
@@ -198,7 +200,7 @@ def copy(context: Context, arguments: list[bytes]) -> Reply:
     live = read(context, key)
     if live is None or (target.get(new_key) is not None and not replaces):
         return ZERO
-    _put_copy(context, live, target, new_key)
+    _copy(context, arguments, live, target, new_key)
     return ONE
 
 
@@ -210,7 +212,7 @@ def move_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str
 
 @command(
     "MOVE", arity=3, flags=Flag.WRITE | Flag.FAST, group=Group.GENERIC, since="1.0.0",
-    summary="Moves a key to another database unless it exists there.", complexity="O(1)",
+    summary="Moves a key to another database unless it exists there.", complexity=REWRITING,
     keys=[READ_AND_UPDATE], categories=["@keyspace"], arguments=[KEY, integer("db")],
     event=move_events,
 )  # fmt: skip
@@ -225,13 +227,28 @@ def move(context: Context, arguments: list[bytes]) -> Reply:
     live = context.database.get(key)
     if live is None or target.get(key) is not None:
         return ZERO
-    context.effects.delete(context.database, key)
-    context.effects.put(target, key, live)
+    _move(context, arguments, live, target, key)
     return ONE
 
 
-def _put_copy(context: Context, live: Live, target: Database, key: bytes) -> None:
-    """Stores a copy of a value, with its expiry, under another key."""
-    if not isinstance(live, bytes) and not isinstance(live.value, bytes):
-        live = Entry(live.kind, live.value.copy(), live.expire_at_ms)
-    context.effects.put(target, key, live)
+def _move(
+    context: Context, arguments: list[bytes], live: Live, target: Database, key: bytes
+) -> None:
+    """Moves the value of the command's first key, with its expiry, to another key."""
+    value = context.database.value_of(arguments[1], live)
+    draft = 0 if isinstance(value, bytes) else draft_of(context, arguments, value, target, key)
+    context.effects.delete(context.database, arguments[1])
+    context.effects.put(target, key, live, draft)
+
+
+def _copy(
+    context: Context, arguments: list[bytes], live: Live, target: Database, key: bytes
+) -> None:
+    """Copies the value of the command's first key, with its expiry, to another key."""
+    value = context.database.value_of(arguments[1], live)
+    if isinstance(live, bytes) or isinstance(value, bytes):
+        context.effects.put(target, key, live)
+        return
+    draft = draft_of(context, arguments, value, target, key)
+    copied = Unloaded(type(value), Summary.of(value)) if draft else value.copy()
+    context.effects.put(target, key, Entry(live.kind, copied, live.expire_at_ms), draft)

@@ -13,7 +13,7 @@ from meridian_resp.commands.declarations import KEY
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.commands.reading import look_up
 from meridian_resp.errors import CommandError
-from meridian_resp.keyspace.values import Live
+from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.watches import key_version
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.protocol.replies import ONE, Reply, bulk
@@ -69,12 +69,14 @@ def object_container(context: Context, arguments: list[bytes]) -> Reply:
 def object_encoding(context: Context, arguments: list[bytes]) -> Reply:
     """OBJECT ENCODING key."""
     live = look_up(context, arguments[2])
-    return None if live is None else bulk(encoding_of(live, context.settings).encode())
+    if live is None:
+        return None
+    value = context.database.value_of(arguments[2], live)
+    return bulk(encoding_of(value, context.settings).encode())
 
 
-def encoding_of(live: Live, settings: Settings) -> str:
+def encoding_of(value: bytes | Collection, settings: Settings) -> str:
     """The name that Redis gives to its representation of a value."""
-    value = live if isinstance(live, bytes) else live.value
     if not isinstance(value, bytes):
         return value.encoding(settings)
     if parse_int64(value) is not None:

@@ -43,6 +43,9 @@ def random_elements(
     if count >= 0:
         chosen = access.sample(context.random, count)
         return b"*%d\r\n%b" % (items * len(chosen), b"".join([show(key) for key in chosen]))
+    if -count <= SLICE_ELEMENTS < len(access.keys):
+        chosen = [access.draw(context.random) for _ in range(-count)]
+        return b"*%d\r\n%b" % (items * len(chosen), b"".join([show(key) for key in chosen]))
     work = Slices(_repeated(context, list(access.keys), -count, show, items))
     return work if -count > SLICE_ELEMENTS else run_to_end(work)
 

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from meridian_resp.keyspace.database import C, collection_in, string_in
-from meridian_resp.keyspace.values import Entry, Live
+from meridian_resp.errors import WRONG_TYPE, CommandError
+from meridian_resp.keyspace.database import C, string_in
+from meridian_resp.keyspace.values import Entry, Kind, Live
+from meridian_resp.protocol.replies import ZERO, integer
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
@@ -40,7 +42,28 @@ def read_string(context: Context, key: bytes) -> bytes | None:
 
 def read_collection(context: Context, key: bytes, collection: type[C]) -> C | None:
     """The collection at a key, or None; counts. Raises CommandError WRONGTYPE."""
-    return collection_in(read(context, key), collection)
+    counters = context.keyspace.counters
+    try:
+        found = context.database.get_collection(key, collection)
+    except CommandError:
+        counters.hits += 1
+        raise
+    if found is None:
+        counters.misses += 1
+        context.server.notifications.missed(context.database, key)
+    else:
+        counters.hits += 1
+    return found
+
+
+def length_reply(context: Context, key: bytes, kind: Kind) -> bytes:
+    """The length of a collection, which is not loaded; counts. Raises CommandError WRONGTYPE."""
+    live = read(context, key)
+    if live is None:
+        return ZERO
+    if isinstance(live, bytes) or live.kind != kind:
+        raise CommandError(WRONG_TYPE)
+    return integer(len(live.value))
 
 
 def string_with_expiry(database: Database, key: bytes) -> tuple[bytes | None, int]:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from meridian_resp.commands.consistency import split_level
 from meridian_resp.commands.declarations import KEYS
+from meridian_resp.commands.key_extraction import keys_of
 from meridian_resp.errors import (
     DISCARD_WITHOUT_MULTI,
     EXEC_ABORT,
@@ -18,13 +20,18 @@ from meridian_resp.errors import (
     CommandError,
 )
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
-from meridian_resp.session.registry import Flag, Group, Keys, command
+from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys, command
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 FRAME: Final = Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
 QUICK: Final = FRAME | Flag.FAST | Flag.ALLOW_BUSY
+#: Commands that need the elements of their keys.
+_ELEMENT_GROUPS: Final = (
+    Group.HASH, Group.LIST, Group.SET, Group.SORTED_SET, Group.GEO, Group.SCRIPTING,
+)  # fmt: skip
+_ELEMENT_COMMANDS: Final = frozenset({"copy", "move", "rename", "renamenx", "sort", "sort_ro"})
 
 
 @command(
@@ -54,6 +61,8 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
     session = context.session
     if session.queue is None:
         raise CommandError(EXEC_WITHOUT_MULTI)
+    if not (session.watch_dirty or session.queue_error):
+        _prepare_keys(context, session.queue)
     watches = context.keyspace.watches
     has_changed = session.watch_dirty or watches.has_expired(session)
     has_failed = session.queue_error
@@ -69,6 +78,18 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
         return context.server.execute_queued(session)
     finally:
         _end(context)
+
+
+def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]) -> None:
+    """Raises NotInMemory until the collections that a transaction names are ready."""
+    for spec, given in queue:
+        if spec.name == "select":
+            return
+        if spec.group in _ELEMENT_GROUPS or spec.name in _ELEMENT_COMMANDS:
+            for key in keys_of(spec, split_level(given)[1]):
+                database = context.keyspace.find_database(context.database.index, key)
+                if database is not None:
+                    database.prepare(key, is_written=Flag.READONLY not in spec.flags)
 
 
 @command(

@@ -14,26 +14,26 @@ them, too. Until then they are in the log of the partition, and stay cached (`is
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
+from meridian_resp.keyspace.collection import Collection, Unloaded
+from meridian_resp.keyspace.value_records import live_of
 from meridian_resp.keyspace.values import (
     ABSENT,
     NEVER,
-    Collection,
     Entry,
     Kind,
     Live,
+    is_living,
     live_bytes,
 )
+from storage import StorageError
 from storage.entry_format import EntryKind, decode_effects
-from storage.errors import CorruptionError
 from storage.keys import metadata_key
-from storage.records import WriteBatch, decode_record
+from storage.records import WriteBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from meridian_resp.keyspace.keyspace import Keyspace
     from storage.entry_format import KeyCounts
     from storage.group_log import GroupLog
@@ -42,8 +42,6 @@ C = TypeVar("C", bound=Collection)
 
 SHARDS: Final = 256
 SHARD_MASK: Final = SHARDS - 1
-#: First byte of the payload of a collection that is stored as one record.
-PACKED: Final = b"\0"
 
 
 class Database:
@@ -138,8 +136,47 @@ class Database:
 
         Raises:
             CommandError: WRONGTYPE, the key has another type.
+            NotInMemory: its elements must be loaded first.
         """
-        return collection_in(self.get(key), collection)
+        live = self.hot[hash(key) & SHARD_MASK].get(key)
+        if live.__class__ is not Entry or live.expire_at_ms or live is ABSENT:
+            live = self.get(key)
+            if live is None:
+                return None
+        if live.__class__ is Entry:
+            if live.value.__class__ is collection:
+                return live.value
+            if live.kind == collection.kind:
+                return cast(C, self.keyspace.large.load(self, key, live))
+        raise CommandError(WRONG_TYPE)
+
+    def value_of(self, key: bytes, live: Live) -> bytes | Collection:
+        """Returns the value that `get` has just found, with its elements. Raises NotInMemory."""
+        if isinstance(live, bytes):
+            return live
+        if isinstance(live.value, Unloaded):
+            return self.keyspace.large.load(self, key, live)
+        return live.value
+
+    def prepare(self, key: bytes, *, is_written: bool) -> None:
+        """Raises NotInMemory if commands on a key would have to wait.
+
+        Transactions and scripts call it before their first command, because they cannot wait
+        later. Their commands report errors of storage.
+        """
+        if self.hot[hash(key) & SHARD_MASK].get(key).__class__ is bytes:
+            return
+        try:
+            live = self.peek(key)
+            if isinstance(live, bytes) or isinstance(live.value, bytes):
+                return
+            value = self.value_of(key, live) if is_living(live, self.keyspace.now_ms) else b""
+        except StorageError:
+            return
+        if not isinstance(value, bytes):
+            value.prepare()
+            if is_written and self.keyspace.jobs.by_place:
+                self.keyspace.jobs.wait_for_locks(self, key)
 
     def expire_at_ms(self, key: bytes) -> int | None:
         """Returns the expiry of a key (Unix ms, 0 for never), or None if the key does not
@@ -233,6 +270,7 @@ class Database:
 
     def drop_cache(self) -> list[dict[bytes, Live]]:
         """Empties the cache and returns the old shards, which the caller frees in slices."""
+        self.keyspace.jobs.cancel(self)
         old = [shard for shard in self.hot + self.cold if shard]
         self.cache_bytes = 0
         self.hot = [{} for _ in range(SHARDS)]
@@ -257,37 +295,3 @@ def string_in(live: Live | None) -> bytes | None:
     if isinstance(live.value, bytes):
         return live.value
     raise CommandError(WRONG_TYPE)
-
-
-def collection_in(live: Live | None, collection: type[C]) -> C | None:
-    """Returns the collection found by a lookup, or None.
-
-    Raises:
-        CommandError: WRONGTYPE, the value has another type.
-    """
-    if live is None:
-        return None
-    if not isinstance(live, bytes) and isinstance(live.value, collection):
-        return live.value
-    raise CommandError(WRONG_TYPE)
-
-
-def live_of(record: bytes, collections: Mapping[int, type[Collection]]) -> Live:
-    """Decodes the value in a metadata record.
-
-    Raises:
-        CorruptionError: there is no valid value.
-    """
-    if record[0] == 0:
-        return record[9:]
-    decoded = decode_record(record)
-    if decoded.tombstone:
-        return ABSENT
-    expire_at_ms = decoded.expiry_ms or 0
-    if decoded.type == Kind.STRING:
-        payload = decoded.payload
-        return Entry(Kind.STRING, payload, expire_at_ms) if expire_at_ms else payload
-    collection = collections.get(decoded.type)
-    if collection is None or decoded.payload[:1] != PACKED:
-        raise CorruptionError("", None, f"the value of type {decoded.type} is malformed")
-    return Entry(decoded.type, collection.unpack(decoded.payload[1:]), expire_at_ms)

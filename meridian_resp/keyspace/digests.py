@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
+from meridian_resp.keyspace.collection import Unloaded
 from meridian_resp.keyspace.values import Entry, Kind, Live
 
 EMPTY: Final = bytes(20)
@@ -40,6 +41,7 @@ def with_value(digest: bytes, live: Live) -> bytes:
     """Adds a value to a digest, and whether it expires."""
     kind = Kind.STRING if isinstance(live, bytes) else Kind(live.kind)
     value = live if isinstance(live, bytes) else live.value
+    assert not isinstance(value, Unloaded), "the caller loads it"
     digest = mixed(digest, _TYPE_NUMBERS[kind].to_bytes(4, "big"))
     digest = mixed(digest, value) if isinstance(value, bytes) else value.digest(digest)
     if isinstance(live, Entry) and live.expire_at_ms:

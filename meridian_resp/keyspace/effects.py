@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Union
 
 import attrs
 
-from meridian_resp.keyspace.values import ABSENT, Collection, Entry, Kind, Live
+from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
+from meridian_resp.keyspace.values import ABSENT, Entry, Kind, Live
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
@@ -35,6 +36,14 @@ class Elements:
     kind: Kind
     #: Passed to `Collection.apply`.
     change: object
+
+
+@attrs.define(eq=False)
+class LongRemoval(Elements):
+    """Removes many neighbouring elements of a list or sorted set, after `Collection.prepare`."""
+
+    #: (index, count) of disjoint ranges, the last range first.
+    change: list[tuple[int, int]]
 
 
 class Removed:
@@ -63,8 +72,14 @@ class Effects:
         change = Entry(Kind.STRING, value, expire_at_ms) if expire_at_ms else value
         self.pending.append((database, key, change))
 
-    def put(self, database: Database, key: bytes, live: Live) -> None:
-        """Sets a key to any value with its expiry. The keyspace owns the value afterwards."""
+    def put(self, database: Database, key: bytes, live: Live, generation: int = 0) -> None:
+        """Sets a key to any value with its expiry. The keyspace owns the value afterwards.
+
+        `generation` is that of a draft with all elements of the value, if one was written.
+        """
+        if not isinstance(live, bytes):
+            assert generation or not isinstance(live.value, Unloaded), "there are no elements"
+            live = Entry(live.kind, live.value, live.expire_at_ms, generation)
         self.pending.append((database, key, live))
 
     def change(self, database: Database, key: bytes, kind: Kind, change: object) -> None:
@@ -74,6 +89,12 @@ class Effects:
         is created. A collection that becomes empty is deleted.
         """
         self.pending.append((database, key, Elements(kind, change)))
+
+    def remove_ranges(
+        self, database: Database, key: bytes, kind: Kind, ranges: list[tuple[int, int]]
+    ) -> None:
+        """See `LongRemoval`."""
+        self.pending.append((database, key, LongRemoval(kind, ranges)))
 
     def delete(self, database: Database, key: bytes) -> None:
         """Deletes a key, if it exists."""
@@ -111,14 +132,27 @@ def value_after(
             value.apply(change.change)
             return Entry(change.kind, value) if len(value) else None
         assert isinstance(old, Entry) and old.kind == change.kind, "handlers check the type"
-        assert not isinstance(old.value, bytes)
+        assert not isinstance(old.value, (bytes, Unloaded)), "handlers load the value"
+        if isinstance(change, LongRemoval):
+            return _without_ranges(old, old.value, change.change)
         old.value.apply(change.change)
         return old if len(old.value) else ABSENT
     if not exists:
         return None
     if not isinstance(change, SetExpiry):
         return ABSENT
-    kind, held = (Kind.STRING, old) if isinstance(old, bytes) else (old.kind, old.value)
-    if isinstance(held, bytes) and not change.expire_at_ms:
-        return held
-    return Entry(kind, held, change.expire_at_ms)
+    entry = Entry(Kind.STRING, old) if isinstance(old, bytes) else old
+    if isinstance(entry.value, bytes) and not change.expire_at_ms:
+        return entry.value
+    return Entry(entry.kind, entry.value, change.expire_at_ms, entry.generation)
+
+
+def _without_ranges(old: Entry, value: Collection, ranges: list[tuple[int, int]]) -> Entry:
+    if sum([count for _, count in ranges]) == len(value):
+        return ABSENT
+    if not old.generation:
+        for index, count in ranges:
+            value.remove_range(index, count)
+        return old
+    shortened = Unloaded(type(value), Summary.of(value, ranges), value)
+    return Entry(old.kind, shortened, old.expire_at_ms, old.generation)

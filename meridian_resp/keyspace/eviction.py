@@ -4,18 +4,24 @@ The cache of a database has two generations per shard (database.py). A pointer m
 shards: it evicts the keys in `cold`, then `hot` becomes `cold`. Each tick evicts some keys, and
 more if the limit is exceeded by more. Evicting a whole shard at once took 7 ms with two million
 keys, and one key per kilobyte of excess took 62 ms after the limit was lowered (2026-11).
+
+A collection is in memory as a whole. If it did not fit, each command would load it again. So a few
+collections that take more than a quarter of the limit do not count while they are in use.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
-from meridian_resp.keyspace.database import SHARDS
-from meridian_resp.keyspace.values import live_bytes
+from meridian_resp.keyspace.collection import Unloaded
+from meridian_resp.keyspace.database import SHARD_MASK, SHARDS
+from meridian_resp.keyspace.large_collections import is_long
+from meridian_resp.keyspace.values import Entry, Live, live_bytes
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
+    from meridian_resp.keyspace.jobs import Place
 
 #: Number of keys that a tick may evict (0.2 to 0.5 us each). It grows with the excess up to the
 #: maximum. As many bytes as the tick has added may always be evicted, otherwise the excess could
@@ -23,15 +29,28 @@ if TYPE_CHECKING:
 _EVICTIONS_MIN: Final = 1000
 _EVICTIONS_MAX: Final = 4000
 _EXCESS_BYTES_PER_EVICTION: Final = 1024
+_OVERSIZED_MAX: Final = 4
 
 
 class Eviction:
-    """Keeps the caches of databases within a limit."""
+    """Keeps the caches of databases within a limit.
 
-    __slots__ = ("_at", "_databases", "_trimmed_bytes")
+    Args:
+        pinned: keys that commands wait for. They stay cached.
+        discard: frees a collection.
+    """
 
-    def __init__(self, databases: Sequence[Database]) -> None:
+    def __init__(
+        self,
+        databases: Sequence[Database],
+        pinned: Collection[Place],
+        discard: Callable[[Live], None],
+    ) -> None:
         self._databases = databases
+        self._pinned = pinned
+        self._discard = discard
+        #: The oldest first.
+        self._oversized: dict[Place, None] = {}
         self._at = 0
         self._trimmed_bytes = 0
 
@@ -45,11 +64,34 @@ class Eviction:
         grown, self._trimmed_bytes = total - self._trimmed_bytes, total
         if total <= bytes_max:
             return 0
-        evicted = self._evict(total - bytes_max, grown)
+        excess = total - bytes_max - self._exempt_bytes(bytes_max)
+        if excess <= 0:
+            return 0
+        evicted = self._evict(excess, grown, bytes_max)
         self._trimmed_bytes = sum([database.cache_bytes for database in self._databases])
         return evicted
 
-    def _evict(self, excess: int, grown: int) -> int:
+    def _exempt_bytes(self, bytes_max: int) -> int:
+        """Returns the size of the cached values that do not count."""
+        total = 0
+        for place in {*self._oversized, *self._pinned}:
+            database, key = place
+            shard = hash(key) & SHARD_MASK
+            live = database.hot[shard].get(key) or database.cold[shard].get(key)
+            if live is not None and _is_oversized(live, bytes_max):
+                self._exempt(place)
+            else:
+                self._oversized.pop(place, None)
+            if live is not None:
+                total += live_bytes(key, live)
+        return total
+
+    def _exempt(self, place: Place) -> None:
+        self._oversized[place] = None
+        if len(self._oversized) > _OVERSIZED_MAX:
+            del self._oversized[next(iter(self._oversized))]
+
+    def _evict(self, excess: int, grown: int, bytes_max: int) -> int:
         """Evicts keys. `grown` is the number of bytes added since the last call."""
         left = min(_EVICTIONS_MAX, _EVICTIONS_MIN + excess // _EXCESS_BYTES_PER_EVICTION)
         shards = SHARDS * len(self._databases)
@@ -63,7 +105,19 @@ class Eviction:
             cold = database.cold[shard]
             size = evicted = 0
             while cold and size < excess and (evicted < left or size < grown):
-                size += live_bytes(*cold.popitem())
+                key, live = cold.popitem()
+                if live.__class__ is Entry and live.kind:
+                    place = database, key
+                    if place in self._pinned:
+                        database.hot[shard][key] = live
+                        continue
+                    if place not in self._oversized and _is_oversized(live, bytes_max):
+                        self._exempt(place)
+                        database.hot[shard][key] = live
+                        excess -= live_bytes(key, live)
+                        continue
+                    self._discard(live)
+                size += live_bytes(key, live)
                 evicted += 1
             database.cache_bytes -= size
             total += evicted
@@ -76,3 +130,12 @@ class Eviction:
                 database.rotate(shard)
             self._at = (self._at + 1) % shards
         return total
+
+
+def _is_oversized(live: Live, bytes_max: int) -> bool:
+    if isinstance(live, bytes) or isinstance(live.value, bytes):
+        return False
+    value = live.value.value if isinstance(live.value, Unloaded) else live.value
+    if value is None or 4 * value.memory_bytes() <= bytes_max:
+        return False
+    return is_long(len(value), value.content_bytes)

@@ -29,10 +29,22 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, Protocol
 
 from meridian_resp.errors import CommandError, key_too_long
-from meridian_resp.keyspace.database import PACKED, SHARD_MASK, Database
-from meridian_resp.keyspace.effects import EVICTED, EXPIRED, Change, Effects, Removed, value_after
+from meridian_resp.keyspace.collection import Collection
+from meridian_resp.keyspace.database import SHARD_MASK, Database
+from meridian_resp.keyspace.effects import (
+    EVICTED,
+    EXPIRED,
+    Change,
+    Effects,
+    Elements,
+    LongRemoval,
+    Removed,
+    value_after,
+)
 from meridian_resp.keyspace.eviction import Eviction
 from meridian_resp.keyspace.expiry_index import ExpiryIndex
+from meridian_resp.keyspace.jobs import Jobs
+from meridian_resp.keyspace.large_collections import LargeCollections
 from meridian_resp.keyspace.memory_limit import MemoryLimit
 from meridian_resp.keyspace.partitions import Partitions
 from meridian_resp.keyspace.system_records import (
@@ -46,11 +58,11 @@ from meridian_resp.keyspace.system_records import (
     encode_keyspaces,
     encode_number,
 )
+from meridian_resp.keyspace.value_records import write_entry
 from meridian_resp.keyspace.values import (
     ABSENT,
     NEVER,
     OVERHEAD_BYTES,
-    Collection,
     Entry,
     Kind,
     Live,
@@ -65,13 +77,12 @@ from storage.keys import (
     parse_key,
     slot_of,
 )
-from storage.records import HAS_EXPIRY, encode_tombstone
+from storage.records import encode_tombstone
 
 #: How many milliseconds of versions are reserved in advance.
 CEILING_AHEAD_MS: Final = 10_000
 _LONG_RECORD_BYTES: Final = 16384
 _plain_header = struct.Struct(">BQ").pack
-_expiring_header = struct.Struct(">BQQ").pack
 _crc16 = binascii.crc_hqx
 _OPEN_BRACE = ord("{")
 
@@ -88,6 +99,11 @@ class Store(Protocol):
         """Yields the newest record of each storage key in [start, end), including those in
         `batch`.
         """
+
+    def scan_keys(
+        self, start: bytes, end: bytes, batch: WriteBatch | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Like `scan`, but without the elements of collections."""
 
     def prepare_scan(self, start: bytes) -> bool:
         """Does a part of the preparation of a scan from `start`; returns whether more is left."""
@@ -210,7 +226,9 @@ class Keyspace:
         self._undo: list[Callable[[], None]] = []
         #: If not empty, the reason why this tick must not be logged.
         self._abandoned = ""
-        self._eviction = Eviction(self.all_databases)
+        self.jobs = Jobs(self)
+        self.large = LargeCollections(self)
+        self._eviction = Eviction(self.all_databases, self.jobs.by_place, self.large.discard)
         self.memory_limit = MemoryLimit(self)
         #: Changed keys that blocked clients wait for, in order.
         self.ready: dict[tuple[Database, bytes], None] = {}
@@ -304,6 +322,7 @@ class Keyspace:
         Raises:
             CommandError: a key is too long. Nothing was applied.
             StorageError: an existing value could not be read. Nothing was applied.
+            NotInMemory: a job has locked a key. Nothing was applied.
         """
         pending = self.effects.pending
         if len(pending) > 1:
@@ -316,6 +335,8 @@ class Keyspace:
             if change.__class__ is not bytes:
                 if old is None:
                     old = database.load(key)
+                if self.jobs.by_place and len(pending) == 1 and isinstance(change, Elements):
+                    self.jobs.wait_for_locks(database, key)
                 if not self._change(database, key, old, change):
                     continue
             else:
@@ -337,6 +358,7 @@ class Keyspace:
                 else:
                     database.cache_bytes += live_bytes(key, change) - live_bytes(key, old)
                     self._replace(database, key, old, change)
+                    self.large.discard(old)
                 version = self.version = self.version + 1
                 record = _plain_header(0, version) + change
                 database.batch.entries.append((storage_key, record))
@@ -380,6 +402,11 @@ class Keyspace:
     def _check_length(self, key: bytes, change: Change) -> None:
         """Raises an error if a key that is too long is written. It may still be deleted."""
         if change is not None and not isinstance(change, Removed):
+            self.check_length(key)
+
+    def check_length(self, key: bytes) -> None:
+        """Raises CommandError if a key is too long to be written."""
+        if len(key) > self.key_bytes_max:
             raise CommandError(key_too_long(len(key), self.key_bytes_max))
 
     def _prepare(self) -> None:
@@ -387,6 +414,8 @@ class Keyspace:
         for database, key, change in self.effects.pending:
             if len(key) > self.key_bytes_max:
                 self._check_length(key, change)
+            if self.jobs.by_place and isinstance(change, Elements):
+                self.jobs.wait_for_locks(database, key)
             hot = database.hot[hash(key) & SHARD_MASK]
             if key not in hot and database.load(key) is NEVER:
                 hot[key] = ABSENT
@@ -411,15 +440,25 @@ class Keyspace:
             elif change is EVICTED:
                 self.counters.deleted_keys += 1
             self._replace(database, key, old, new)
-        if not database.changed:
-            self._changed.append(database)
+            if new is ABSENT or new is change:
+                self.large.discard(old)
+            elif isinstance(change, LongRemoval):
+                self.large.shortened[database, key] = None
+            if isinstance(change, Entry):
+                self.large.adopt(change)
         if key not in database.changed:
-            database.changed[key] = None
-            if size > _LONG_RECORD_BYTES:
+            self.note_change(database, key)
+            if size > _LONG_RECORD_BYTES and (isinstance(new, bytes) or not new.generation):
                 self.long_bytes += size
         if key in database.awaited:
             self.ready[database, key] = None
         return True
+
+    def note_change(self, database: Database, key: bytes) -> None:
+        """Has the records of a key in `hot` written at the end of the tick."""
+        if not database.changed:
+            self._changed.append(database)
+        database.changed[key] = None
 
     def _replace(self, database: Database, key: bytes, old: Live, new: Live) -> None:
         """Replaces a cached value and updates the counts."""
@@ -443,36 +482,30 @@ class Keyspace:
         if not self._changed:
             return
         for database in self._changed:
-            append = database.batch.entries.append
             for key in database.changed:
                 self.version += 1
-                append((database.storage_key(key), self._record(database, key)))
+                self._write(database, key)
             database.changed.clear()
         self._changed.clear()
 
-    def _record(self, database: Database, key: bytes) -> bytes:
-        """Encodes the record of a cached value."""
+    def _write(self, database: Database, key: bytes) -> None:
         live = database.hot[hash(key) & SHARD_MASK][key]
+        batch, storage_key = database.batch.entries, database.storage_key(key)
         if isinstance(live, bytes):
-            return _plain_header(Kind.STRING, self.version) + live
-        if live.kind == Kind.ABSENT:
+            batch.append((storage_key, _plain_header(0, self.version) + live))
+        elif live is ABSENT:
             if self.memory_limit.bytes_max:
                 self.memory_limit.note_deleted(database, key)
-            return encode_tombstone(self.version)
-        value = live.value
-        payload = value if isinstance(value, bytes) else PACKED + value.pack()
-        if not live.expire_at_ms:
-            return _plain_header(live.kind, self.version) + payload
-        self.expiry_index.add(live.expire_at_ms, database.keyspace_id, key)
-        flags = live.kind | HAS_EXPIRY
-        return _expiring_header(flags, self.version, live.expire_at_ms) + payload
+            batch.append((storage_key, encode_tombstone(self.version)))
+        else:
+            if live.expire_at_ms:
+                self.expiry_index.add(live.expire_at_ms, database.keyspace_id, key)
+            write_entry(batch, storage_key, live, self.version)
 
     def scan(self, database: Database, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Returns (storage key, record) in [start, end) in order, including changes of this
-        tick.
-        """
+        """Returns the metadata records in [start, end), including changes of this tick."""
         self.write_changes()
-        return self.store.scan(start, end, database.unapplied())
+        return self.store.scan_keys(start, end, database.unapplied())
 
     @property
     def has_changes(self) -> bool:
@@ -549,6 +582,8 @@ class Keyspace:
             if not is_system_key(storage_key):
                 parsed = parse_key(storage_key)
                 changed[(parsed.keyspace_id, parsed.user_key)] = None
+        for one in self._numbered:
+            self.jobs.cancel(one)
         for undo in reversed(self._undo):
             undo()
         by_id.update({database.keyspace_id: database for database in self._numbered})
@@ -634,7 +669,10 @@ class Keyspace:
         """
         for storage_key, _ in reported:
             parsed = parse_key(storage_key)
-            self.expiry_index.add(self.now_ms, parsed.keyspace_id, parsed.user_key)
+            if parsed.generation is None:
+                self.expiry_index.add(self.now_ms, parsed.keyspace_id, parsed.user_key)
+            else:
+                self.large.drafts.setdefault(storage_key, None)
 
     # --- bounded memory ---
 
@@ -660,7 +698,14 @@ class Keyspace:
         """
         assert not self._changed
         if self.garbage:
-            self.counters.freed_keys += len(self.garbage.pop())
+            shard = self.garbage.pop()
+            self.counters.freed_keys += len(shard)
+            for live in [live for live in shard.values() if live.__class__ is Entry]:
+                self.large.discard(live)
+        if self.jobs.by_name:
+            self.jobs.remove_unneeded()
+        if self.large.discarded:
+            self.large.free_slice()
         if self.memory_limit.bytes_max:
             self.memory_limit.forget_deleted()
         self.counters.evicted_keys += self._eviction.trim(self._trimmed_bytes_max)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.values import NEVER, Live
 from storage import WriteBatch
@@ -77,6 +78,18 @@ class NodeDatabase(Database):
         """See `Database.get`."""
         part = self._partitions.here[slot_of(key)]
         return None if part is None else part.get(key)
+
+    def prepare(self, key: bytes, *, is_written: bool) -> None:
+        """See `Database.prepare`."""
+        part = self._partitions.here[slot_of(key)]
+        if part is not None:
+            part.prepare(key, is_written=is_written)
+
+    def value_of(self, key: bytes, live: Live) -> bytes | Collection:
+        """See `Database.value_of`."""
+        part = self._partitions.here[slot_of(key)]
+        assert part is not None, "the key was found there"
+        return part.value_of(key, live)
 
     def parts(self, start: bytes, end: bytes) -> Iterator[tuple[Database, bytes, bytes]]:
         """See `Database.parts`."""

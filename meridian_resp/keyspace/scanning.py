@@ -17,7 +17,13 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.database import SHARDS, Database
 from meridian_resp.keyspace.values import Kind, is_living
-from storage.keys import SLOT_COUNT, SYSTEM_PREFIX, is_metadata_key, keyspace_id_of, user_key_of
+from storage.keys import (
+    SLOT_COUNT,
+    SYSTEM_PREFIX,
+    after_prefix,
+    keyspace_id_of,
+    user_key_of,
+)
 from storage.records import HAS_EXPIRY, TOMBSTONE, TYPE_MASK, expiry_of
 
 if TYPE_CHECKING:
@@ -30,7 +36,7 @@ EXAMINED_MAX: Final = 10_000
 #: Records per slice of a long command: a fraction of a millisecond, since it delays the whole
 #: tick.
 SLICE_RECORDS: Final = 200
-_PREPARATIONS_MAX: Final = 100
+_PREPARATIONS_MAX: Final = 400
 
 
 def _slot_bytes(slot: int) -> bytes:
@@ -40,7 +46,7 @@ def _slot_bytes(slot: int) -> bytes:
 def _walk(database: Database, start: bytes) -> Iterator[tuple[bytes, bytes, int, bool]]:
     """Yields (storage key, user key, type, exists) for every record from a storage key on.
 
-    Records of other databases and of elements are included, with an empty user key and False, so
+    Records of other databases and tombstones are included, with an empty user key and False, so
     that the caller can limit its work.
     """
     for part, first, end in database.parts(start, SYSTEM_PREFIX):
@@ -56,7 +62,7 @@ def _walk_part(
     now_ms = keyspace.now_ms
     for key, record in keyspace.scan(database, start, end):
         flags = record[0]
-        if keyspace_id_of(key) != wanted or flags & TOMBSTONE or not is_metadata_key(key):
+        if keyspace_id_of(key) != wanted or flags & TOMBSTONE:
             yield key, b"", -1, False
             continue
         user_key = user_key_of(key)
@@ -132,7 +138,7 @@ def walk_in_slices(
             if is_alive:
                 visit(key, kind)
             if passed >= SLICE_RECORDS:
-                start = storage_key + b"\0"
+                start = after_prefix(storage_key)
                 break
         else:
             start = None
@@ -164,10 +170,10 @@ def walk_expiring(database: Database) -> Generator[None, None, None]:
         )
         for passed, (key, record, keyspace_id) in enumerate(scanned, 1):
             is_wanted = record[0] & HAS_EXPIRY and keyspace_id_of(key) == keyspace_id
-            if is_wanted and is_metadata_key(key):
+            if is_wanted:
                 index.add(expiry_of(record) or 0, keyspace_id, user_key_of(key))
             if passed >= SLICE_RECORDS:
-                start = key + b"\0"
+                start = after_prefix(key)
                 break
         else:
             start = None
@@ -259,7 +265,7 @@ def walk_slot(
             if is_key:
                 found.append(user_key_of(storage_key))
             if passed == SLICE_RECORDS or len(found) == keys_max:
-                start = storage_key + b"\0"
+                start = after_prefix(storage_key)
                 break
         del records  # otherwise it would keep a memtable alive until the next slice
         if start is not None:
@@ -280,4 +286,4 @@ def _records(database: Database, start: bytes, end: bytes) -> Iterator[tuple[byt
             is_gone = flags & TOMBSTONE or keyspace_id_of(storage_key) != part.keyspace_id
             if flags & HAS_EXPIRY and (expiry_of(record) or 0) <= keyspace.now_ms:
                 is_gone = True
-            yield storage_key, not is_gone and is_metadata_key(storage_key)
+            yield storage_key, not is_gone

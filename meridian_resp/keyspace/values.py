@@ -9,13 +9,14 @@ storage only after the tick.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, ClassVar, Final, Protocol, Union
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Final, Union
 
 import attrs
 
 if TYPE_CHECKING:
-    from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.collection import Collection, Unloaded
+    from meridian_resp.keyspace.jobs import Job
 
 
 class Kind(enum.IntEnum):
@@ -43,68 +44,35 @@ TYPE_NAMES: Final[dict[int, str]] = {
 }
 
 
-class Collection(Protocol):
-    """A value with elements. Calling the class without arguments creates an empty one.
-
-    Only the keyspace calls `apply`, the only method that changes a value. No method may fail,
-    except `unpack`, and `NotInMemory` for values whose elements are on disk.
-    """
-
-    kind: ClassVar[Kind]
-
-    def __len__(self) -> int:
-        """Returns the number of elements. A key whose collection becomes empty is deleted."""
-
-    @property
-    def apply(self) -> Callable[..., None]:
-        """A method that applies a change that was passed to `Effects.change`."""
-
-    def pack(self) -> bytes:
-        """Encodes all elements; see docs/formats/keys-and-records.md."""
-
-    @classmethod
-    def unpack(cls, packed: bytes) -> Collection:
-        """Decodes the result of `pack`. Raises CorruptionError."""
-
-    def memory_bytes(self) -> int:
-        """Returns the estimated memory. Must be O(1), because it is called after each change."""
-
-    def encoding(self, settings: Settings) -> str:
-        """Returns the encoding that Redis would use for this value (OBJECT ENCODING)."""
-
-    def digest(self, digest: bytes) -> bytes:
-        """Adds the elements to a digest, as in Redis; see `keyspace/digests.py`."""
-
-    def copy(self) -> Collection:
-        """Returns an independent copy."""
-
-
 class NotInMemory(Exception):
-    """A command needs data that is not in memory: elements on disk, or an order to be built.
+    """A command needs data that is not in memory: elements on disk, or a long computation.
 
     The command is aborted and runs again after `load`.
 
     Args:
         load: loads the data, in slices of at most a millisecond.
+        job: the job that `load` runs, if any. It ends with the tick unless it has waiters.
     """
 
-    def __init__(self, load: Generator[None, None, None]) -> None:
+    def __init__(self, load: Generator[None, None, None], job: Job | None = None) -> None:
         super().__init__()
         self.load = load
+        self.job = job
 
 
-# Not frozen, which would make creation three times slower. Entries must not be changed, since
-# deleted keys share them.
+# Not frozen, which would make creation three times slower. Only the keyspace changes entries.
 @attrs.define(eq=False)
 class Entry:
     """A key that is not a plain string: it expires, is a collection, or does not exist.
 
-    `expire_at_ms` is absolute (Unix, milliseconds), 0 for never.
+    `expire_at_ms` is absolute (Unix, milliseconds), 0 for never. `generation` is that of the
+    records of the elements, 0 if there are none.
     """
 
     kind: int
-    value: bytes | Collection
+    value: bytes | Collection | Unloaded
     expire_at_ms: int = 0
+    generation: int = 0
 
 
 Live = Union[bytes, Entry]

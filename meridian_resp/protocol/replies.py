@@ -196,6 +196,11 @@ def bulks(values: Iterable[bytes]) -> bytes:
     return array([b"$%d\r\n%b\r\n" % (len(value), value) for value in values])
 
 
+def joined_bulks(values: Iterable[bytes]) -> bytes:
+    """Returns bulk strings without the head of an array."""
+    return b"".join([b"$%d\r\n%b\r\n" % (len(value), value) for value in values])
+
+
 def encode(reply: Reply, protocol: int) -> bytes:
     """Encodes a reply for protocol version 2 or 3."""
     if isinstance(reply, bytes):

@@ -63,6 +63,8 @@ def run(
         raise CommandError(TOO_MANY_KEYS)
     if count < 0:
         raise CommandError(NEGATIVE_KEYS)
+    for key in arguments[3 : 3 + count]:
+        context.database.prepare(key, is_written=not is_read_only)
     return context.server.scripts.evaluate(
         arguments, count, is_digest=is_digest, is_read_only=is_read_only
     )

@@ -76,10 +76,10 @@ class BlockedClients:
         if wait.until_ms:
             heapq.heappush(self._deadlines, (wait.until_ms, next(self._numbers), command))
             if len(self._deadlines) > 2 * len(self._commands) + _STALE_DEADLINES_MAX:
-                self._deadlines = [one for one in self._deadlines if self._is_waiting(one[2])]
+                self._deadlines = [one for one in self._deadlines if self.is_waiting(one[2])]
                 heapq.heapify(self._deadlines)
 
-    def _is_waiting(self, command: BlockedCommand) -> bool:
+    def is_waiting(self, command: BlockedCommand) -> bool:
         return self._commands.get(command.session) is command
 
     def remove(self, session: Session) -> BlockedCommand | None:
@@ -112,7 +112,7 @@ class BlockedClients:
         deadlines = self._deadlines
         while deadlines and deadlines[0][0] <= now_ms:
             command = heapq.heappop(deadlines)[2]
-            if self._is_waiting(command):
+            if self.is_waiting(command):
                 self.remove(command.session)
                 due.append(command)
         return due

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp import errors
-from meridian_resp.commands.consistency import parse_level
+from meridian_resp.commands.consistency import split_level
 from meridian_resp.commands.server.monitor import format_monitor_line
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
@@ -40,7 +40,7 @@ from meridian_resp.session.slow_log import SlowLog
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.routed_commands import RoutedCommands
@@ -284,7 +284,13 @@ class Dispatcher:
         context.command = runnable.spec, command.arguments
         started = time.perf_counter()
         try:
-            outcome = self._run_loaded(runnable, command.arguments)
+            outcome = runnable.handler(context, command.arguments)
+            if context.effects.pending:
+                self._keyspace.apply()
+        except NotInMemory as missing:
+            context.effects.clear()
+            self._long_commands.load_for_blocked(self.blocked, command, missing)
+            return False
         except Exception as failure:
             outcome = self.fail(runnable, failure)
         if isinstance(outcome, WaitForKeys):
@@ -295,21 +301,6 @@ class Dispatcher:
             self.must_sync.add(session)
         self._long_commands.end(session, outcome)
         return True
-
-    def _run_loaded(self, runnable: Runnable, arguments: list[bytes]) -> Outcome:
-        """Runs a handler and applies its effects. Missing data is loaded immediately."""
-        load: Iterable[None] = ()
-        while True:
-            for _ in load:
-                pass
-            try:
-                outcome = runnable.handler(self._context, arguments)
-                if self._context.effects.pending:
-                    self._keyspace.apply()
-                return outcome
-            except NotInMemory as missing:
-                self._context.effects.pending.clear()
-                load = missing.load
 
     # --- the gated path ---
 
@@ -364,7 +355,7 @@ class Dispatcher:
     def _answer(self, session: Session, arguments: list[bytes]) -> Outcome:
         """Looks a command up, makes all checks, then queues or executes it."""
         given = arguments
-        level, arguments = _split_level(given)
+        level, arguments = split_level(given)
         try:
             runnable = self.find(arguments)
         except CommandError as failure:
@@ -522,7 +513,7 @@ class Dispatcher:
         replies = []
         for spec, given in queue:
             runnable = self._runnables.of(spec)
-            level, arguments = _split_level(given)
+            level, arguments = split_level(given)
             if level:
                 outcome = self._at_level(session, runnable, arguments, level)
             else:
@@ -590,7 +581,7 @@ class Dispatcher:
                     pass
             else:
                 self._context.session.is_waiting = True
-                self._long_commands.load(self._context.session, failure.load)
+                self._long_commands.load(self._context.session, failure)
             return None
         runnable.errors += 1
         if isinstance(failure, CommandError):
@@ -634,12 +625,3 @@ def _big_bytes(out: list[bytes]) -> int:
     """Returns the size of the last reply if it counts for the limit of a turn."""
     last = len(out[-1]) if out else 0
     return last if last > _BIG_REPLY_BYTES else 0
-
-
-def _split_level(arguments: list[bytes]) -> tuple[str, list[bytes]]:
-    """Returns (level, command) of `CONSISTENCY level command ...`; otherwise ("", arguments)."""
-    if len(arguments) > 2 and arguments[0].lower() == b"consistency":
-        level = parse_level(arguments[1])
-        if level is not None:
-            return level, arguments[2:]
-    return "", arguments

@@ -100,6 +100,7 @@ class Expiry:
         has_more = bool(due)
         if not has_more:
             has_more = self._sweep_step()
+        has_more |= keyspace.large.clean_up()
         if keyspace.has_changes:
             self._reactor.end_tick()
         if self._engine.refusal is not None:

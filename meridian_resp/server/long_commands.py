@@ -10,8 +10,10 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import TYPE_CHECKING, Union
 
+import attrs
 import trio
 
 from meridian_resp.errors import CommandError
@@ -21,15 +23,37 @@ from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
 
 if TYPE_CHECKING:
+    from meridian_resp.keyspace.jobs import Job
+    from meridian_resp.keyspace.values import NotInMemory
     from meridian_resp.protocol.replies import Reply
+    from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
     from meridian_resp.server.output import Output
     from meridian_resp.server.turns import Turns
     from meridian_resp.session.context import Context
 
 logger = logging.getLogger(__name__)
 
-#: Loads data for the session's next command.
-Load = Generator[None, None, None]
+
+@attrs.define(eq=False)
+class Load:
+    """Loads data for a session's next command, or for its blocked command."""
+
+    session: Session
+    steps: Generator[None, None, None]
+    job: Job | None
+    blocked: BlockedCommand | None = None
+    _arguments: list[bytes] | None = None
+
+    def is_needed(self) -> bool:
+        """Returns whether the next command has not run yet. Must be called after each tick."""
+        session = self.session
+        if session.is_closing or session.backlog_at >= len(session.backlog):
+            return False
+        if self._arguments is None:
+            self._arguments = session.backlog[session.backlog_at]
+        return session.backlog[session.backlog_at] is self._arguments
+
+
 _Work = Union[Slices, Load]
 
 
@@ -43,6 +67,7 @@ class LongCommands:
         self.ended: list[tuple[Session, Reply | RunAgain]] = []
         #: Work in slices, one slice per tick each.
         self.slices: deque[tuple[Session, _Work]] = deque()
+        self._loading: set[BlockedCommand] = set()
         # There is at most one per client.
         self._tasks, self._started = trio.open_memory_channel[tuple[Session, Later]](float("inf"))
         self._scopes: dict[Session, trio.CancelScope] = {}
@@ -54,9 +79,23 @@ class LongCommands:
         else:
             self._tasks.send_nowait((session, work))
 
-    def load(self, session: Session, load: Load) -> None:
+    def load(self, session: Session, missing: NotInMemory) -> None:
         """Loads data for a session's next command, then lets it run again."""
+        load = Load(session, missing.load, missing.job)
+        if load.job is not None:
+            load.job.waiters.append(load.is_needed)
         self.slices.append((session, load))
+
+    def load_for_blocked(
+        self, blocked: BlockedClients, command: BlockedCommand, missing: NotInMemory
+    ) -> None:
+        """Loads data for a command that stays blocked, then makes its keys ready again."""
+        if command not in self._loading:
+            self._loading.add(command)
+            load = Load(command.session, missing.load, missing.job, command)
+            if load.job is not None:
+                load.job.waiters.append(partial(blocked.is_waiting, command))
+            self.slices.append((command.session, load))
 
     def forget(self, session: Session) -> None:
         """Stops the work for a session that is being closed."""
@@ -88,12 +127,13 @@ class LongCommands:
 
     def step(self, turns: Turns, is_over: Callable[[], bool]) -> None:
         """Runs one slice of each command, until the time of the tick has passed."""
+        advanced: set[Job] = set()
         for _ in range(len(self.slices)):
             session, work = self.slices.popleft()
             if isinstance(work, Slices):
                 has_more = self._step(turns, session, work)
             else:
-                has_more = self._step_load(turns, session, work)
+                has_more = self._step_load(turns, work, advanced)
             if has_more:
                 self.slices.append((session, work))
             if is_over():
@@ -131,22 +171,36 @@ class LongCommands:
             self._complete(turns, session, reply)
         return has_more
 
-    def _step_load(self, turns: Turns, session: Session, load: Load) -> bool:
-        """Runs one slice of loading; returns whether there are more."""
-        if session.is_gone:
-            load.close()
-            return False
+    def _step_load(self, turns: Turns, load: Load, advanced: set[Job]) -> bool:
+        """Runs one slice of loading; returns whether there are more.
+
+        `advanced` has the jobs that have had their slice of this tick.
+        """
+        session, job = load.session, load.job
+        if job is not None and not (job.is_done or session.is_gone):
+            if job in advanced or not job.take_turn():
+                return True
+            advanced.add(job)
         try:
-            next(load)
-            return True
+            if not session.is_gone:
+                next(load.steps)
+                return True
+            load.steps.close()
         except StopIteration:
             pass
         except Exception as failure:
-            # The command would fail again with this error, so this is its reply.
-            session.put(_error_of(failure))
-            session.backlog_at += 1
-            self._output.mark_dirty(session)
-        turns.queue_to_run(session)
+            reply = _error_of(failure)
+            if load.blocked is None:
+                # The command would fail again with this error, so this is its reply.
+                session.put(reply)
+                session.backlog_at += 1
+                self._output.mark_dirty(session)
+        if load.blocked is not None:
+            self._loading.remove(load.blocked)
+            for key in load.blocked.wait.keys:
+                self._context.keyspace.ready[load.blocked.database, key] = None
+        elif not session.is_gone:
+            turns.queue_to_run(session)
         return False
 
     # --- tasks ---

@@ -10,7 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.values import Collection
+    from meridian_resp.keyspace.collection import Collection
 
 #: The only list of types.
 TYPES: Final = ("strings", "hashes", "lists", "sets", "sorted_sets")

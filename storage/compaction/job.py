@@ -95,8 +95,8 @@ class CompactionJob:
         live_keyspaces: records of other keyspaces are dropped; None drops none.
         deeper: key ranges of tables in levels below the output. Tombstones in these ranges are
             kept.
-        others: key ranges of all tables that are not inputs. A tombstone that carries a generation
-            is kept if elements of its key may be in them.
+        lookups: all tables that may have the metadata record or draft marker for an element of the
+            inputs, newest first. Empty if all of them are inputs.
         tombstone_version_max: tombstones newer than this are kept (grace period for repair).
         expired_max: maximum number of expired keys to report.
         first_output_number: file number of the first output.
@@ -115,7 +115,7 @@ class CompactionJob:
     pointer: bytes | None = None
     live_keyspaces: frozenset[int] | None = None
     deeper: tuple[KeyRange, ...] = ()
-    others: tuple[KeyRange, ...] = ()
+    lookups: tuple[TableMetadata, ...] = ()
     tombstone_version_max: int = U64_MAX
     expired_max: int = 1000
     first_output_number: int = 0
@@ -231,7 +231,9 @@ def encode_job(job: Job) -> bytes:
     out.number(job.live_keyspaces is not None)
     out.numbers(sorted(job.live_keyspaces or ()))
     out.key_ranges(job.deeper)
-    out.key_ranges(job.others)
+    out.number(len(job.lookups))
+    for table in job.lookups:
+        out.blob(encode_metadata(table))
     out.numbers((job.tombstone_version_max, job.expired_max))
     out.numbers((job.first_output_number, job.outputs_max, job.now_ms))
     out.key_ranges(job.keys)
@@ -274,7 +276,8 @@ def _decode_compaction(read: _Reader) -> CompactionJob:
     output_level, options, table_bytes = read.number(), read.options(), read.number()
     is_move, pointer = bool(read.number()), read.optional_blob()
     has_keyspaces, keyspaces = bool(read.number()), frozenset(read.numbers())
-    deeper, others = read.key_ranges(), read.key_ranges()
+    deeper = read.key_ranges()
+    lookups = tuple(decode_metadata(read.blob()) for _ in range(read.number()))
     tombstone_version_max, expired_max = read.numbers()
     first_output_number, outputs_max, now_ms = read.numbers()
     return CompactionJob(
@@ -287,7 +290,7 @@ def _decode_compaction(read: _Reader) -> CompactionJob:
         pointer=pointer,
         live_keyspaces=keyspaces if has_keyspaces else None,
         deeper=deeper,
-        others=others,
+        lookups=lookups,
         tombstone_version_max=tombstone_version_max,
         expired_max=expired_max,
         first_output_number=first_output_number,

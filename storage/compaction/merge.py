@@ -4,16 +4,11 @@ If several sources contain a key, the record of the newest source is kept. Sourc
 age, so no versions are compared. Of the remaining records, these are dropped:
 
 * records of deleted keyspaces;
-* elements whose generation is lower than that of their key's metadata record in this job.
-  Generations only grow, so no newer table can make them visible again. Elements of a higher
-  generation are kept, since their metadata record may be in a newer table;
-* tombstones that are old enough, if no deeper table can contain the key. The tombstone of a
-  deleted collection carries its generation and is kept as long as any table outside the job may
-  contain elements of the key. Without it, a new collection at this key would start at generation
-  0, and after some deletions its generation could equal that of old elements.
+* elements of a generation that is not in use (`_Generations`);
+* tombstones that are old enough, if no deeper table can contain the key.
 
 Expired metadata records are kept and reported. The serving process then deletes the keys through
-the log, so that key counts stay exact and all replicas agree.
+the log, so that key counts stay exact and all replicas agree. The same holds for draft markers.
 
 The merge processes batches of some thousand entries. A batch of plain strings needs three calls
 into C. Records are checked one by one only in batches that need it.
@@ -27,11 +22,20 @@ from contextlib import suppress
 from operator import itemgetter
 
 from storage.compaction.job import CompactionJob, ExpiredKey, InputTable, JobResult
+from storage.errors import CorruptionError
 from storage.filenames import table_name
 from storage.files import FileSystem
 from storage.iterators import Chunk, merge_chunks
-from storage.keys import KeyRange, after_prefix, metadata_length
-from storage.records import HAS_EXPIRY, TOMBSTONE, expiry_of, generation_of, version_of
+from storage.keys import DRAFT_MARKER, KeyRange, owner_of
+from storage.records import (
+    HAS_EXPIRY,
+    TOMBSTONE,
+    TYPE_MASK,
+    RecordType,
+    expiry_of,
+    generation_of,
+    version_of,
+)
 from storage.sstable.builder import TableBuilder
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
@@ -39,9 +43,10 @@ from storage.sstable.run import SortedRun
 
 _BATCH_ENTRIES = 2000
 _BATCH_BYTES = 1 << 20
-# Flags of records that are always kept: live strings and elements without expiry or generation,
+# Flags of records that are always kept: live strings without expiry,
 # with or without a causal vector.
 _PLAIN_FLAGS = bytes((0x00, 0x80))
+_ELEMENT = int(RecordType.ELEMENT)
 _flags = itemgetter(0)
 _keyspace = itemgetter(slice(2, 6))
 
@@ -82,7 +87,7 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
     assert not job.is_move, "a move needs no merge"
     sources = _open_inputs(files, job.inputs)
     spans: list[tuple[bytes, bytes | None]] = [(part.start, part.end) for part in job.keys]
-    records = _RecordFilter(job)
+    records = _RecordFilter(job, _Generations(files, job))
     outputs = _Outputs(files, job)
     entries_read = 0
     try:
@@ -138,20 +143,64 @@ def _batches(chunks: Iterable[Chunk], bytes_max: int) -> Iterator[tuple[list[byt
         yield keys, records
 
 
-class _RecordFilter:
-    """Selects the merged records to keep. It must see every key once, in order."""
+class _Generations:
+    """Finds out whether a generation of a collection is in use.
 
-    def __init__(self, job: CompactionJob) -> None:
+    It is if the newest metadata record of its key names it, or if it has a draft marker. One of
+    the two is in the batch of its first element, and a generation never comes into use again. All
+    tables together have every batch up to some point, and no power loss takes one back. So they
+    decide, and newer records in the log do not matter.
+    """
+
+    def __init__(self, files: FileSystem, job: CompactionJob) -> None:
+        self._files = files
+        self._tables = job.lookups or [source.table for source in job.inputs]
+        self._opened: dict[int, Table] = {}
+        # The generation that was looked up last.
+        self._prefix = b""
+        self._is_used = True
+
+    def is_used(self, element: bytes) -> bool:
+        if not (self._prefix and element.startswith(self._prefix)):
+            owner = owner_of(element)
+            if not owner:
+                return True
+            self._prefix = element[: len(owner) + 8]
+            try:
+                self._is_used = self._look_up(owner)
+            except CorruptionError:
+                self._is_used = True  # the damaged record may name it
+        return self._is_used
+
+    def _look_up(self, owner: bytes) -> bool:
+        metadata = self._live_record(owner)
+        if metadata and generation_of(metadata) == int.from_bytes(self._prefix[len(owner) :]):
+            return True
+        return self._live_record(self._prefix + DRAFT_MARKER) is not None
+
+    def _live_record(self, key: bytes) -> bytes | None:
+        for table in self._tables:
+            if table.smallest <= key <= table.largest:
+                number = table.number
+                if number not in self._opened:
+                    self._opened[number] = Table(self._files, table_name(number), table, None)
+                record = self._opened[number].get(key)
+                if record is not None:
+                    return None if record[0] & TOMBSTONE else record
+        return None
+
+
+class _RecordFilter:
+    """Selects the merged records to keep."""
+
+    def __init__(self, job: CompactionJob, generations: _Generations) -> None:
         self.expired: list[ExpiredKey] = []
         self._job = job
         self._deeper = KeyRanges(job.deeper)
-        self._others = KeyRanges(job.others)
+        self._generations = generations
         self._live: frozenset[bytes] | None = None
         if job.live_keyspaces is not None:
             self._live = frozenset(number.to_bytes(4, "big") for number in job.live_keyspaces)
-        # The last metadata record with a generation. The elements after it are compared with it.
-        self._owner = b""
-        self._owner_generation = b""
 
     def apply(self, keys: list[bytes], records: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the records of a batch that are kept."""
@@ -161,8 +210,6 @@ class _RecordFilter:
         return [key for key, _ in kept], [record for _, record in kept]
 
     def _is_plain(self, keys: list[bytes], records: list[bytes]) -> bool:
-        if self._owner and keys[0].startswith(self._owner):
-            return False
         if bytes(map(_flags, records)).translate(None, _PLAIN_FLAGS):
             return False
         return self._live is None or self._live.issuperset(map(_keyspace, keys))
@@ -170,30 +217,14 @@ class _RecordFilter:
     def _stays(self, key: bytes, record: bytes) -> bool:
         if self._live is not None and key[2:6] not in self._live:
             return False
-        if metadata_length(key) < len(key):
-            if self._is_outdated(key):
-                return False
-            return not record[0] & TOMBSTONE or self._keeps_tombstone(key, record, 0)
-        generation = generation_of(record)
-        self._owner = key if generation else b""
-        self._owner_generation = generation.to_bytes(8, "big")
-        if record[0] & TOMBSTONE:
-            return self._keeps_tombstone(key, record, generation)
-        if record[0] & HAS_EXPIRY:
+        flags = record[0]
+        if flags & TOMBSTONE:
+            return version_of(record) > self._job.tombstone_version_max or self._deeper.covers(key)
+        if flags & TYPE_MASK == _ELEMENT and not self._generations.is_used(key):
+            return False
+        if flags & HAS_EXPIRY:
             self._note_expiry(key, record)
         return True
-
-    def _is_outdated(self, element: bytes) -> bool:
-        """Returns whether the generation of an element is lower than that of its key."""
-        owner = self._owner
-        if not owner or not element.startswith(owner):
-            return False
-        return element[len(owner) : len(owner) + 8] < self._owner_generation
-
-    def _keeps_tombstone(self, key: bytes, record: bytes, generation: int) -> bool:
-        if version_of(record) > self._job.tombstone_version_max or self._deeper.covers(key):
-            return True
-        return generation > 0 and self._others.overlaps(key, after_prefix(key))
 
     def _note_expiry(self, key: bytes, record: bytes) -> None:
         expiry_ms = expiry_of(record)

@@ -32,8 +32,7 @@ from attrs import evolve, frozen
 from storage.codec import U64_MAX
 from storage.compaction.job import CompactionJob, InputTable
 from storage.compaction.merge import KeyRanges
-from storage.errors import CorruptionError
-from storage.keys import SYSTEM_PREFIX, KeyRange, after_prefix, metadata_length
+from storage.keys import SYSTEM_PREFIX, KeyRange, owner_of
 from storage.manifest.version import Version
 from storage.options import CompactionStrategy, StorageOptions
 from storage.sstable.metadata import TableMetadata
@@ -213,7 +212,7 @@ class _Planner:
             is_move=self._is_move(inputs, output_level),
             pointer=pointer,
             deeper=self._elsewhere(numbers, inputs, output_level + 1),
-            others=self._elsewhere(numbers, inputs, 0),
+            lookups=self._lookups(inputs),
             expired_max=options.expired_reports_max,
             # Generous, because outputs may be larger than compressed inputs. Unused numbers cost
             # nothing.
@@ -240,12 +239,19 @@ class _Planner:
         below = sum(table.size for table in version.overlapping(output_level + 1, start, end))
         return below <= _GRANDPARENT_TABLES_MAX * options.table_bytes
 
+    def _lookups(self, inputs: Sequence[InputTable]) -> tuple[TableMetadata, ...]:
+        start, end = _bounds([source.table for source in inputs])
+        return tuple(
+            table
+            for level in range(len(self._version.levels))
+            for table in self._version.overlapping(level, owner_of(start) or start, end)
+        )
+
     def _elsewhere(
         self, numbers: Collection[int], inputs: Sequence[InputTable], first_level: int
     ) -> tuple[KeyRange, ...]:
         """Returns the key ranges of other tables that may overlap the job, from a level on."""
         start, end = _bounds([source.table for source in inputs])
-        end = max(end, _after_key(max(source.table.largest for source in inputs)))
         return tuple(
             KeyRange(table.smallest, table.end)
             for level in range(first_level, len(self._version.levels))
@@ -256,11 +262,3 @@ class _Planner:
 
 def _bounds(tables: Sequence[TableMetadata]) -> tuple[bytes, bytes]:
     return min(table.smallest for table in tables), max(table.end for table in tables)
-
-
-def _after_key(largest: bytes) -> bytes:
-    """Returns the end of all elements of the user key that a storage key belongs to."""
-    try:
-        return after_prefix(largest[: metadata_length(largest)])
-    except CorruptionError:
-        return largest  # not a storage key, so it has no elements

@@ -15,7 +15,9 @@ from typing import cast
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.config.settings import Settings
 from meridian_resp.errors import CommandError, wrong_arguments
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.keyspace import Keyspace
+from meridian_resp.keyspace.values import NotInMemory
 from meridian_resp.protocol.replies import QUEUED, array, encode, error
 from meridian_resp.server.command_table import build_table
 from meridian_resp.session.context import Context, ServerPort
@@ -62,6 +64,7 @@ class RunnerServer:
     def __init__(self, runner: CommandRunner) -> None:
         self.runner = runner
         self.cluster = None
+        self.is_in_transaction = False
         self.scripts = NoScripts()
         self.notifications = Notifications(runner)
         #: Sessions whose state changed, in order.
@@ -177,6 +180,10 @@ class CommandRunner(Context):
             assert not isinstance(outcome, Later)
             reply = encode(outcome, session.protocol)
             self.keyspace.apply()
+        except NotInMemory as missing:
+            self.effects.clear()
+            finish(missing.load)
+            return self.call(session, spec, words)
         except CommandError as refusal:
             self.effects.clear()
             return error(refusal.text)

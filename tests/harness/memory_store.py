@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from storage.errors import DiskFullError
+from storage.keys import owner_of
 
 if TYPE_CHECKING:
     from storage import WriteBatch
@@ -48,6 +49,11 @@ class MemoryStore:
         newest = {key: self.records[key] for key in self._sorted[first:last]}
         newest.update({key: record for key, record in batch.entries if start <= key < end})
         return iter([(key, newest[key]) for key in sorted(newest)])
+
+    def scan_keys(
+        self, start: bytes, end: bytes, batch: WriteBatch | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        return (entry for entry in self.scan(start, end, batch) if not owner_of(entry[0]))
 
     def prepare_scan(self, start: bytes) -> bool:
         """Nothing has to be prepared."""

@@ -44,6 +44,7 @@ class SimulatedServer:
         files: CrashableFileSystem | None = None,
         io: MemoryIo | None = None,
         extra: tuple[CommandSpec, ...] = (),
+        storage: dict[str, Any] | None = None,
         **options: Any,
     ) -> None:
         self.files = files or CrashableFileSystem()
@@ -54,6 +55,7 @@ class SimulatedServer:
             segment_bytes_override=SEGMENT_BYTES,
             wal_reserve_bytes=SEGMENT_BYTES // 8,
         )
+        engine_options = attrs.evolve(engine_options, **storage or {})
         self.engine = Engine(
             engine_options, self.files, run_blocking=run_inline, unix_ms=self.io.wall_ms
         )
@@ -129,6 +131,15 @@ class SimulatedServer:
     def session(self, client: MemoryClient) -> Session:
         """The session of a client."""
         return self.node.registry.by_number[client.connection.number]
+
+    async def compact(self) -> None:
+        """Flushes the memtable and runs the compactions that are due; for tests without tasks."""
+        await self.engine.background_step()
+        self.engine.store.seal()
+        before = None
+        while before != self.files.names():
+            before = self.files.names()
+            await self.engine.background_step()
 
     def sync(self) -> None:
         """Make the log durable and tell whoever waits."""

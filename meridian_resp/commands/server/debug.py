@@ -24,7 +24,9 @@ from meridian_resp.keyspace.digests import (
     key_digest,
     with_value,
 )
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.scanning import walk_in_slices
+from meridian_resp.keyspace.values import Live, NotInMemory
 from meridian_resp.protocol.numbers import parse_double, parse_int64
 from meridian_resp.protocol.replies import (
     OK,
@@ -136,8 +138,8 @@ def _object(context: Context, arguments: list[bytes]) -> Outcome:
     live = context.database.get(key)
     if live is None:
         raise CommandError(NO_SUCH_KEY)
-    value = live if isinstance(live, bytes) else live.value
-    encoding = encoding_of(live, context.settings)
+    value = context.database.value_of(key, live)
+    encoding = encoding_of(value, context.settings)
     length = len(value) if isinstance(value, bytes) else len(value.pack())
     return simple(
         f"Value at:{id(value):#x} refcount:1 encoding:{encoding} serializedlength:{length}"
@@ -178,10 +180,23 @@ def _reload(context: Context, arguments: list[bytes]) -> Outcome:
 def _digest_value(context: Context, arguments: list[bytes]) -> Outcome:
     replies = []
     for key in arguments[2:]:
-        live = context.database.get(key)
+        live = _loaded(context.database, key)
         digest = EMPTY if live is None else with_value(EMPTY, live)
         replies.append(simple(digest.hex()))
     return array(replies)
+
+
+def _loaded(database: Database, key: bytes) -> Live | None:
+    """Returns a value with its elements. Loads them at once: their digest takes longer anyway."""
+    part = database.keyspace.find_database(database.index, key) or database
+    while True:
+        live = part.get(key)
+        try:
+            if live is not None:
+                part.value_of(key, live)
+            return live
+        except NotInMemory as missing:
+            finish(missing.load)
 
 
 def _digest(context: Context, arguments: list[bytes]) -> Outcome:
@@ -198,7 +213,7 @@ class _Signature:
 
     def visit(self, key: bytes, kind: int) -> None:
         """Adds a key."""
-        live = self._database.get(key)
+        live = _loaded(self._database, key)
         if live is not None:
             self.digest = joined(self.digest, key_digest(key, live))
             self.is_empty = False

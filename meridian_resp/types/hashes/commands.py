@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import check_value, integer_argument
@@ -17,8 +19,9 @@ from meridian_resp.commands.declarations import (
     word,
 )
 from meridian_resp.commands.keyspace import scan_cursor, scan_options
+from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.commands.random_elements import SLICE_ELEMENTS, random_count, random_elements
-from meridian_resp.commands.reading import read_collection
+from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import NOT_FLOAT, OVERFLOW, SYNTAX, CommandError, wrong_arguments
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.values import Kind
@@ -35,6 +38,7 @@ from meridian_resp.protocol.replies import (
     array,
     bulk,
     bulks,
+    joined_bulks,
 )
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.outcomes import Outcome
@@ -63,7 +67,7 @@ def read_hash(context: Context, key: bytes) -> Hash | None:
 @command(
     "HSET", arity=-4, flags=FAST_GROWTH, group=Group.HASH, since="2.0.0",
     summary="Sets fields of a hash, which is created if it does not exist.",
-    complexity="O(N) where N is the number of fields, and of the hash's size for storing it.",
+    complexity="O(N) where N is the number of fields.",
     keys=[UPDATE], categories=["@hash"], arguments=[KEY, FIELD_VALUE_PAIRS],
     history=[("4.0.0", "Accepts multiple `field` and `value` arguments.")],
 )  # fmt: skip
@@ -75,7 +79,7 @@ def hset(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "HMSET", arity=-4, flags=FAST_GROWTH, group=Group.HASH, since="2.0.0",
     summary="Sets fields of a hash, which is created if it does not exist.",
-    complexity="O(N) where N is the number of fields, and of the hash's size for storing it.",
+    complexity="O(N) where N is the number of fields.",
     keys=[UPDATE], categories=["@hash"], arguments=[KEY, FIELD_VALUE_PAIRS],
     documentation_flags=["deprecated"], deprecated_since="4.0.0",
     replaced_by="`HSET` with multiple field-value pairs",
@@ -106,7 +110,7 @@ def _put_fields(context: Context, arguments: list[bytes], name: str) -> int:
 @command(
     "HSETNX", arity=4, flags=FAST_GROWTH, group=Group.HASH, since="2.0.0",
     summary="Sets a field of a hash if the field does not exist.",
-    complexity="O(1), and the hash's size for storing it.",
+    complexity="O(1)",
     keys=[EXTEND], categories=["@hash"], arguments=[KEY, FIELD, VALUE],
     event="hset",
 )  # fmt: skip
@@ -150,7 +154,7 @@ def hmget(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "HDEL", arity=-3, flags=Flag.WRITE | Flag.FAST, group=Group.HASH, since="2.0.0",
     summary="Deletes fields of a hash. A hash without fields does not exist.",
-    complexity="O(N) where N is the number of fields, and of the hash's size for storing it.",
+    complexity="O(N) where N is the number of fields.",
     keys=[FIELDS_DELETED], categories=["@hash"], arguments=[KEY, FIELDS],
     history=[("2.4.0", "Accepts multiple `field` arguments.")],
 )  # fmt: skip
@@ -186,8 +190,7 @@ def hexists(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def hlen(context: Context, arguments: list[bytes]) -> Reply:
     """HLEN key."""
-    current = read_hash(context, arguments[1])
-    return ZERO if current is None else integer_reply(len(current))
+    return length_reply(context, arguments[1], Kind.HASH)
 
 
 @command(
@@ -207,10 +210,17 @@ def hstrlen(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(N) where N is the size of the hash.",
     keys=[READ], categories=["@hash"], arguments=[KEY], tips=UNORDERED,
 )  # fmt: skip
-def hkeys(context: Context, arguments: list[bytes]) -> Reply:
+def hkeys(context: Context, arguments: list[bytes]) -> Outcome:
     """HKEYS key."""
     current = read_hash(context, arguments[1])
-    return EMPTY_ARRAY if current is None else bulks(current.fields)
+    return EMPTY_ARRAY if current is None else _array(context, arguments, current.fields)
+
+
+def _array(context: Context, arguments: list[bytes], items: Collection[bytes]) -> Outcome:
+    count = len(items)
+    if count <= SLICE_ITEMS:
+        return bulks(items)
+    return long_reply(context, arguments, b"*%d\r\n" % count, items, count, joined_bulks)
 
 
 @command(
@@ -219,10 +229,10 @@ def hkeys(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(N) where N is the size of the hash.",
     keys=[READ], categories=["@hash"], arguments=[KEY], tips=UNORDERED,
 )  # fmt: skip
-def hvals(context: Context, arguments: list[bytes]) -> Reply:
+def hvals(context: Context, arguments: list[bytes]) -> Outcome:
     """HVALS key."""
     current = read_hash(context, arguments[1])
-    return EMPTY_ARRAY if current is None else bulks(current.fields.values())
+    return EMPTY_ARRAY if current is None else _array(context, arguments, current.fields.values())
 
 
 @command(
@@ -231,16 +241,22 @@ def hvals(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(N) where N is the size of the hash.",
     keys=[READ], categories=["@hash"], arguments=[KEY], tips=UNORDERED,
 )  # fmt: skip
-def hgetall(context: Context, arguments: list[bytes]) -> Reply:
+def hgetall(context: Context, arguments: list[bytes]) -> Outcome:
     """HGETALL key."""
     current = read_hash(context, arguments[1])
-    return BulkMap({} if current is None else current.fields)
+    fields = {} if current is None else current.fields
+    count = len(fields)
+    if count <= SLICE_ITEMS:
+        return BulkMap(fields)
+    head = b"%%%d\r\n" % count if context.session.protocol >= 3 else b"*%d\r\n" % (2 * count)
+    items = chain.from_iterable(fields.items())
+    return long_reply(context, arguments, head, items, 2 * count, joined_bulks)
 
 
 @command(
     "HINCRBY", arity=4, flags=FAST_GROWTH, group=Group.HASH, since="2.0.0",
     summary="Adds to the integer in a field of a hash. A field that does not exist counts as 0.",
-    complexity="O(1), and the hash's size for storing it.",
+    complexity="O(1)",
     keys=[READ_AND_UPDATE], categories=["@hash"], arguments=[KEY, FIELD, integer("increment")],
 )  # fmt: skip
 def hincrby(context: Context, arguments: list[bytes]) -> Reply:
@@ -263,7 +279,7 @@ def hincrby(context: Context, arguments: list[bytes]) -> Reply:
     "HINCRBYFLOAT", arity=4, flags=FAST_GROWTH, group=Group.HASH, since="2.6.0",
     summary="Adds to the floating-point number in a field of a hash. A field that does not exist"
     " counts as 0.",
-    complexity="O(1), and the hash's size for storing it.",
+    complexity="O(1)",
     keys=[READ_AND_UPDATE], categories=["@hash"],
     arguments=[KEY, FIELD, Argument("increment", "double")],
 )  # fmt: skip

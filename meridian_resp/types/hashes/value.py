@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from itertools import starmap
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import msgspec
 
+from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, free_items
 from meridian_resp.keyspace.digests import EMPTY, joined, mixed
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
+from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.keyspace.values import Kind
 from storage.errors import CorruptionError
 
@@ -31,16 +35,17 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(PackedHash).decode
 
 
-class Hash:
-    """Fields and their values. Implements `Collection`."""
+class Hash(Collection):
+    """Fields and their values."""
 
-    __slots__ = ("_access", "_content_bytes", "_count_peak", "_length_peak", "_slots", "fields")
+    __slots__ = ("_access", "_count_peak", "_length_peak", "_slots", "fields")
 
     kind: ClassVar = Kind.HASH
 
     def __init__(self) -> None:
         self.fields: dict[bytes, bytes] = {}
-        self._content_bytes = 0
+        self.content_bytes = 0
+        self.changes = None
         # Redis never turns a hash table back into a listpack, so the peaks decide the encoding.
         self._count_peak = 0
         self._length_peak = 0
@@ -53,26 +58,27 @@ class Hash:
 
     def apply(self, change: Mapping[bytes, bytes | None]) -> None:
         """Sets fields to values; None removes a field."""
+        if self.changes is not None:
+            self.changes.update(change)
         fields, access = self.fields, self._access
         for field, value in change.items():
             old = fields.get(field)
             if value is None:
                 if old is not None:
                     del fields[field]
-                    self._content_bytes -= len(field) + len(old)
+                    self.content_bytes -= len(field) + len(old)
                     if access is not None:
                         access.removed(field)
                 continue
             fields[field] = value
             if old is None:
-                self._content_bytes += len(field) + len(value)
+                self.content_bytes += len(field) + len(value)
                 if access is not None:
                     access.added(field)
             else:
-                self._content_bytes += len(value) - len(old)
-            length = max(len(field), len(value))
-            if length > self._length_peak:
-                self._length_peak = length
+                self.content_bytes += len(value) - len(old)
+            if len(value) > self._length_peak or len(field) > self._length_peak:
+                self._length_peak = max(len(field), len(value))
         count = len(fields)
         if count > self._count_peak:
             self._count_peak = count
@@ -89,12 +95,10 @@ class Hash:
         return self._access
 
     def pack(self) -> bytes:
-        """See `Collection.pack`."""
         return _encode(PackedHash(self.fields))
 
     @classmethod
     def unpack(cls, packed: bytes) -> Hash:
-        """See `Collection.unpack`."""
         try:
             fields = _decode(packed).fields
         except msgspec.MsgspecError as failure:
@@ -102,17 +106,33 @@ class Hash:
         made = cls()
         made.fields = fields
         values = fields.values()
-        made._content_bytes = sum(map(len, fields)) + sum(map(len, values))
+        made.content_bytes = sum(map(len, fields)) + sum(map(len, values))
         made._count_peak = made._slots = len(fields)
         made._length_peak = max((*map(len, fields), *map(len, values)), default=0)
         return made
 
-    def memory_bytes(self) -> int:
-        """See `Collection.memory_bytes`."""
-        return _VALUE_BYTES + self._content_bytes + _FIELD_BYTES * len(self.fields)
+    def records(self) -> Iterator[Element]:
+        return starmap(named_element, self.fields.items())
+
+    def load(self, elements: Iterable[Element]) -> None:
+        self.apply(payloads_by_name(elements))
+
+    def take_changes(self) -> list[ChangedElement]:
+        changes, self.changes = self.changes or {}, {}
+        return [
+            removed_element(field) if value is None else named_element(field, value)
+            for field, value in changes.items()
+        ]
+
+    def free(self, count: int) -> bool:
+        self._access = None
+        return free_items(self.fields, count)
+
+    @staticmethod
+    def estimate(count: int, content_bytes: int) -> int:
+        return _VALUE_BYTES + content_bytes + _FIELD_BYTES * count
 
     def encoding(self, settings: Settings) -> str:
-        """See `Collection.encoding`."""
         is_small = (
             self._count_peak <= settings.hash_max_listpack_entries
             and self._length_peak <= settings.hash_max_listpack_value_bytes
@@ -120,16 +140,14 @@ class Hash:
         return "listpack" if is_small else "hashtable"
 
     def digest(self, digest: bytes) -> bytes:
-        """See `Collection.digest`."""
         for field, value in self.fields.items():
             digest = joined(digest, mixed(mixed(EMPTY, field), value))
         return digest
 
     def copy(self) -> Hash:
-        """See `Collection.copy`."""
         made = Hash()
         made.fields = self.fields.copy()
         made._slots = self._slots
-        made._content_bytes = self._content_bytes
+        made.content_bytes = self.content_bytes
         made._count_peak, made._length_peak = self._count_peak, self._length_peak
         return made

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 BLOCKING: Final = Flag.WRITE | Flag.NOSCRIPT | Flag.BLOCKING
-COST: Final = "O(N) where N is the number of keys, and the list's size for storing it."
+COST: Final = "O(N) where N is the number of keys."
 
 
 @command(
@@ -72,7 +72,7 @@ def _pop(context: Context, arguments: list[bytes], *, is_left: bool) -> Outcome:
     "BLMOVE", arity=6, flags=BLOCKING | Flag.DENYOOM, group=Group.LIST, since="6.2.0",
     summary="Moves an element from an end of a list to an end of another one and returns it, or"
     " waits for one.",
-    complexity="O(1), and the sizes of the lists for storing them.",
+    complexity="O(1)",
     keys=MOVED_KEYS, categories=["@list"],
     arguments=[
         SOURCE,
@@ -93,7 +93,7 @@ def blmove(context: Context, arguments: list[bytes]) -> Outcome:
     "BRPOPLPUSH", arity=4, flags=BLOCKING | Flag.DENYOOM, group=Group.LIST, since="2.2.0",
     summary="Moves the last element of a list to the head of another one and returns it, or waits"
     " for one.",
-    complexity="O(1), and the sizes of the lists for storing them.",
+    complexity="O(1)",
     keys=MOVED_KEYS, categories=["@list"], arguments=[SOURCE, DESTINATION, TIMEOUT],
     history=[FRACTIONS],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
@@ -118,8 +118,7 @@ def _moved_or_wait(context: Context, arguments: list[bytes], moved: Outcome) -> 
     "BLMPOP", arity=-5, flags=Flag.WRITE | Flag.BLOCKING | Flag.MOVABLEKEYS, group=Group.LIST,
     since="7.0.0",
     summary="Removes and returns elements of the first list that exists, or waits for some.",
-    complexity="O(N+M) where N is the number of keys and M the number of elements returned, and"
-    " the list's size for storing it.",
+    complexity="O(N+M) where N is the number of keys and M the number of elements returned.",
     keys=[Keys(("RW", "access", "delete"), first=2, count_at=0)], categories=["@list"],
     arguments=[
         TIMEOUT,

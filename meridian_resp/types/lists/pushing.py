@@ -35,10 +35,8 @@ COUNT: Final = Argument("count", "integer", optional=True, since="6.2.0")
 SOURCE: Final = Argument("source", "key", key_spec_index=0)
 DESTINATION: Final = Argument("destination", "key", key_spec_index=1)
 MOVED_KEYS: Final = (READ_AND_DELETE, Keys(("RW", "insert"), first=2))
-PUSH_COST: Final = "O(N) where N is the number of elements, and the list's size for storing it."
-POP_COST: Final = (
-    "O(N) where N is the number of elements returned, and the list's size for storing it."
-)
+PUSH_COST: Final = "O(N) where N is the number of elements."
+POP_COST: Final = "O(N) where N is the number of elements returned."
 SEVERAL_ELEMENTS: Final = "Accepts multiple `element` arguments."
 
 
@@ -169,7 +167,7 @@ def move_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str
 @command(
     "LMOVE", arity=5, flags=Flag.WRITE | Flag.DENYOOM, group=Group.LIST, since="6.2.0",
     summary="Moves an element from an end of a list to an end of another one, and returns it.",
-    complexity="O(1), and the sizes of the lists for storing them.",
+    complexity="O(1)",
     keys=MOVED_KEYS, categories=["@list"],
     arguments=[
         SOURCE,
@@ -189,7 +187,7 @@ def lmove(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "RPOPLPUSH", arity=3, flags=Flag.WRITE | Flag.DENYOOM, group=Group.LIST, since="1.2.0",
     summary="Moves the last element of a list to the head of another one, and returns it.",
-    complexity="O(1), and the sizes of the lists for storing them.",
+    complexity="O(1)",
     keys=MOVED_KEYS, categories=["@list"], arguments=[SOURCE, DESTINATION],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
     replaced_by="`LMOVE` with the `RIGHT` and `LEFT` arguments",
@@ -239,8 +237,7 @@ def pop_events(at: int, arguments: list[bytes], key: bytes, change: Change) -> t
 @command(
     "LMPOP", arity=-4, flags=Flag.WRITE | Flag.MOVABLEKEYS, group=Group.LIST, since="7.0.0",
     summary="Removes and returns elements of the first list that exists.",
-    complexity="O(N+M) where N is the number of keys and M the number of elements returned, and"
-    " the list's size for storing it.",
+    complexity="O(N+M) where N is the number of keys and M the number of elements returned.",
     keys=[Keys(("RW", "access", "delete"), count_at=0)], categories=["@list"],
     arguments=[
         integer("numkeys"),

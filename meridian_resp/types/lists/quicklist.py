@@ -8,7 +8,7 @@ chunks from the nearer end.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import chain, pairwise
+from itertools import chain, islice, pairwise
 from typing import Final
 
 CHUNK_MAX: Final = 1024
@@ -46,6 +46,11 @@ class Quicklist:
             found += some if len(some) <= missing else some[:missing]
             missing -= len(some)
         return found
+
+    def between(self, start: int, stop: int) -> Iterator[bytes]:
+        """Like `part`, but without a copy. The sequence must not change in the meantime."""
+        place, offset = self._locate(start)
+        return islice(chain.from_iterable(self._chunks[place:]), offset, offset + stop - start)
 
     def positions(self, element: bytes, length: int, *, backwards: bool = False) -> Iterator[int]:
         """Where an element is among the first `length`; backwards, distances from the end."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -13,8 +12,10 @@ from meridian_resp.commands.arguments import (
     integer_argument,
 )
 from meridian_resp.commands.declarations import EXTEND, KEY, LOOK, READ, UPDATE, integer, word
-from meridian_resp.commands.reading import read_collection
+from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
+from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import NO_SUCH_KEY, SYNTAX, CommandError
+from meridian_resp.keyspace.large_collections import is_long
 from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
@@ -22,14 +23,14 @@ from meridian_resp.protocol.replies import (
     MINUS_ONE,
     OK,
     ZERO,
-    Parts,
     Reply,
     array,
     bulk,
     bulks,
+    joined_bulks,
 )
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.outcomes import Outcome, Slices
+from meridian_resp.session.outcomes import Outcome
 from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
 from meridian_resp.types.lists.value import List, Removal, Splice
 
@@ -38,8 +39,6 @@ if TYPE_CHECKING:
 
 ELEMENT: Final = Argument("element")
 REMOVED_FROM: Final = Keys(("RW", "delete"))
-#: Elements of LRANGE in one slice: less than a millisecond.
-SLICE_ELEMENTS: Final = 4000
 RANK_ZERO: Final = (
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use"
     " negative to start from the end of the list"
@@ -53,8 +52,7 @@ RANK_ZERO: Final = (
 )  # fmt: skip
 def llen(context: Context, arguments: list[bytes]) -> Reply:
     """LLEN key."""
-    current = read_collection(context, arguments[1], List)
-    return ZERO if current is None else integer_reply(len(current))
+    return length_reply(context, arguments[1], Kind.LIST)
 
 
 @command(
@@ -70,17 +68,12 @@ def lrange(context: Context, arguments: list[bytes]) -> Outcome:
     current = read_collection(context, arguments[1], List)
     if current is None:
         return EMPTY_ARRAY
-    elements = current.elements.part(*index_range(first, last, len(current)))
-    return bulks(elements) if len(elements) <= SLICE_ELEMENTS else Slices(_in_slices(elements))
-
-
-def _in_slices(elements: list[bytes]) -> Generator[None, None, Reply]:
-    """Replies with many elements while other clients are served."""
-    pieces = [b"*%d\r\n" % len(elements)]
-    for start in range(0, len(elements), SLICE_ELEMENTS):
-        pieces.append(b"".join(map(bulk, elements[start : start + SLICE_ELEMENTS])))
-        yield
-    return Parts(pieces)
+    start, stop = index_range(first, last, len(current))
+    count = stop - start
+    if count <= SLICE_ITEMS:
+        return bulks(current.elements.part(start, stop))
+    elements = current.elements.between(start, stop)
+    return long_reply(context, arguments, b"*%d\r\n" % count, elements, count, joined_bulks)
 
 
 @command(
@@ -182,8 +175,7 @@ def lrem(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "LTRIM", arity=4, flags=Flag.WRITE, group=Group.LIST, since="1.0.0",
     summary="Removes all elements outside of a range. An empty list does not exist.",
-    complexity="O(N) where N is the number of elements removed, and the list's size for storing"
-    " it.",
+    complexity="O(N) where N is the number of elements removed.",
     keys=[REMOVED_FROM], categories=["@list"],
     arguments=[KEY, integer("start"), integer("stop")],
 )  # fmt: skip
@@ -194,11 +186,15 @@ def ltrim(context: Context, arguments: list[bytes]) -> Reply:
     if current is not None:
         length = len(current)
         start, stop = index_range(first, last, length)
-        # Without a splice the key still counts as changed for WATCH, as in Redis.
-        splices = [Splice(stop, length - stop)] if stop < length else []
+        ranges = [(stop, length - stop)] if stop < length else []
         if start:
-            splices.append(Splice(0, start))
-        context.effects.change(context.database, arguments[1], Kind.LIST, splices)
+            ranges.append((0, start))
+        if is_long(length - stop + start):
+            context.effects.remove_ranges(context.database, arguments[1], Kind.LIST, ranges)
+        else:
+            # Without a splice the key still counts as changed for WATCH, as in Redis.
+            splices = [Splice(*one) for one in ranges]
+            context.effects.change(context.database, arguments[1], Kind.LIST, splices)
     return OK
 
 

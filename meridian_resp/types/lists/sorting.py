@@ -9,12 +9,13 @@ import attrs
 
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import KEY, READ, integer, word
+from meridian_resp.commands.long_work import in_parts, store
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError
+from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.values import Entry, Kind
 from meridian_resp.protocol.numbers import read_c_double
 from meridian_resp.protocol.replies import Array, Reply, bulk, bulks
-from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.lists.value import List, Splice
@@ -102,16 +103,23 @@ class Request:
 def sort(context: Context, arguments: list[bytes]) -> Reply:
     """SORT key [BY p] [LIMIT offset count] [GET p ...] [ASC | DESC] [ALPHA] [STORE key]."""
     request = _read_options(context, arguments[2:], may_store=True)
-    found = _values(context, arguments[1], request)
+    value = _source(context, arguments[1])
     if request.destination is None:
-        return _shown(found)
-    made = List()
-    made.apply([Splice(0, 0, [value or b"" for value in found])])
-    if found:
-        context.effects.put(context.database, request.destination, Entry(Kind.LIST, made))
-    else:
-        context.effects.delete(context.database, request.destination)
-    return integer_reply(len(found))
+        return _shown(_values(context, value, request))
+
+    def steps() -> Steps[List]:
+        # This is in the first slice, which runs within the command and may use the context.
+        found = _values(context, value, request)
+        made = List()
+        for part in in_parts(found):
+            made.apply([Splice(len(made), 0, [one or b"" for one in part])])
+            yield
+        return made
+
+    # Keys that patterns name cannot be locked, so such a result is stored at once.
+    has_patterns = request.patterns or b"*" in (request.by or b"")
+    size = 0 if value is None or has_patterns else len(value)
+    return store(context, arguments, request.destination, arguments[1:2], size, steps())
 
 
 @command(
@@ -123,8 +131,7 @@ def sort(context: Context, arguments: list[bytes]) -> Reply:
 def sort_ro(context: Context, arguments: list[bytes]) -> Reply:
     """SORT_RO key [BY p] [LIMIT offset count] [GET p ...] [ASC | DESC] [ALPHA]."""
     request = _read_options(context, arguments[2:], may_store=False)
-    found = _values(context, arguments[1], request)
-    return _shown(found)
+    return _shown(_values(context, _source(context, arguments[1]), request))
 
 
 def _shown(values: list[bytes | None]) -> Reply:
@@ -166,12 +173,21 @@ def _read_options(context: Context, options: list[bytes], *, may_store: bool) ->
     return request
 
 
-def _values(context: Context, key: bytes, request: Request) -> list[bytes | None]:
-    """Returns the elements or values that the command returns or stores."""
+def _source(context: Context, key: bytes) -> List | Set | SortedSet | None:
     live = read(context, key)
-    value = live.value if isinstance(live, Entry) else live
-    if value is not None and not isinstance(value, (List, Set, SortedSet)):
+    if live is None:
+        return None
+    value = context.database.value_of(key, live)
+    if not isinstance(value, (List, Set, SortedSet)):
         raise CommandError(WRONG_TYPE)
+    value.prepare()
+    return value
+
+
+def _values(
+    context: Context, value: List | Set | SortedSet | None, request: Request
+) -> list[bytes | None]:
+    """Returns the elements or values that the command returns or stores."""
     elements = _sorted_elements(context, value, request)
     start = max(request.offset, 0)
     found = elements[start : start + request.limit if request.limit >= 0 else None]
@@ -251,8 +267,11 @@ def _named_value(context: Context, pattern: bytes, element: bytes) -> bytes | No
     end, arrow, field = after.partition(b"->")
     if not field:
         end, arrow = after, b""
-    live = read(context, before + element + end)
+    key = before + element + end
+    live = read(context, key)
     value = live.value if isinstance(live, Entry) else live
     if arrow:
+        if isinstance(live, Entry) and live.kind == Kind.HASH:
+            value = context.database.value_of(key, live)
         return value.fields.get(field) if isinstance(value, Hash) else None
     return value if isinstance(value, bytes) else None

@@ -2,23 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice, repeat
 from typing import TYPE_CHECKING, ClassVar, Final, Union
 
 import attrs
 import msgspec
 
+from meridian_resp.keyspace.collection import ChangedElement, Collection, Element
 from meridian_resp.keyspace.digests import mixed
+from meridian_resp.keyspace.value_records import (
+    LIST_ELEMENT,
+)
 from meridian_resp.keyspace.values import Kind
+from meridian_resp.types.lists.positions import (
+    POSITION_BYTES,
+    STRIDE,
+    initial_positions,
+    make_room,
+    replace,
+)
 from meridian_resp.types.lists.quicklist import Quicklist
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
 
-#: Estimated memory of an element besides its text: an object header and its place in a chunk.
-_ELEMENT_BYTES: Final = 42
+#: Estimated memory of an element besides its text: a header, a place in a chunk, a position.
+_ELEMENT_BYTES: Final = 98
 _VALUE_BYTES: Final = 250
+#: To remove more positions, copying the others is faster.
+_SINGLE_REMOVALS_MAX: Final = 16
 
 
 class PackedList(msgspec.Struct, array_like=True):
@@ -50,64 +65,159 @@ class Removal:
     backwards: bool
 
 
-class List:
-    """Elements in their order. Implements `Collection`."""
+class List(Collection):
+    """Elements in their order."""
 
-    __slots__ = ("_content_bytes", "elements")
+    __slots__ = ("_positions", "elements")
 
     kind: ClassVar = Kind.LIST
+    #: The position of each element. Valid only while changes are noted, which is by position.
+    _positions: deque[int]
 
     def __init__(self) -> None:
         self.elements = Quicklist()
-        self._content_bytes = 0
+        self.content_bytes = 0
+        self.changes = None
 
     def __len__(self) -> int:
         return len(self.elements)
 
-    def apply(self, changes: Sequence[Union[Splice, Removal]]) -> None:
+    def apply(self, change: Sequence[Union[Splice, Removal]]) -> None:
         """Makes changes one after the other."""
-        for change in changes:
-            if isinstance(change, Splice):
-                gone = self.elements.splice(change.index, change.removed, change.added)
-                self._content_bytes += sum(map(len, change.added)) - sum(map(len, gone))
+        for one in change:
+            if isinstance(one, Splice):
+                gone = self.elements.splice(one.index, one.removed, one.added)
+                for element in one.added:
+                    self.content_bytes += len(element)
+                for element in gone:
+                    self.content_bytes -= len(element)
+                if self.changes is not None:
+                    self._note_splice(one, self.changes)
             else:
-                self.elements.remove(change.element, change.count, backwards=change.backwards)
-                self._content_bytes -= change.count * len(change.element)
+                if self.changes is not None:
+                    self._note_removal(one, self.changes)
+                self.elements.remove(one.element, one.count, backwards=one.backwards)
+                self.content_bytes -= one.count * len(one.element)
+
+    def remove_range(self, index: int, count: int) -> None:
+        self.apply((Splice(index, count),))
+
+    def _note_splice(self, splice: Splice, changes: dict[int, bytes | None]) -> None:
+        """Updates the positions after the elements have changed."""
+        positions, index, removed = self._positions, splice.index, splice.removed
+        added = splice.added
+        if removed == 1:
+            if len(added) == 1:
+                changes[positions[index]] = added[0]
+                return
+            changes[positions[index]] = None
+            del positions[index]
+        elif removed:
+            changes.update(dict.fromkeys(replace(positions, index, removed, range(0))))
+        if not added:
+            return
+        if positions and index == len(positions):
+            for element in added:
+                positions.append(position := positions[-1] + STRIDE)
+                changes[position] = element
+        elif positions and not index:
+            for element in reversed(added):
+                positions.appendleft(position := positions[0] - STRIDE)
+                changes[position] = element
+        else:
+            start, new = make_room(positions, index, len(added))
+            changes.update(dict.fromkeys(replace(positions, start, len(new) - len(added), new)))
+            changes.update(zip(new, self.elements.part(start, start + len(new)), strict=True))
+
+    def _note_removal(self, removal: Removal, changes: dict[int, bytes | None]) -> None:
+        """Updates the positions before the elements change."""
+        positions, length = self._positions, len(self._positions)
+        found = self.elements.positions(removal.element, length, backwards=removal.backwards)
+        indexes = {
+            length - 1 - one if removal.backwards else one for one in islice(found, removal.count)
+        }
+        if len(indexes) <= _SINGLE_REMOVALS_MAX:
+            for index in sorted(indexes, reverse=True):
+                changes[positions[index]] = None
+                del positions[index]
+            return
+        listed = list(positions)
+        for index in indexes:
+            changes[listed[index]] = None
+            listed[index] = 0
+        self._positions = deque(filter(None, listed))
 
     def pack(self) -> bytes:
-        """See `Collection.pack`."""
         return _encode(PackedList(list(self.elements)))
 
     @classmethod
     def unpack(cls, packed: bytes) -> List:
-        """See `Collection.unpack`."""
         try:
             elements = _decode(packed).elements
         except msgspec.MsgspecError as failure:
             raise CorruptionError("", None, f"a list can't be decoded: {failure}") from None
         made = cls()
         made.elements = Quicklist(elements)
-        made._content_bytes = sum(map(len, elements))
+        made.content_bytes = sum(map(len, elements))
         return made
 
-    def memory_bytes(self) -> int:
-        """See `Collection.memory_bytes`."""
-        return _VALUE_BYTES + self._content_bytes + _ELEMENT_BYTES * len(self.elements)
+    def records(self) -> Iterator[Element]:
+        keys = map(int.to_bytes, self._stored_positions, repeat(POSITION_BYTES))
+        return zip(keys, self.elements, strict=True)
+
+    def load(self, elements: Iterable[Element]) -> None:
+        if self.changes is None:
+            self.track()
+        loaded = []
+        for key, element in elements:
+            if len(key) != POSITION_BYTES or key[0] != LIST_ELEMENT:
+                raise CorruptionError("", None, "an element of a list has no position")
+            self._positions.append(int.from_bytes(key))
+            loaded.append(element)
+        self.elements.splice(len(self.elements), 0, loaded)
+        self.content_bytes += sum(map(len, loaded))
+
+    def track(self) -> None:
+        if self.changes is None:
+            self._positions = deque(initial_positions(len(self.elements)))
+        self.changes = {}
+
+    def take_changes(self) -> list[ChangedElement]:
+        changes, self.changes = self.changes or {}, {}
+        return [(at.to_bytes(POSITION_BYTES), element) for at, element in changes.items()]
+
+    def bounds(self) -> tuple[bytes, bytes]:
+        """Excludes the tombstones of popped elements, so that loading does not read them."""
+        positions = self._stored_positions
+        return positions[0].to_bytes(POSITION_BYTES), (positions[-1] + 1).to_bytes(POSITION_BYTES)
+
+    @property
+    def _stored_positions(self) -> Sequence[int]:
+        return initial_positions(len(self.elements)) if self.changes is None else self._positions
+
+    def free(self, count: int) -> bool:
+        count = min(count, len(self.elements))
+        self.elements.splice(len(self.elements) - count, count, ())
+        if self.changes is not None:
+            replace(self._positions, 0, count, range(0))
+        return bool(self.elements)
+
+    @staticmethod
+    def estimate(count: int, content_bytes: int) -> int:
+        return _VALUE_BYTES + content_bytes + _ELEMENT_BYTES * count
 
     def encoding(self, settings: Settings) -> str:
-        """See `Collection.encoding`. Redis 7.0 has one encoding for lists of any size."""
+        """Redis 7.0 has one encoding for lists of any size."""
         del settings
         return "quicklist"
 
     def digest(self, digest: bytes) -> bytes:
-        """See `Collection.digest`."""
         for element in self.elements:
             digest = mixed(digest, element)
         return digest
 
     def copy(self) -> List:
-        """See `Collection.copy`."""
         made = List()
         made.elements = self.elements.copy()
-        made._content_bytes = self._content_bytes
+        made.content_bytes = self.content_bytes
         return made

@@ -14,8 +14,9 @@ from meridian_resp.commands.declarations import (
     integer,
 )
 from meridian_resp.commands.keyspace import scan_cursor, scan_options
+from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.commands.random_elements import random_count, random_elements
-from meridian_resp.commands.reading import read_collection
+from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.values import Kind
@@ -29,6 +30,7 @@ from meridian_resp.protocol.replies import (
     array,
     bulk,
     bulks,
+    joined_bulks,
 )
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
@@ -56,7 +58,7 @@ def read_set(context: Context, key: bytes) -> Set | None:
 @command(
     "SADD", arity=-3, flags=FAST_WRITE | Flag.DENYOOM, group=Group.SET, since="1.0.0",
     summary="Adds members to a set, which is created if it does not exist.",
-    complexity="O(N) where N is the number of members, and of the set's size for storing it.",
+    complexity="O(N) where N is the number of members.",
     keys=[EXTEND], categories=["@set"], arguments=[KEY, MEMBERS],
     history=[("2.4.0", "Accepts multiple `member` arguments.")],
 )  # fmt: skip
@@ -78,7 +80,7 @@ def sadd(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "SREM", arity=-3, flags=FAST_WRITE, group=Group.SET, since="1.0.0",
     summary="Removes members from a set. A set without members does not exist.",
-    complexity="O(N) where N is the number of members, and of the set's size for storing it.",
+    complexity="O(N) where N is the number of members.",
     keys=[MEMBERS_DELETED], categories=["@set"], arguments=[KEY, MEMBERS],
     history=[("2.4.0", "Accepts multiple `member` arguments.")],
 )  # fmt: skip
@@ -125,8 +127,7 @@ def smismember(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def scard(context: Context, arguments: list[bytes]) -> Reply:
     """SCARD key."""
-    current = read_set(context, arguments[1])
-    return ZERO if current is None else integer_reply(len(current))
+    return length_reply(context, arguments[1], Kind.SET)
 
 
 @command(
@@ -135,17 +136,25 @@ def scard(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(N) where N is the size of the set.",
     keys=[READ], categories=["@set"], arguments=[KEY], tips=UNORDERED,
 )  # fmt: skip
-def smembers(context: Context, arguments: list[bytes]) -> Reply:
+def smembers(context: Context, arguments: list[bytes]) -> Outcome:
     """SMEMBERS key."""
     current = read_set(context, arguments[1])
-    return BulkSet(() if current is None else current.members)
+    members = {} if current is None else current.members
+    count = len(members)
+    if count <= SLICE_ITEMS:
+        return BulkSet(members)
+    return long_reply(context, arguments, set_head(context, count), members, count, joined_bulks)
+
+
+def set_head(context: Context, count: int) -> bytes:
+    """The beginning of a reply with so many members."""
+    return (b"~%d\r\n" if context.session.protocol >= 3 else b"*%d\r\n") % count
 
 
 @command(
     "SPOP", arity=-2, flags=FAST_WRITE, group=Group.SET, since="1.0.0",
     summary="Removes random members from a set and returns them.",
-    complexity="O(N) where N is the number of members returned, and of the set's size for storing"
-    " it.",
+    complexity="O(N) where N is the number of members returned.",
     keys=[READ_AND_DELETE], categories=["@set"],
     arguments=[KEY, Argument("count", "integer", optional=True, since="3.2.0")],
     history=[("3.2.0", "Added the `count` argument.")], tips=["nondeterministic_output"],
@@ -197,7 +206,7 @@ def move_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str
 @command(
     "SMOVE", arity=4, flags=FAST_WRITE, group=Group.SET, since="1.0.0",
     summary="Moves a member from one set to another.",
-    complexity="O(1), and the size of both sets for storing them.",
+    complexity="O(1)",
     keys=[READ_AND_DELETE, Keys(("RW", "insert"), first=2)], categories=["@set"],
     arguments=[
         Argument("source", "key", key_spec_index=0),

@@ -5,22 +5,24 @@ Results are in the order of the sets that they come from, so they do not depend 
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import bounded_integer_argument
 from meridian_resp.commands.declarations import integer
+from meridian_resp.commands.long_work import SLICE_ITEMS, compute, in_parts, store
 from meridian_resp.errors import SYNTAX, CommandError
-from meridian_resp.keyspace.values import Entry, Kind
+from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.numbers import INT64_MAX
-from meridian_resp.protocol.replies import BulkSet, Reply
+from meridian_resp.protocol.replies import BulkSet, Parts, Reply, joined_bulks
 from meridian_resp.protocol.replies import integer as integer_reply
+from meridian_resp.session.outcomes import Outcome, Slices
 from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
-from meridian_resp.types.sets.commands import UNORDERED, read_set
+from meridian_resp.types.sets.commands import UNORDERED, read_set, set_head
 from meridian_resp.types.sets.value import Set
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from meridian_resp.session.context import Context
 
 SOURCES: Final = Keys(("RO", "access"), last=-1)
@@ -38,6 +40,9 @@ SMALLEST_TIMES_SETS: Final = (
     "O(N*M) where N is the size of the smallest set and M is the number of sets."
 )
 NO_MEMBERS: Final[dict[bytes, None]] = {}
+#: How many members must be looked at, and those of the result in parts of one slice each.
+Search = tuple[int, Iterator[list[bytes]]]
+Operation = Callable[[list[dict[bytes, None]]], Search]
 
 
 @command(
@@ -45,9 +50,9 @@ NO_MEMBERS: Final[dict[bytes, None]] = {}
     summary="Returns the members of any of several sets.", complexity=ALL_MEMBERS,
     keys=[SOURCES], categories=["@set"], arguments=SOURCE_KEYS, tips=UNORDERED,
 )  # fmt: skip
-def sunion(context: Context, arguments: list[bytes]) -> Reply:
+def sunion(context: Context, arguments: list[bytes]) -> Outcome:
     """SUNION key [key ...]."""
-    return BulkSet(union(_read_members(context, arguments[1:])))
+    return _reply(context, arguments, _union)
 
 
 @command(
@@ -56,9 +61,9 @@ def sunion(context: Context, arguments: list[bytes]) -> Reply:
     complexity=SMALLEST_TIMES_SETS,
     keys=[SOURCES], categories=["@set"], arguments=SOURCE_KEYS, tips=UNORDERED,
 )  # fmt: skip
-def sinter(context: Context, arguments: list[bytes]) -> Reply:
+def sinter(context: Context, arguments: list[bytes]) -> Outcome:
     """SINTER key [key ...]."""
-    return BulkSet(intersection(_read_members(context, arguments[1:])))
+    return _reply(context, arguments, _intersection)
 
 
 @command(
@@ -67,9 +72,9 @@ def sinter(context: Context, arguments: list[bytes]) -> Reply:
     complexity=ALL_MEMBERS,
     keys=[SOURCES], categories=["@set"], arguments=SOURCE_KEYS, tips=UNORDERED,
 )  # fmt: skip
-def sdiff(context: Context, arguments: list[bytes]) -> Reply:
+def sdiff(context: Context, arguments: list[bytes]) -> Outcome:
     """SDIFF key [key ...]."""
-    return BulkSet(difference(_read_members(context, arguments[1:])))
+    return _reply(context, arguments, _difference)
 
 
 @command(
@@ -80,7 +85,7 @@ def sdiff(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def sunionstore(context: Context, arguments: list[bytes]) -> Reply:
     """SUNIONSTORE destination key [key ...]: the size of the result."""
-    return _store(context, arguments[1], union(_read_members(context, arguments[2:])))
+    return _store(context, arguments, _union)
 
 
 @command(
@@ -91,7 +96,7 @@ def sunionstore(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def sinterstore(context: Context, arguments: list[bytes]) -> Reply:
     """SINTERSTORE destination key [key ...]: the size of the result."""
-    return _store(context, arguments[1], intersection(_read_members(context, arguments[2:])))
+    return _store(context, arguments, _intersection)
 
 
 @command(
@@ -103,7 +108,7 @@ def sinterstore(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def sdiffstore(context: Context, arguments: list[bytes]) -> Reply:
     """SDIFFSTORE destination key [key ...]: the size of the result."""
-    return _store(context, arguments[1], difference(_read_members(context, arguments[2:])))
+    return _store(context, arguments, _difference)
 
 
 @command(
@@ -126,7 +131,9 @@ def sintercard(context: Context, arguments: list[bytes]) -> Reply:
         limit = bounded_integer_argument(
             options[index + 1], 0, INT64_MAX, "ERR LIMIT can't be negative"
         )
-    found = len(intersection(_read_members(context, arguments[2 : 2 + count])))
+    keys = arguments[2 : 2 + count]
+    size, parts = _intersection(_read_members(context, keys))
+    found = len(compute(context, arguments, keys, size, _collect(parts, limit)))
     return integer_reply(min(found, limit) if limit else found)
 
 
@@ -136,36 +143,56 @@ def _read_members(context: Context, keys: list[bytes]) -> list[dict[bytes, None]
     return [NO_MEMBERS if current is None else current.members for current in found]
 
 
-def _store(context: Context, key: bytes, members: Iterable[bytes]) -> Reply:
-    """Replaces the value of a key by a set; returns its size."""
-    made = Set(members)
-    if made.members:
-        context.effects.put(context.database, key, Entry(Kind.SET, made))
-    else:
-        context.effects.delete(context.database, key)
-    return integer_reply(len(made))
+def _reply(context: Context, arguments: list[bytes], operation: Operation) -> Outcome:
+    size, parts = operation(_read_members(context, arguments[1:]))
+    members = compute(context, arguments, arguments[1:], size, _collect(parts)).members
+    if len(members) <= SLICE_ITEMS:
+        return BulkSet(members)
+    pieces = [set_head(context, len(members))]
+
+    def steps() -> Steps[Reply]:
+        for part in in_parts(members):
+            pieces.append(joined_bulks(part))
+            yield
+        return Parts(pieces)
+
+    return Slices(steps())
 
 
-def union(sets: list[dict[bytes, None]]) -> dict[bytes, None]:
-    """Members of any set."""
-    found: dict[bytes, None] = {}
-    for members in sets:
-        found.update(members)
+def _store(context: Context, arguments: list[bytes], operation: Operation) -> Reply:
+    size, parts = operation(_read_members(context, arguments[2:]))
+    return store(context, arguments, arguments[1], arguments[2:], size, _collect(parts))
+
+
+def _collect(parts: Iterator[list[bytes]], limit: int = 0) -> Steps[Set]:
+    """Builds a set of the parts, and stops when it has `limit` members; 0 is no limit."""
+    found = Set()
+    for part in parts:
+        found.apply(dict.fromkeys(part, True))
+        if 0 < limit <= len(found):
+            break
+        yield
     return found
 
 
-def intersection(sets: list[dict[bytes, None]]) -> list[bytes]:
-    """Members of all sets."""
+def _union(sets: list[dict[bytes, None]]) -> Search:
+    return sum(map(len, sets)), in_parts(chain.from_iterable(sets))
+
+
+def _intersection(sets: list[dict[bytes, None]]) -> Search:
     smallest, *others = sorted(sets, key=len)
-    found = list(smallest)
-    for members in others:
-        found = [member for member in found if member in members]
-    return found
+    return len(smallest), _filtered(smallest, others, is_member=True)
 
 
-def difference(sets: list[dict[bytes, None]]) -> list[bytes]:
-    """Members of the first set that no other has."""
-    found = list(sets[0])
-    for members in sets[1:]:
-        found = [member for member in found if member not in members]
-    return found
+def _difference(sets: list[dict[bytes, None]]) -> Search:
+    return len(sets[0]), _filtered(sets[0], sets[1:], is_member=False)
+
+
+def _filtered(
+    first: dict[bytes, None], others: list[dict[bytes, None]], *, is_member: bool
+) -> Iterator[list[bytes]]:
+    for part in in_parts(first):
+        kept = part
+        for members in others:
+            kept = [member for member in kept if (member in members) is is_member]
+        yield kept

@@ -6,18 +6,22 @@ those of a `set` every time.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from itertools import repeat
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import msgspec
 
+from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, free_items
 from meridian_resp.keyspace.digests import joined
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
+from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.numbers import parse_int64
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping
 
     from meridian_resp.config.settings import Settings
 
@@ -36,16 +40,17 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(PackedSet).decode
 
 
-class Set:
-    """Distinct members. Implements `Collection`."""
+class Set(Collection):
+    """Distinct members."""
 
-    __slots__ = ("_access", "_content_bytes", "_count_peak", "_had_text", "_slots", "members")
+    __slots__ = ("_access", "_count_peak", "_had_text", "_slots", "members")
 
     kind: ClassVar = Kind.SET
 
     def __init__(self, members: Iterable[bytes] = ()) -> None:
         self.members: dict[bytes, None] = dict.fromkeys(members)
-        self._content_bytes = sum(map(len, self.members))
+        self.content_bytes = sum(map(len, self.members))
+        self.changes = None
         # Redis never turns a hash table back into an intset, so the largest size so far, and
         # whether a member was removed that is no integer, decide about the encoding.
         self._count_peak = self._slots = len(self.members)
@@ -58,18 +63,20 @@ class Set:
 
     def apply(self, change: Mapping[bytes, bool]) -> None:
         """Adds the members with True; removes those with False."""
+        if self.changes is not None:
+            self.changes.update(change)
         members, access = self.members, self._access
         for member, is_added in change.items():
             if is_added == (member in members):
                 continue
             if is_added:
                 members[member] = None
-                self._content_bytes += len(member)
+                self.content_bytes += len(member)
                 if access is not None:
                     access.added(member)
             else:
                 del members[member]
-                self._content_bytes -= len(member)
+                self.content_bytes -= len(member)
                 if access is not None:
                     access.removed(member)
                 if not self._had_text:
@@ -90,23 +97,38 @@ class Set:
         return self._access
 
     def pack(self) -> bytes:
-        """See `Collection.pack`."""
         return _encode(PackedSet(list(self.members)))
 
     @classmethod
     def unpack(cls, packed: bytes) -> Set:
-        """See `Collection.unpack`."""
         try:
             return cls(_decode(packed).members)
         except msgspec.MsgspecError as failure:
             raise CorruptionError("", None, f"a set can't be decoded: {failure}") from None
 
-    def memory_bytes(self) -> int:
-        """See `Collection.memory_bytes`."""
-        return _VALUE_BYTES + self._content_bytes + _MEMBER_BYTES * len(self.members)
+    def records(self) -> Iterator[Element]:
+        return map(named_element, self.members, repeat(b""))
+
+    def load(self, elements: Iterable[Element]) -> None:
+        self.apply(dict.fromkeys(payloads_by_name(elements), True))
+
+    def take_changes(self) -> list[ChangedElement]:
+        changes, self.changes = self.changes or {}, {}
+        return [
+            named_element(member, b"") if is_added else removed_element(member)
+            for member, is_added in changes.items()
+        ]
+
+    def free(self, count: int) -> bool:
+        self._access = None
+        return free_items(self.members, count)
+
+    @staticmethod
+    def estimate(count: int, content_bytes: int) -> int:
+        return _VALUE_BYTES + content_bytes + _MEMBER_BYTES * count
 
     def encoding(self, settings: Settings) -> str:
-        """See `Collection.encoding`. O(N) up to `set-max-intset-entries` members."""
+        """O(N) up to `set-max-intset-entries` members."""
         is_intset = (
             not self._had_text
             and self._count_peak <= settings.set_max_intset_entries
@@ -115,13 +137,11 @@ class Set:
         return "intset" if is_intset else "hashtable"
 
     def digest(self, digest: bytes) -> bytes:
-        """See `Collection.digest`."""
         for member in self.members:
             digest = joined(digest, member)
         return digest
 
     def copy(self) -> Set:
-        """See `Collection.copy`."""
         made = Set(self.members)
         made._count_peak, made._had_text = self._count_peak, self._had_text
         return made

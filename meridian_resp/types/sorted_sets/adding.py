@@ -39,7 +39,7 @@ def add_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str,
 @command(
     "ZADD", arity=-4, flags=FAST_GROWTH, group=Group.SORTED_SET, since="1.2.0",
     summary="Adds members to a sorted set, or changes their scores.",
-    complexity="O(log(N)) for each member, and of the sorted set's size for storing it.",
+    complexity="O(log(N)) for each member.",
     keys=[UPDATE], categories=["@sortedset"],
     arguments=[
         KEY,
@@ -85,7 +85,7 @@ def _check_options(options: AbstractSet[bytes], words: int) -> None:
 @command(
     "ZINCRBY", arity=4, flags=FAST_GROWTH, group=Group.SORTED_SET, since="1.2.0",
     summary="Adds to the score of a member. A member that does not exist has the score 0.",
-    complexity="O(log(N)), and the sorted set's size for storing it.",
+    complexity="O(log(N)).",
     keys=[READ_AND_UPDATE], categories=["@sortedset"],
     arguments=[KEY, integer("increment"), MEMBER],
     event="zincr",

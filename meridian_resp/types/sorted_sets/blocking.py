@@ -25,10 +25,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 BLOCKING: Final = Flag.WRITE | Flag.NOSCRIPT | Flag.BLOCKING | Flag.FAST
-COST: Final = (
-    "O(K+log(N)) where K is the number of keys and N the number of members, and the sorted set's"
-    " size for storing it."
-)
+COST: Final = "O(K+log(N)) where K is the number of keys and N the number of members."
 
 
 @command(
@@ -73,7 +70,7 @@ def _pop(context: Context, arguments: list[bytes], *, highest: bool) -> Outcome:
     group=Group.SORTED_SET, since="7.0.0",
     summary="Removes and returns members of the first sorted set that exists, or waits for some.",
     complexity="O(K+M*log(N)) where K is the number of keys, N the number of members and M the"
-    " number of those returned, and the sorted set's size for storing it.",
+    " number of those returned.",
     keys=[Keys(("RW", "access", "delete"), first=2, count_at=0)], categories=["@sortedset"],
     arguments=[
         TIMEOUT,

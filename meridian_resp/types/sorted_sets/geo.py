@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import KEY, READ, UPDATE, integer, word
+from meridian_resp.commands.long_work import store
 from meridian_resp.commands.reading import read_collection
 from meridian_resp.errors import SYNTAX, CommandError
+from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
     NULL_ARRAY,
+    ZERO,
     Array,
     Reply,
     array,
@@ -36,7 +39,6 @@ from meridian_resp.types.sorted_sets.geohash import (
     encode,
     text_of,
 )
-from meridian_resp.types.sorted_sets.ranges import store
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES, order_key, score_of
 from meridian_resp.types.sorted_sets.value import SortedSet
 
@@ -106,7 +108,7 @@ NEW_ANY: Final = ("6.2.0", "Added the `ANY` option for `COUNT`.")
 @command(
     "GEOADD", arity=-5, flags=Flag.WRITE | Flag.DENYOOM, group=Group.GEO, since="3.2.0",
     summary="Adds members with their positions to a sorted set, or changes their positions.",
-    complexity="O(log(N)) for each member, and of the sorted set's size for storing it.",
+    complexity="O(log(N)) for each member.",
     keys=[UPDATE], categories=["@geo"],
     arguments=[
         KEY,
@@ -313,18 +315,14 @@ class Search:
         metres = self.unit = _unit_argument(unit)
         self.area = lambda center: Box(center, east * metres, north * metres)
 
-    def run(self, context: Context, name: bytes) -> Outcome:
-        """Replies with the members in the area, or stores them.
-
-        Args:
-            context: the context of the command.
-            name: the command as the client wrote it, for error texts.
-        """
-        self._check(name.decode("latin-1"))
+    def run(self, context: Context, arguments: list[bytes], source: bytes) -> Outcome:
+        """Replies with the members of the key `source` that are in the area, or stores them."""
+        self._check(arguments[0].decode("latin-1"))
         if self.current is None:
-            return (
-                EMPTY_ARRAY if self.destination is None else store(context, self.destination, {})
-            )
+            if self.destination is None:
+                return EMPTY_ARRAY
+            context.effects.delete(context.database, self.destination)
+            return ZERO
         assert self.center is not None
         assert self.area is not None
         shape = self.area(self.center)
@@ -332,9 +330,12 @@ class Search:
         for cell in cells_around(shape):
             low, high = [self.current.position(order_key(score, b"")) for score in cell.scores]
             keys += self.current.order[low:high]
-        work = Slices(self._steps(context, shape, keys))
-        is_long = len(keys) > SLICE_MEMBERS and self.destination is None
-        return work if is_long else run_to_end(work)
+        search = self._find(shape, keys)
+        if self.destination is not None:
+            steps = self._collect(search)
+            return store(context, arguments, self.destination, [source], len(keys), steps)
+        work = Slices(self._reply(context, search))
+        return work if len(keys) > SLICE_MEMBERS else run_to_end(work)
 
     def _check(self, name: str) -> None:
         """Checks the options together. Raises CommandError."""
@@ -355,9 +356,7 @@ class Search:
         if b"ANY" in self.given and not self.count:
             raise CommandError("ERR the ANY argument requires COUNT argument")
 
-    def _steps(
-        self, context: Context, shape: Shape, keys: list[bytes]
-    ) -> Generator[None, None, Reply]:
+    def _find(self, shape: Shape, keys: list[bytes]) -> Steps[list[Found]]:
         found: list[Found] = []
         wanted = self.count if b"ANY" in self.given else len(keys)
         for start in range(0, len(keys), SLICE_MEMBERS):
@@ -374,11 +373,17 @@ class Search:
             found.sort(key=lambda one: one.distance, reverse=self.is_descending)
         if self.count:
             del found[self.count :]
-        if self.destination is None:
-            return Array([self._shown(context, one) for one in found])
+        return found
+
+    def _reply(self, context: Context, search: Steps[list[Found]]) -> Steps[Reply]:
+        found = yield from search
+        return Array([self._shown(context, one) for one in found])
+
+    def _collect(self, search: Steps[list[Found]]) -> Steps[SortedSet]:
+        found = yield from search
         if b"STOREDIST" in self.given:
-            return store(context, self.destination, {one.member: one.distance for one in found})
-        return store(context, self.destination, {one.member: one.score for one in found})
+            return SortedSet({one.member: one.distance for one in found})
+        return SortedSet({one.member: one.score for one in found})
 
     def _shown(self, context: Context, found: Found) -> bytes:
         items = [bulk(found.member)]
@@ -412,7 +417,7 @@ def geosearch(context: Context, arguments: list[bytes]) -> Outcome:
     current = read_collection(context, arguments[1], SortedSet)
     search = Search(current, SEARCH_OPTIONS | AREA_OPTIONS)
     search.read_options(arguments[2:])
-    return search.run(context, arguments[0])
+    return search.run(context, arguments, arguments[1])
 
 
 @command(
@@ -436,7 +441,7 @@ def geosearchstore(context: Context, arguments: list[bytes]) -> Outcome:
     options = SEARCH_OPTIONS | AREA_OPTIONS | {b"STOREDIST": 0}
     search = Search(current, options, destination=arguments[1])
     search.read_options(arguments[3:])
-    return search.run(context, arguments[0])
+    return search.run(context, arguments, arguments[2])
 
 
 @command(
@@ -480,7 +485,7 @@ def _search_circle(context: Context, arguments: list[bytes], options: dict[bytes
     search.center = _point_argument(arguments[2], arguments[3])
     search.set_radius(arguments[4], arguments[5])
     search.read_options(arguments[6:])
-    return search.run(context, arguments[0])
+    return search.run(context, arguments, arguments[1])
 
 
 @command(
@@ -525,4 +530,4 @@ def _search_around_member(
         search.set_member(arguments[2])
         search.set_radius(arguments[3], arguments[4])
     search.read_options(arguments[5:])
-    return search.run(context, arguments[0])
+    return search.run(context, arguments, arguments[1])

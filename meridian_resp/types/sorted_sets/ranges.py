@@ -6,16 +6,19 @@ serve all commands.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meridian_resp.commands.arguments import index_range, integer_argument
 from meridian_resp.commands.declarations import KEY, READ, integer, word
+from meridian_resp.commands.long_work import in_parts, store
 from meridian_resp.commands.reading import read_collection
 from meridian_resp.errors import SYNTAX, CommandError
-from meridian_resp.keyspace.values import Entry, Kind
+from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.keyspace.large_collections import is_long
+from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.numbers import read_c_double, read_double
 from meridian_resp.protocol.replies import ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
@@ -56,8 +59,7 @@ RANGE_COST: Final = (
     "O(log(N)+M) where N is the number of members and M the number of those returned."
 )
 REMOVAL_COST: Final = (
-    "O(log(N)+M) where N is the number of members and M the number of those removed, and the"
-    " sorted set's size for storing it."
+    "O(log(N)+M) where N is the number of members and M the number of those removed."
 )
 
 
@@ -180,8 +182,10 @@ class Query:
     offset: int = 0
     limit: int = -1
 
-    def keys(self, context: Context, key: bytes, words: list[bytes]) -> list[bytes]:
-        """The order keys of the range that the arguments mean. Raises CommandError."""
+    def keys(
+        self, context: Context, key: bytes, words: list[bytes]
+    ) -> tuple[Iterable[bytes], int]:
+        """The order keys of the range, and their number. Raises CommandError."""
         self._read_options(words[2:])
         select = self.select or by_rank
         if self.limit != -1 and select is by_rank:
@@ -198,14 +202,13 @@ class Query:
         find = select(last, first) if backwards and select is not by_rank else select(first, last)
         current = read_collection(context, key, SortedSet)
         if current is None:
-            return []
+            return (), 0
         start, stop = find(current, backwards)
         if select is not by_rank:
             start, stop = self._limited(start, stop)
         if start >= stop:
-            return []
-        found = current.order[start:stop]
-        return found[::-1] if backwards else found
+            return (), 0
+        return current.between(start, stop, backwards=backwards), stop - start
 
     def _read_options(self, options: list[bytes]) -> None:
         index = 0
@@ -237,8 +240,8 @@ class Query:
 
 
 def _reply_to(context: Context, arguments: list[bytes], query: Query) -> Outcome:
-    keys = query.keys(context, arguments[1], arguments[2:])
-    return members_reply(context, keys, with_scores=query.with_scores)
+    keys, count = query.keys(context, arguments[1], arguments[2:])
+    return members_reply(context, arguments, keys, count, with_scores=query.with_scores)
 
 
 @command(
@@ -346,17 +349,16 @@ def zrevrangebylex(context: Context, arguments: list[bytes]) -> Outcome:
 )  # fmt: skip
 def zrangestore(context: Context, arguments: list[bytes]) -> Reply:
     """ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]: how many."""
-    keys = Query(may_show_scores=False).keys(context, arguments[2], arguments[3:])
-    return store(context, arguments[1], {key[SCORE_BYTES:]: score_of(key) for key in keys})
+    keys, count = Query(may_show_scores=False).keys(context, arguments[2], arguments[3:])
 
+    def steps() -> Steps[SortedSet]:
+        made = SortedSet()
+        for part in in_parts(keys):
+            made.apply({key[SCORE_BYTES:]: score_of(key) for key in part})
+            yield
+        return made
 
-def store(context: Context, key: bytes, scores: dict[bytes, float]) -> Reply:
-    """Replaces the value of a key by a sorted set; returns its size."""
-    if scores:
-        context.effects.put(context.database, key, Entry(Kind.SORTED_SET, SortedSet(scores)))
-    else:
-        context.effects.delete(context.database, key)
-    return integer_reply(len(scores))
+    return store(context, arguments, arguments[1], arguments[2:3], count, steps())
 
 
 # --- counting and removing ranges ---
@@ -430,5 +432,10 @@ def _remove(context: Context, key: bytes, find: Find) -> Reply:
     if current is None:
         return ZERO
     start, stop = find(current, False)
+    if start < stop and is_long(stop - start):
+        current.prepare()
+        ranges = [(start, stop - start)]
+        context.effects.remove_ranges(context.database, key, Kind.SORTED_SET, ranges)
+        return integer_reply(stop - start)
     found = current.order[start:stop] if start < stop else []
     return remove(context, key, [one[SCORE_BYTES:] for one in found])

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.declarations import KEY, LOOK, READ, integer, word
 from meridian_resp.commands.keyspace import scan_cursor, scan_options
 from meridian_resp.commands.random_elements import SLICE_ELEMENTS, random_count, random_elements
-from meridian_resp.commands.reading import read_collection
+from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.glob import matcher
+from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.numbers import INT64_MAX, format_double
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
-    ZERO,
     Array,
     Double,
     Reply,
@@ -46,8 +46,7 @@ def read_sorted_set(context: Context, key: bytes) -> SortedSet | None:
 )  # fmt: skip
 def zcard(context: Context, arguments: list[bytes]) -> Reply:
     """ZCARD key."""
-    current = read_sorted_set(context, arguments[1])
-    return ZERO if current is None else integer_reply(len(current))
+    return length_reply(context, arguments[1], Kind.SORTED_SET)
 
 
 @command(

@@ -32,8 +32,7 @@ FAST_WRITE: Final = Flag.WRITE | Flag.FAST
 COUNT: Final = Argument("count", "integer", optional=True)
 MEMBERS_DELETED: Final = Keys(("RW", "delete"))
 POP_COST: Final = (
-    "O(M*log(N)) where N is the number of members and M the number of those returned, and the"
-    " sorted set's size for storing it."
+    "O(M*log(N)) where N is the number of members and M the number of those returned."
 )
 #: Members with their scores.
 Scored = list[tuple[bytes, float]]
@@ -42,8 +41,7 @@ Scored = list[tuple[bytes, float]]
 @command(
     "ZREM", arity=-3, flags=FAST_WRITE, group=Group.SORTED_SET, since="1.2.0",
     summary="Removes members from a sorted set. One without members does not exist.",
-    complexity="O(M*log(N)) where N is the number of members and M the number of those given, and"
-    " the sorted set's size for storing it.",
+    complexity="O(M*log(N)) where N is the number of members and M the number of those given.",
     keys=[MEMBERS_DELETED], categories=["@sortedset"],
     arguments=[KEY, Argument("member", multiple=True)],
     history=[("2.4.0", "Accepts multiple elements.")],
@@ -113,7 +111,7 @@ def pop_events(at: int, arguments: list[bytes], key: bytes, change: Change) -> t
     "ZMPOP", arity=-4, flags=Flag.WRITE | Flag.MOVABLEKEYS, group=Group.SORTED_SET, since="7.0.0",
     summary="Removes and returns members of the first sorted set that exists.",
     complexity="O(K+M*log(N)) where K is the number of keys, N the number of members and M the"
-    " number of those returned, and the sorted set's size for storing it.",
+    " number of those returned.",
     keys=[Keys(("RW", "access", "delete"), count_at=0)], categories=["@sortedset"],
     arguments=[
         integer("numkeys"),

@@ -8,25 +8,31 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING
 
+from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.protocol.numbers import format_double
-from meridian_resp.protocol.replies import EMPTY_ARRAY, Parts, Reply, bulk
-from meridian_resp.session.outcomes import Outcome, Slices
-from meridian_resp.types.sorted_sets.ordering import SLICE_MEMBERS
+from meridian_resp.protocol.replies import Parts, Reply, bulk
+from meridian_resp.session.outcomes import Outcome
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES, score_of
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 
-def members_reply(context: Context, keys: list[bytes], *, with_scores: bool) -> Outcome:
-    """An array of the members with these order keys."""
-    if not keys:
-        return EMPTY_ARRAY
-    if len(keys) <= SLICE_MEMBERS:
-        head, show = _form(context, len(keys), with_scores)
+def members_reply(
+    context: Context,
+    arguments: list[bytes],
+    keys: Iterable[bytes],
+    count: int,
+    *,
+    with_scores: bool,
+) -> Outcome:
+    """An array of the members of the command's first key that have these order keys."""
+    head, show = _form(context, count, with_scores)
+    if count <= SLICE_ITEMS:
         return head + b"".join(map(show, keys))
-    parts = (keys[at : at + SLICE_MEMBERS] for at in range(0, len(keys), SLICE_MEMBERS))
-    return Slices(members_in_slices(context, len(keys), parts, with_scores=with_scores))
+    return long_reply(
+        context, arguments, head, keys, count, lambda part: b"".join(map(show, part))
+    )
 
 
 def members_in_slices(

@@ -1,25 +1,19 @@
-"""Commands for unions, intersections and differences of sorted sets and sets.
-
-Large ones are computed in slices, while other clients change the sources. The members that these
-change are noted and computed again in the last slice. So the result is that of one moment.
-"""
+"""Commands for unions, intersections and differences of sorted sets and sets."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument
 from meridian_resp.commands.declarations import integer, word
+from meridian_resp.commands.long_work import compute, in_parts, store
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError
-from meridian_resp.keyspace.effects import Elements
-from meridian_resp.keyspace.values import Entry
+from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.numbers import INT64_MAX
-from meridian_resp.protocol.replies import Reply
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
 from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
@@ -32,18 +26,12 @@ from meridian_resp.types.sorted_sets.combining import (
     Source,
 )
 from meridian_resp.types.sorted_sets.ordering import SLICE_MEMBERS, in_order
-from meridian_resp.types.sorted_sets.ranges import store
 from meridian_resp.types.sorted_sets.replies import members_in_slices
 from meridian_resp.types.sorted_sets.value import SortedSet
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.database import Database
-    from meridian_resp.keyspace.effects import Change
-    from meridian_resp.keyspace.values import Live
     from meridian_resp.session.context import Context
 
-#: How often a computation begins again because a source was replaced. Then it runs to its end.
-RESTARTS_MAX: Final = 3
 SOURCES: Final = Keys(("RO", "access"), count_at=0)
 STORED: Final = (Keys(("OW", "update")), Keys(("RO", "access"), first=2, count_at=0))
 NUMKEYS: Final = integer("numkeys")
@@ -112,7 +100,7 @@ def _read_call(
     if count > len(arguments) - first - 1:
         raise CommandError(SYNTAX)
     keys = arguments[first + 1 : first + 1 + count]
-    sources = [_source_in(read(context, key)) for key in keys]
+    sources = [_read_source(context, key) for key in keys]
     call = Call(keys, sources, Combination(operation, [1.0] * count))
     words = iter(arguments[first + 1 + count :])
     for word_given in words:
@@ -142,9 +130,10 @@ def _read_option(call: Call, option: bytes, values: list[bytes]) -> None:
         raise CommandError(SYNTAX)
 
 
-def _source_in(live: Live | None) -> Source:
-    """The set or sorted set that a lookup found. Raises CommandError WRONGTYPE."""
-    value = live.value if isinstance(live, Entry) else live
+def _read_source(context: Context, key: bytes) -> Source:
+    """The set or sorted set at a key. Raises CommandError WRONGTYPE."""
+    live = read(context, key)
+    value = None if live is None else context.database.value_of(key, live)
     if value is None or isinstance(value, (SortedSet, Set)):
         return value
     raise CommandError(WRONG_TYPE)
@@ -153,76 +142,17 @@ def _source_in(live: Live | None) -> Source:
 # --- computing ---
 
 
-class TouchedMembers:
-    """Notes the members that change in some collections. Implements `Observer`."""
-
-    def __init__(self, database: Database, keys: list[bytes]) -> None:
-        self._database = database
-        self._keys = frozenset(keys)
-        self.members: dict[bytes, None] = {}
-
-    def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
-        """See `Observer.changed`. Changes of sets and sorted sets are dictionaries of members."""
-        del is_new
-        if database is not self._database or key not in self._keys:
-            return
-        # Changes of other types follow a replacement, which is noticed.
-        if isinstance(change, Elements) and isinstance(change.change, dict):
-            self.members.update(dict.fromkeys(change.change))
-
-    def emptying(self, database: Database, replacement: Database | None) -> None:
-        """See `Observer.emptying`. Then the sources are other ones, which is noticed."""
-
-
-def _combined(context: Context, call: Call) -> Generator[None, None, dict[bytes, float]]:
-    """Computes a result in slices."""
-    database, keyspace = context.database, context.keyspace
-    combination, sources = call.combination, call.sources
-    touched = TouchedMembers(database, call.keys)
-    keyspace.observe(touched)
-    try:
-        restarts = 0
-        while True:
-            touched.members.clear()
-            result: dict[bytes, float] = {}
-            score_of = combination.scoring(sources)
-            for candidates in combination.candidates(sources):
-                members = list(candidates)
-                for start in range(0, len(members), SLICE_MEMBERS):
-                    _add(result, members[start : start + SLICE_MEMBERS], score_of)
-                    if restarts < RESTARTS_MAX:
-                        yield
-            found = [_source_in(database.get(key)) for key in call.keys]
-            if all(one is other for one, other in zip(found, sources, strict=True)):
-                break
-            sources = found
-            restarts += 1
-        for member in touched.members:
-            result.pop(member, None)
-        _add(result, touched.members, combination.scoring(sources))
-        return result
-    finally:
-        keyspace.unobserve(touched)
-
-
-def _add(
-    result: dict[bytes, float],
-    members: Iterable[bytes],
-    score_of: Callable[[bytes], float | None],
-) -> None:
-    """Adds those of the members to a result that belong to it."""
-    for member in members:
-        if member not in result:
-            score = score_of(member)
-            if score is not None:
-                # Both zeros are stored as 0.
-                result[member] = score or 0.0
-
-
-def _outcome(call: Call, steps: Generator[None, None, Reply]) -> Outcome:
-    """The reply at once if the sources are small, else slices."""
-    work = Slices(steps)
-    return work if call.size > SLICE_MEMBERS else run_to_end(work)
+def _combined(call: Call) -> Steps[SortedSet]:
+    result = SortedSet()
+    score_of = call.combination.scoring(call.sources)
+    for part in in_parts(chain.from_iterable(call.combination.candidates(call.sources))):
+        scores = {one: score_of(one) for one in part if one not in result.scores}
+        # Both zeros are stored as 0.
+        result.apply({one: score or 0.0 for one, score in scores.items() if score is not None})
+        if 0 < call.limit <= len(result):
+            break
+        yield
+    return result
 
 
 def _reply(
@@ -232,15 +162,11 @@ def _reply(
     options: frozenset[bytes] = SCORE_OPTIONS,
 ) -> Outcome:
     call = _read_call(context, arguments, operation, options=options | {b"WITHSCORES"})
-
-    def steps() -> Generator[None, None, Reply]:
-        found = yield from _combined(context, call)
-        reply = yield from members_in_slices(
-            context, len(found), in_order(found), with_scores=call.with_scores
-        )
-        return reply
-
-    return _outcome(call, steps())
+    found = compute(context, arguments, call.keys, call.size, _combined(call)).scores
+    work = Slices(
+        members_in_slices(context, len(found), in_order(found), with_scores=call.with_scores)
+    )
+    return work if len(found) > SLICE_MEMBERS else run_to_end(work)
 
 
 def _store(
@@ -250,12 +176,7 @@ def _store(
     options: frozenset[bytes] = SCORE_OPTIONS,
 ) -> Outcome:
     call = _read_call(context, arguments, operation, first=2, options=options)
-
-    def steps() -> Generator[None, None, Reply]:
-        found = yield from _combined(context, call)
-        return store(context, arguments[1], found)
-
-    return _outcome(call, steps())
+    return store(context, arguments, arguments[1], call.keys, call.size, _combined(call))
 
 
 @command(
@@ -336,9 +257,5 @@ def zdiffstore(context: Context, arguments: list[bytes]) -> Outcome:
 def zintercard(context: Context, arguments: list[bytes]) -> Outcome:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]: 0 is no limit."""
     call = _read_call(context, arguments, Operation.INTERSECTION, options=frozenset((b"LIMIT",)))
-
-    def steps() -> Generator[None, None, Reply]:
-        found = yield from _combined(context, call)
-        return integer_reply(min(len(found), call.limit) if call.limit else len(found))
-
-    return _outcome(call, steps())
+    found = len(compute(context, arguments, call.keys, call.size, _combined(call)))
+    return integer_reply(min(found, call.limit) if call.limit else found)

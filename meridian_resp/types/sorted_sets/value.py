@@ -7,22 +7,27 @@ and drops it at the next change, which is cheaper than to keep it. A large one k
 
 from __future__ import annotations
 
+import math
+import struct
 from bisect import bisect_left
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, ClassVar, Final, Union
 
 import msgspec
 from sortedcontainers import SortedList
 
+from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, free_items
 from meridian_resp.keyspace.digests import EMPTY, joined, mixed
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
+from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.keyspace.values import Kind, NotInMemory
 from meridian_resp.protocol.numbers import format_double
 from meridian_resp.types.sorted_sets.ordering import OrderDraft
-from meridian_resp.types.sorted_sets.scores import order_key
+from meridian_resp.types.sorted_sets.scores import SCORE_BYTES, order_key
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Generator, Mapping
+    from collections.abc import Generator, Mapping
 
     from meridian_resp.config.settings import Settings
 
@@ -42,15 +47,16 @@ class PackedSortedSet(msgspec.Struct, array_like=True):
     scores: dict[bytes, float]
 
 
+_SCORE: Final = struct.Struct(">d")
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(PackedSortedSet).decode
 
 
-class SortedSet:
-    """Members with scores. Implements `Collection`."""
+class SortedSet(Collection):
+    """Members with scores."""
 
     __slots__ = (
-        "_access", "_content_bytes", "_count_peak", "_draft", "_length_peak", "_order", "_slots",
+        "_access", "_count_peak", "_draft", "_length_peak", "_order", "_slots",
         "scores",
     )  # fmt: skip
 
@@ -59,7 +65,8 @@ class SortedSet:
     def __init__(self, scores: dict[bytes, float] | None = None) -> None:
         #: Never NaN or -0.0.
         self.scores: dict[bytes, float] = {} if scores is None else scores
-        self._content_bytes = sum(map(len, self.scores))
+        self.content_bytes = sum(map(len, self.scores))
+        self.changes = None
         # Redis never turns a skip list back into a listpack, so the peaks decide the encoding.
         self._count_peak = self._slots = len(self.scores)
         self._length_peak = max(map(len, self.scores), default=0)
@@ -75,6 +82,8 @@ class SortedSet:
 
     def apply(self, change: Mapping[bytes, float | None]) -> None:
         """Sets the scores of members, or remove those with None."""
+        if self.changes is not None:
+            self.changes.update(change)
         scores, access = self.scores, self._access
         order = self._order_to_keep(change)
         for member, score in change.items():
@@ -84,7 +93,7 @@ class SortedSet:
             if score is None:
                 if old is not None:
                     del scores[member]
-                    self._content_bytes -= len(member)
+                    self.content_bytes -= len(member)
                     if access is not None:
                         access.removed(member)
                 continue
@@ -92,7 +101,7 @@ class SortedSet:
             if order is not None:
                 order.add(order_key(score, member))
             if old is None:
-                self._content_bytes += len(member)
+                self.content_bytes += len(member)
                 if len(member) > self._length_peak:
                     self._length_peak = len(member)
                 if access is not None:
@@ -105,7 +114,19 @@ class SortedSet:
         elif has_holes(count, self._slots):
             self.scores, self._slots, self._access = scores.copy(), count, None
 
-    def _order_to_keep(self, change: Collection[bytes]) -> SortedList[bytes] | None:
+    def remove_range(self, index: int, count: int) -> None:
+        order = self.order
+        members = [key[SCORE_BYTES:] for key in order[index : index + count]]
+        del order[index : index + count]
+        self._order = None  # so that `apply` does not search for the members
+        self.apply(dict.fromkeys(members))
+        self._order = order
+
+    def prepare(self) -> None:
+        if self._order is None and len(self.scores) > _ORDERED_AT_ONCE_MAX:
+            raise NotInMemory(self._build_order())
+
+    def _order_to_keep(self, change: Mapping[bytes, object]) -> SortedList[bytes] | None:
         """The order, if it exists and changing it is cheaper than to build it again."""
         if len(self.scores) <= _UNORDERED_MAX + 4 * len(change):
             self._order = self._draft = None
@@ -123,8 +144,7 @@ class SortedSet:
             NotInMemory: the order must be built, which takes more than a millisecond.
         """
         if self._order is None:
-            if len(self.scores) > _ORDERED_AT_ONCE_MAX:
-                raise NotInMemory(self._build_order())
+            self.prepare()
             self._order = sorted(
                 [order_key(score, member) for member, score in self.scores.items()]
             )
@@ -140,6 +160,13 @@ class SortedSet:
                 self._draft = None
             yield
 
+    def between(self, start: int, stop: int, *, backwards: bool = False) -> Iterable[bytes]:
+        """The order keys from one rank to another, which is excluded. Raises NotInMemory."""
+        order = self.order
+        if isinstance(order, list):
+            return order[start:stop][::-1] if backwards else order[start:stop]
+        return order.islice(start, stop, reverse=backwards)
+
     def position(self, key: bytes) -> int:
         """How many order keys sort before these bytes."""
         order = self.order
@@ -153,23 +180,48 @@ class SortedSet:
         return self._access
 
     def pack(self) -> bytes:
-        """See `Collection.pack`."""
         return _encode(PackedSortedSet(self.scores))
 
     @classmethod
     def unpack(cls, packed: bytes) -> SortedSet:
-        """See `Collection.unpack`."""
         try:
             return cls(_decode(packed).scores)
         except msgspec.MsgspecError as failure:
             raise CorruptionError("", None, f"a sorted set can't be decoded: {failure}") from None
 
-    def memory_bytes(self) -> int:
-        """See `Collection.memory_bytes`. Includes the order, whether it is built or not."""
-        return _VALUE_BYTES + 2 * self._content_bytes + _MEMBER_BYTES * len(self.scores)
+    def records(self) -> Iterator[Element]:
+        return map(named_element, self.scores, map(_SCORE.pack, self.scores.values()))
+
+    def load(self, elements: Iterable[Element]) -> None:
+        payloads = payloads_by_name(elements)
+        try:
+            scores = {member: _SCORE.unpack(score)[0] for member, score in payloads.items()}
+        except struct.error:
+            raise CorruptionError("", None, "a score can't be decoded") from None
+        if any(map(math.isnan, scores.values())):
+            raise CorruptionError("", None, "a score is not a number")
+        self.apply(scores)
+
+    def take_changes(self) -> list[ChangedElement]:
+        changes, self.changes = self.changes or {}, {}
+        return [
+            removed_element(member) if score is None else named_element(member, _SCORE.pack(score))
+            for member, score in changes.items()
+        ]
+
+    def free(self, count: int) -> bool:
+        self._access = None
+        if self._order:
+            del self._order[-count // 4 :]
+            return True
+        self._order, self._draft = [], None
+        return free_items(self.scores, count)
+
+    @staticmethod
+    def estimate(count: int, content_bytes: int) -> int:
+        return _VALUE_BYTES + 2 * content_bytes + _MEMBER_BYTES * count
 
     def encoding(self, settings: Settings) -> str:
-        """See `Collection.encoding`."""
         is_small = (
             self._count_peak <= settings.zset_max_listpack_entries
             and self._length_peak <= settings.zset_max_listpack_value_bytes
@@ -177,13 +229,11 @@ class SortedSet:
         return "listpack" if is_small else "skiplist"
 
     def digest(self, digest: bytes) -> bytes:
-        """See `Collection.digest`."""
         for member, score in self.scores.items():
             digest = joined(digest, mixed(mixed(EMPTY, member), format_double(score)))
         return digest
 
     def copy(self) -> SortedSet:
-        """See `Collection.copy`."""
         made = SortedSet(self.scores.copy())
         made._slots = self._slots
         made._count_peak, made._length_peak = self._count_peak, self._length_peak

@@ -155,7 +155,7 @@ def test_a_walk_kept_a_flushed_memtable_until_its_next_slice(work: str) -> None:
 
         get, commit, prepare_scan = store.get, store.commit, store.prepare_scan
 
-        def scan(
+        def scan_keys(
             self, start: bytes, end: bytes, batch: WriteBatch | None = None
         ) -> Iterator[tuple[bytes, bytes]]:
             scan = (entry for entry in store.scan(start, end, batch))
@@ -235,7 +235,7 @@ def test_writers_that_never_rest_do_not_keep_a_walk_from_going_on() -> None:
     slices = sum(
         1 for _ in walk_in_slices(keyspace.databases[0], lambda key, kind: seen.append(key))
     )
-    assert seen == [b"k"] and slices == 100
+    assert seen == [b"k"] and slices == 400
 
 
 @pytest.mark.parametrize("is_paused", [False, True])

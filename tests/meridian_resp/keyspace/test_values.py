@@ -16,7 +16,7 @@ from storage.records import TYPE_MASK, RecordType
 
 def test_kinds_are_the_record_types() -> None:
     """Types in memory and on disk carry the same numbers."""
-    for record_type in RecordType:
+    for record_type in set(RecordType) - {RecordType.ELEMENT}:
         assert record_type == Kind[record_type.name]
 
 

@@ -48,7 +48,7 @@ compaction_jobs = st.builds(
     pointer=st.none() | keys,
     live_keyspaces=st.none() | st.frozensets(numbers, max_size=4),
     deeper=key_ranges,
-    others=key_ranges,
+    lookups=st.lists(tables, max_size=3).map(tuple),
     tombstone_version_max=st.integers(0, 2**64 - 1),
     expired_max=numbers,
     first_output_number=numbers,

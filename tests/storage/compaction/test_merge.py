@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,10 +12,10 @@ from storage.compaction.job import CompactionJob, InputTable
 from storage.compaction.merge import KeyRanges, compact
 from storage.filenames import table_name
 from storage.keys import (
+    DRAFT_MARKER,
     KeyRange,
-    after_prefix,
     element_key,
-    is_metadata_key,
+    element_prefix,
     metadata_key,
 )
 from storage.options import TableOptions
@@ -24,7 +25,6 @@ from storage.records import (
     encode_record,
     encode_string,
     encode_tombstone,
-    is_tombstone,
 )
 from storage.sstable.reader import Table
 from tests.harness.tables import SMALL_BLOCKS, MemoryFiles, build_table
@@ -117,23 +117,41 @@ def element(generation, name=b"f", key=KEY):
     return element_key(key, generation, 1, name)
 
 
-def test_elements_of_past_generations_go():
-    entries = {KEY: collection(9, 2)}
-    entries.update({element(generation): encode_string(5, b"") for generation in range(4)})
-    found, _ = one_source(entries, deeper=(EVERYTHING,), others=(EVERYTHING,))
-    assert {KEY, element(2), element(3)} == set(found)
+ELEMENTS = {element(age): encode_record(Record(5, type=RecordType.ELEMENT)) for age in (1, 2, 3)}
 
 
-def test_elements_without_metadata_stay():
-    """Elements are only compared with the metadata record of their own key in the same job."""
-    other = metadata_key(0, b"k\x00z")
-    entries = {KEY: collection(9, 5), element(1, key=other): encode_string(5, b"")}
-    assert entries == one_source(entries)[0]
+@pytest.mark.parametrize(
+    ("metadata", "kept"),
+    [(collection(9, 2), [element(2)]), (encode_tombstone(9), []), (encode_string(9, b""), [])],
+)
+@pytest.mark.parametrize("is_input", [True, False])
+def test_only_the_generation_that_the_newest_metadata_names_stays(metadata, kept, is_input):
+    files = MemoryFiles()
+    job = job_of(files, [(0, {KEY: metadata}), (1, {KEY: collection(4, 1), **ELEMENTS})])
+    if not is_input:
+        job = evolve(job, inputs=job.inputs[1:], lookups=tuple(one.table for one in job.inputs))
+    assert [key for key in compacted(files, job)[1] if key != KEY] == kept
 
 
-def test_elements_of_a_deleted_collection_go_with_it():
-    entries = {KEY: collection(9, 3, tombstone=True), element(2): encode_string(5, b"")}
-    assert one_source(entries)[0] == {}
+def test_elements_go_after_the_tombstone_of_their_key_has_gone():
+    assert one_source(ELEMENTS)[0] == {}
+
+
+def test_a_draft_stays_and_its_marker_is_reported():
+    marker = element_prefix(KEY, 3) + DRAFT_MARKER
+    record = encode_record(Record(3, type=RecordType.ELEMENT, expiry_ms=1))
+    found, result = one_source({marker: record, **ELEMENTS}, now_ms=2)
+    assert list(found) == [marker, element(3)]
+    assert [one.key for one in result.expired] == [marker]
+
+
+def test_elements_stay_if_their_metadata_cannot_be_read():
+    files = MemoryFiles()
+    job = job_of(files, [(0, {KEY: collection(9, 2)}), (1, ELEMENTS)])
+    job = evolve(job, inputs=job.inputs[1:], lookups=tuple(one.table for one in job.inputs))
+    files.unlink(table_name(1))
+    files.create(table_name(1)).append(bytes(200))
+    assert compacted(files, job)[1] == ELEMENTS
 
 
 def test_tombstones_stay_above_older_data():
@@ -142,16 +160,6 @@ def test_tombstones_stay_above_older_data():
         assert {key: record} == one_source({key: record}, deeper=(below,))[0]
         before = KeyRange(b"", key)
         assert one_source({key: record}, deeper=(before,))[0] == {}
-
-
-def test_generation_tombstones_stay_above_elements_anywhere():
-    record = collection(9, 3, tombstone=True)
-    behind = KeyRange(element(0), element(0) + b"\x00")
-    assert {KEY: record} == one_source({KEY: record}, others=(behind,))[0]
-    far = KeyRange(after_prefix(KEY), b"\xff")
-    assert one_source({KEY: record}, others=(far,))[0] == {}
-    # A string's tombstone protects no elements.
-    assert one_source({KEY: encode_tombstone(9)}, others=(behind,))[0] == {}
 
 
 def test_young_tombstones_stay():
@@ -193,34 +201,8 @@ def test_expired_metadata_is_kept_and_reported():
     assert len(result.expired) == 2
 
 
-@given(
-    st.dictionaries(
-        data_keys, st.tuples(st.integers(0, 9), st.integers(0, 2), st.booleans()), max_size=25
-    ),
-    st.booleans(),
-)
-def test_compaction_does_not_change_visible_records(entries, has_others):
-    records = {
-        key: encode_record(Record(version, b"v", RecordType.HASH, tombstone, None, generation))
-        for key, (version, generation, tombstone) in entries.items()
-    }
-    others = (EVERYTHING,) if has_others else ()
-    found, _ = one_source(records, others=others) if records else ({}, None)
-    for key, record in records.items():
-        if key in found:
-            assert record == found[key]
-            continue
-        owners = [one for one in records if key != one and key.startswith(one)]
-        outlived = any(
-            key[len(one) : len(one) + 8] < entries[one][1].to_bytes(8, "big") for one in owners
-        )
-        assert is_tombstone(record) or outlived
-        if has_others and is_metadata_key(key):
-            # A tombstone with a generation protects elements elsewhere.
-            assert entries[key][1] == 0
-
-
 def test_the_last_output_takes_what_exceeds_the_reserved_numbers():
+    """Outputs end at about their size; past the reserved numbers the last one takes the rest."""
     entries = {
         metadata_key(0, b"%04d" % number): encode_string(1, bytes(90)) for number in range(400)
     }

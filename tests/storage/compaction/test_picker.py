@@ -102,7 +102,7 @@ def check_job(version, job, options):
     outside = [one for one in version.tables() if one.number not in numbers]
     for one in outside:
         if one.overlaps(start, end):
-            assert KeyRange(one.smallest, one.end) in job.others
+            assert one in job.lookups
     deeper = [
         one
         for level in range(job.output_level + 1, len(version.levels))

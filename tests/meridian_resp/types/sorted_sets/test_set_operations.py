@@ -66,6 +66,7 @@ def test_sources_that_change_meanwhile(name: str, seed: int) -> None:
     result = scores_at(server, b"result")
     assert result in (before, expected(server, name)), f"seed {seed}"
     assert reply == b":%d\r\n" % len(result)
+    server.step()
     assert server.node.keyspace.observers is None
 
 

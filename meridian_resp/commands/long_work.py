@@ -1,0 +1,138 @@
+"""Commands that read or store many elements, atomically and without delaying other clients.
+
+The functions here raise `NotInMemory` until their job has a result (keyspace/jobs.py). In
+transactions and scripts, and for few elements, they do the work at once.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from meridian_resp.keyspace.jobs import Steps, finish
+from meridian_resp.keyspace.large_collections import is_long
+from meridian_resp.keyspace.values import Entry
+from meridian_resp.protocol.replies import Parts, Reply, integer
+from meridian_resp.session.outcomes import Slices
+
+if TYPE_CHECKING:
+    from meridian_resp.keyspace.collection import Collection
+    from meridian_resp.keyspace.database import Database
+    from meridian_resp.session.context import Context
+
+T = TypeVar("T")
+
+#: Elements that are encoded or compared in one slice. Even, so that pairs stay together.
+SLICE_ITEMS: Final = 1000
+#: Copying a reference takes a tenth of that time.
+_PARTS_COPIED: Final = 10
+
+
+def in_parts(items: Iterable[T]) -> Iterator[list[T]]:
+    """Divides items into lists for one slice each."""
+    remaining = iter(items)
+    while part := list(islice(remaining, SLICE_ITEMS)):
+        yield part
+
+
+def compute(
+    context: Context, arguments: list[bytes], sources: Sequence[bytes], size: int, steps: Steps[T]
+) -> T:
+    """Returns the result of steps that read about `size` elements at the keys `sources`.
+
+    The steps must not use the context, which belongs to other commands between the slices.
+    """
+    if not is_long(size) or context.server.is_in_transaction:
+        return finish(steps)
+    return _result(context, _job_name(context, arguments, sources), sources, steps, None)
+
+
+def long_reply(
+    context: Context,
+    arguments: list[bytes],
+    head: bytes,
+    items: Iterable[bytes],
+    count: int,
+    encode: Callable[[list[bytes]], bytes],
+) -> Slices:
+    """Replies with `count` items of the command's first key, as they are at one moment."""
+
+    def copy() -> Steps[deque[list[bytes]]]:
+        parts: deque[list[bytes]] = deque()
+        for part in in_parts(items):
+            parts.append(part)
+            if not len(parts) % _PARTS_COPIED:
+                yield
+        return parts
+
+    def steps(parts: deque[list[bytes]]) -> Steps[Reply]:
+        pieces = [head]
+        while parts:
+            pieces.append(encode(parts.popleft()))
+            yield
+        return Parts(pieces)
+
+    return Slices(steps(compute(context, arguments, arguments[1:2], count, copy())))
+
+
+def store(
+    context: Context,
+    arguments: list[bytes],
+    key: bytes,
+    sources: Sequence[bytes],
+    size: int,
+    steps: Steps[Collection],
+) -> Reply:
+    """Replaces a key by the result of steps as for `compute`; replies with its length."""
+    database, generation = context.database, 0
+    if not is_long(size) or context.server.is_in_transaction:
+        value = finish(steps)
+    else:
+        name, large = _job_name(context, arguments, sources), context.keyspace.large
+
+        def build() -> Steps[tuple[Collection, int]]:
+            built = yield from steps
+            if not is_long(len(built), built.content_bytes):
+                return built, 0
+            return built, (yield from large.write_draft(name, database, key, built))
+
+        value, generation = _result(context, name, sources, build(), database)
+    if len(value):
+        context.effects.put(database, key, Entry(value.kind, value), generation)
+    else:
+        context.effects.delete(database, key)
+    return integer(len(value))
+
+
+def draft_of(
+    context: Context, arguments: list[bytes], value: Collection, target: Database, key: bytes
+) -> int:
+    """Writes the value of the command's first key as a draft of another key.
+
+    Returns the generation for `Effects.put`; 0 if the elements are left for the end of the tick.
+    """
+    if not is_long(len(value), value.content_bytes) or context.server.is_in_transaction:
+        return 0
+    context.keyspace.check_length(key)
+    name = _job_name(context, arguments, ())
+    steps = context.keyspace.large.write_draft(name, target, key, value)
+    return _result(context, name, arguments[1:2], steps, target)
+
+
+def _job_name(context: Context, arguments: list[bytes], sources: Sequence[bytes]) -> Hashable:
+    # A source can expire without a change that would make the job stale.
+    missing = [context.database.get(key) is None for key in sources]
+    return context.session, context.database, *arguments, *missing
+
+
+def _result(
+    context: Context,
+    name: Hashable,
+    sources: Sequence[bytes],
+    steps: Steps[T],
+    target: Database | None,
+) -> T:
+    places = [(context.database, key) for key in sources]
+    return context.keyspace.jobs.result(name, places, steps, target=target, locks=True)

@@ -1,0 +1,170 @@
+"""What the keyspace needs of hashes, lists, sets and sorted sets."""
+
+from __future__ import annotations
+
+import abc
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+import msgspec
+
+if TYPE_CHECKING:
+    from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.values import Kind
+
+#: The end of an element's storage key, from its kind on, and the payload of its record.
+Element = tuple[bytes, bytes]
+#: The payload is None if the element was removed.
+ChangedElement = tuple[bytes, bytes | None]
+#: Bounds of the keys of all elements. Kind 0 is the marker of a draft.
+ALL_ELEMENTS: Final = (b"\x01", b"\xff")
+
+
+class Collection(abc.ABC):
+    """A value with elements. Calling the class without arguments creates an empty one.
+
+    Only the keyspace changes a value. docs/formats/keys-and-records.md has the encodings.
+
+    Attributes:
+        content_bytes: total length of fields, values, members and elements.
+        changes: elements whose records are not written yet; None while the value is packed.
+    """
+
+    __slots__ = ("changes", "content_bytes")
+
+    kind: ClassVar[Kind]
+    content_bytes: int
+    changes: dict[Any, Any] | None
+
+    @abc.abstractmethod
+    def __len__(self) -> int:
+        """Returns the number of elements. A key whose collection becomes empty is deleted."""
+
+    @abc.abstractmethod
+    def apply(self, change: Any) -> None:  # each type has changes of its own
+        """Applies a change that was passed to `Effects.change`. Must not fail."""
+
+    def remove_range(self, index: int, count: int) -> None:
+        """Removes neighbouring elements of a list or sorted set, after `prepare`."""
+        raise TypeError(f"the elements of a {self.kind.name} have no indexes")
+
+    def prepare(self) -> None:
+        """Raises NotInMemory if something that most commands need must be built first."""
+        return
+
+    @abc.abstractmethod
+    def copy(self) -> Collection:
+        """Returns an independent copy."""
+
+    @abc.abstractmethod
+    def free(self, count: int) -> bool:
+        """Frees about `count` elements of a deleted value; returns whether more are left."""
+
+    # --- introspection ---
+
+    @staticmethod
+    @abc.abstractmethod
+    def estimate(count: int, content_bytes: int) -> int:
+        """Returns the estimated memory of a value of this size."""
+
+    def memory_bytes(self) -> int:
+        return self.estimate(len(self), self.content_bytes)
+
+    @abc.abstractmethod
+    def encoding(self, settings: Settings) -> str:
+        """Returns the encoding that Redis would use for this value (OBJECT ENCODING)."""
+
+    @abc.abstractmethod
+    def digest(self, digest: bytes) -> bytes:
+        """Adds the elements to a digest, as in Redis; see `keyspace/digests.py`."""
+
+    # --- as one record ---
+
+    @abc.abstractmethod
+    def pack(self) -> bytes:
+        """Encodes all elements."""
+
+    @classmethod
+    @abc.abstractmethod
+    def unpack(cls, packed: bytes) -> Collection:
+        """Decodes the result of `pack`. Raises CorruptionError."""
+
+    # --- as one record per element ---
+
+    @abc.abstractmethod
+    def records(self) -> Iterator[Element]:
+        """Yields all elements. The value must not change in the meantime."""
+
+    @abc.abstractmethod
+    def load(self, elements: Iterable[Element]) -> None:
+        """Adds elements from storage, in the order of their keys. Raises CorruptionError."""
+
+    def track(self) -> None:
+        """Notes changes from now on. All `records` have been written."""
+        self.changes = {}
+
+    @abc.abstractmethod
+    def take_changes(self) -> list[ChangedElement]:
+        """Returns the elements that have changed since the last call, or since `track`."""
+
+    def bounds(self) -> tuple[bytes, bytes]:
+        """Returns a start and an exclusive end for the keys of all `records`."""
+        return ALL_ELEMENTS
+
+
+class Summary(msgspec.Struct, array_like=True):
+    """The metadata of a collection that has one record per element.
+
+    Attributes:
+        count, content_bytes: of the elements that have records.
+        bounds: see `Collection.bounds`.
+        removals: (index, count) of ranges that are removed but still have records. They are
+            disjoint, the last range first.
+    """
+
+    count: int
+    content_bytes: int
+    bounds: tuple[bytes, bytes]
+    removals: Sequence[tuple[int, int]]
+
+    @classmethod
+    def of(cls, value: Collection, removals: Sequence[tuple[int, int]] = ()) -> Summary:
+        return cls(len(value), value.content_bytes, value.bounds(), removals)
+
+
+class Unloaded:
+    """Stands in the cache for a collection that commands cannot use yet.
+
+    Its elements are still on disk, or a long range of them is being removed. It counts with the
+    memory of the whole collection, so `maxmemory` does not depend on what was loaded.
+
+    Attributes:
+        value: the elements that `summary` counts; None until all of them are read.
+    """
+
+    __slots__ = ("_memory_bytes", "collection", "summary", "value")
+
+    def __init__(
+        self, collection: type[Collection], summary: Summary, value: Collection | None = None
+    ) -> None:
+        self.collection = collection
+        self.summary = summary
+        self.value = value
+        left = len(self)
+        self._memory_bytes = collection.estimate(
+            left, summary.content_bytes * left // summary.count
+        )
+
+    def __len__(self) -> int:
+        return self.summary.count - sum([count for _, count in self.summary.removals])
+
+    def memory_bytes(self) -> int:
+        return self._memory_bytes
+
+
+def free_items(items: dict[bytes, Any], count: int) -> bool:
+    """Removes up to `count` items of a dictionary; returns whether more are left."""
+    pop = items.popitem
+    for _ in range(min(count, len(items))):
+        pop()
+    return bool(items)

@@ -1,0 +1,201 @@
+"""Jobs: long work that a command needs first, done in slices while other clients are served.
+
+The handler asks for the result of a job. Until there is one, it gets `NotInMemory`, and dispatch
+runs the slices and then the command again. So the command takes effect in one tick and passes all
+checks at that moment, for example that this node still leads the partition.
+
+A job depends on some keys. Their values stay cached while a command waits for the job. If one of
+them changes, the job is stale and starts again. To make that rare, a job can lock its keys:
+commands that change their elements wait. Each such command waits only once, and a job that has
+started too often runs without a pause, so neither side starves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Hashable, Sequence
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+from meridian_resp.keyspace.effects import SetExpiry
+from meridian_resp.keyspace.values import NotInMemory
+
+if TYPE_CHECKING:
+    from meridian_resp.keyspace.database import Database
+    from meridian_resp.keyspace.effects import Change
+    from meridian_resp.keyspace.keyspace import Keyspace
+
+T = TypeVar("T")
+#: Yields after each slice of about half a millisecond, and returns the result.
+Steps = Generator[None, None, T]
+Place = tuple["Database", bytes]
+
+_RESTARTS_MAX: Final = 3
+#: A writer stops waiting for jobs that have not advanced in so many of its own slices. Their
+#: clients are paused then, or the writer is a script, during which nothing else runs.
+_IDLE_SLICES_MAX: Final = 16
+#: A job pauses while its partition has more entries that are not committed.
+_WAITING_ENTRIES_MAX: Final = 8
+
+
+def finish(steps: Steps[T]) -> T:
+    """Runs all slices without a pause."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            return cast(T, stop.value)
+
+
+class Job:
+    """Work in slices. Every command that waits for it may run the next slice.
+
+    Attributes:
+        places: the keys that it reads.
+        target: the database that it writes to, if any.
+        waiters: each returns whether a command still needs the job.
+        turns: how often it has had the chance to run a slice.
+    """
+
+    def __init__(
+        self, steps: Steps[object], places: Sequence[Place], target: Database | None, locks: bool
+    ) -> None:
+        self._steps = steps
+        self.places = places
+        self.target = target
+        self.locks = locks
+        self.waiters: list[Callable[[], bool]] = []
+        self.restarts = self.turns = 0
+        self.is_done = self.is_stale = False
+        self.result: object = None
+        self.failure: Exception | None = None
+
+    def step(self) -> None:
+        try:
+            next(self._steps)
+        except StopIteration as stop:
+            self.is_done, self.result = True, stop.value
+        except Exception as failure:
+            self.is_done, self.failure = True, failure
+
+    def run(self) -> Steps[None]:
+        """Runs the remaining slices. Errors are raised when the command runs again."""
+        while not self.is_done:
+            self.step()
+            yield
+
+    def take_turn(self) -> bool:
+        """Returns whether a slice should run in this tick: replicas must keep up with it."""
+        self.turns += 1
+        log = None if self.target is None or self.is_done else self.target.log
+        return log is None or len(log.waiting) <= _WAITING_ENTRIES_MAX
+
+    def cancel(self) -> None:
+        self._steps.close()
+        self.is_done = self.is_stale = True
+        self.result = None
+
+
+class Jobs:
+    """The jobs of a node. Implements `Observer`.
+
+    Attributes:
+        by_place: the jobs that read each key.
+    """
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self.by_name: dict[Hashable, Job] = {}
+        self.by_place: dict[Place, list[Job]] = {}
+
+    def result(
+        self,
+        name: Hashable,
+        places: Sequence[Place],
+        steps: Steps[T],
+        *,
+        target: Database | None = None,
+        locks: bool = False,
+    ) -> T:
+        """Returns the result of the job with this name, or raises its error.
+
+        If there is no such job, `steps` become one, and their first slice runs now. A job that
+        locks its keys belongs to one command, and ends with this call.
+
+        Raises:
+            NotInMemory: the job has more slices.
+        """
+        job = old = self.by_name.get(name)
+        if job is None or job.is_stale:
+            job = Job(steps, list(dict.fromkeys(places)), target, locks)
+            if old is not None:
+                job.waiters, job.restarts = old.waiters, old.restarts + 1
+                self._remove(name)
+            self._add(name, job)
+            job.step()
+            if locks and job.restarts > _RESTARTS_MAX:
+                finish(job.run())
+        if not job.is_done:
+            raise NotInMemory(job.run(), job)
+        result, failure = job.result, job.failure
+        if locks or not job.waiters:
+            self._remove(name)
+        if failure is not None:
+            raise failure
+        return cast(T, result)
+
+    def wait_for_locks(self, database: Database, key: bytes) -> None:
+        """Raises NotInMemory if a command should wait before it changes the elements of a key."""
+        place = database, key
+        locking = [job for job in self.by_place.get(place, ()) if job.locks and not job.is_stale]
+        if locking:
+            self.result(place, (), _until_ended(locking))
+
+    def _add(self, name: Hashable, job: Job) -> None:
+        self.by_name[name] = job
+        for place in job.places:
+            self.by_place.setdefault(place, []).append(job)
+        self._keyspace.observe(self)
+
+    def _remove(self, name: Hashable) -> None:
+        job = self.by_name.pop(name)
+        job.cancel()
+        for place in job.places:
+            self.by_place[place].remove(job)
+            if not self.by_place[place]:
+                del self.by_place[place]
+        if not self.by_name:
+            self._keyspace.unobserve(self)
+
+    def remove_unneeded(self) -> None:
+        """Ends the jobs that no command waits for. Must be called between ticks."""
+        for name, job in list(self.by_name.items()):
+            job.waiters = [is_waiting for is_waiting in job.waiters if is_waiting()]
+            if not job.waiters:
+                self._remove(name)
+
+    def cancel(self, database: Database) -> None:
+        """Makes the jobs stale that use a database."""
+        for job in self.by_name.values():
+            if job.target is database or any(place[0] is database for place in job.places):
+                job.cancel()
+
+    def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
+        del is_new
+        if not isinstance(change, SetExpiry):
+            for job in self.by_place.get((database, key), ()):
+                job.cancel()
+
+    def emptying(self, database: Database, replacement: Database | None) -> None:
+        del replacement
+        self.cancel(database)
+
+
+def _until_ended(jobs: list[Job]) -> Steps[None]:
+    """Waits for jobs as long as they advance, and cancels them otherwise."""
+    idle = 0
+    while not all(job.is_stale for job in jobs):
+        before = sum([job.turns for job in jobs])
+        yield
+        idle = idle + 1 if before == sum([job.turns for job in jobs]) else 0
+        if idle > _IDLE_SLICES_MAX:
+            for job in jobs:
+                job.cancel()

@@ -1,0 +1,170 @@
+"""Converts between cached values and records; see docs/formats/keys-and-records.md.
+
+A small collection is packed into the record of its key. A larger one has a record for each
+element, and the record of its key names their generation. The generation is a version, so it is
+never used twice. Deleting or overwriting the key writes one record, and compaction drops the
+elements of every generation that is not named.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Iterable, Mapping
+from typing import Final
+from zlib import crc32
+
+import msgspec
+
+from meridian_resp.keyspace.collection import (
+    ChangedElement,
+    Collection,
+    Element,
+    Summary,
+    Unloaded,
+)
+from meridian_resp.keyspace.values import ABSENT, Entry, Kind, Live
+from storage.codec import decode_blob, encode_blob, encode_varint
+from storage.errors import CorruptionError
+from storage.keys import element_prefix
+from storage.records import HAS_EXPIRY, HAS_GENERATION, TOMBSTONE, RecordType, decode_record
+
+#: First byte of the payload of a collection.
+PACKED: Final = b"\0"
+PER_ELEMENT: Final = b"\1"
+#: Maximum content of a packed collection with several elements. Each counts one byte more.
+PACKED_BYTES_MAX = 1024
+
+#: Kinds of elements.
+_NAME: Final = 1
+LIST_ELEMENT: Final = 2
+_LONG_NAME: Final = 7
+#: Longer fields and members are not part of storage keys, which table indexes keep in memory.
+_NAME_BYTES_MAX: Final = 256
+
+_ELEMENT: Final = int(RecordType.ELEMENT)
+_header = struct.Struct(">BQ").pack
+_expiring_header = struct.Struct(">BQQ").pack
+_kind_and_crc = struct.Struct(">BI").pack
+_encode = msgspec.msgpack.Encoder().encode
+_decode_summary = msgspec.msgpack.Decoder(Summary).decode
+
+Records = list[tuple[bytes, bytes]]
+
+
+def write_entry(batch: Records, storage_key: bytes, entry: Entry, version: int) -> None:
+    """Appends the records of a changed key that exists."""
+    value, flags = entry.value, entry.kind
+    if isinstance(value, bytes):
+        payload = value
+    elif entry.generation or isinstance(value, Unloaded) or not _is_small(value):
+        summary = _write_elements(batch, storage_key, entry, value, version)
+        payload = encode_varint(entry.generation) + PER_ELEMENT + _encode(summary)
+        flags |= HAS_GENERATION
+    else:
+        value.changes = None
+        payload = PACKED + value.pack()
+    if entry.expire_at_ms:
+        header = _expiring_header(flags | HAS_EXPIRY, version, entry.expire_at_ms)
+    else:
+        header = _header(flags, version)
+    batch.append((storage_key, header + payload))
+
+
+def _is_small(value: Collection) -> bool:
+    count = len(value)
+    return count == 1 or value.content_bytes + count <= PACKED_BYTES_MAX
+
+
+def _write_elements(
+    batch: Records, storage_key: bytes, entry: Entry, value: Collection | Unloaded, version: int
+) -> Summary:
+    elements: Iterable[ChangedElement]
+    if isinstance(value, Unloaded):
+        summary = value.summary
+        elements = () if value.value is None else value.value.take_changes()
+    elif entry.generation:
+        summary, elements = Summary.of(value), value.take_changes()
+    else:
+        entry.generation = version
+        value.track()
+        summary, elements = Summary.of(value), value.records()
+    batch += element_records(element_prefix(storage_key, entry.generation), elements, version)
+    return summary
+
+
+def element_records(prefix: bytes, elements: Iterable[ChangedElement], version: int) -> Records:
+    """Returns (storage key, record) for elements of the generation with this prefix."""
+    header, tombstone = _header(_ELEMENT, version), _header(_ELEMENT | TOMBSTONE, version)
+    return [
+        (prefix + key, tombstone if payload is None else header + payload)
+        for key, payload in elements
+    ]
+
+
+def live_of(record: bytes, collections: Mapping[int, type[Collection]]) -> Live:
+    """Decodes the value in a metadata record.
+
+    Raises:
+        CorruptionError: there is no valid value.
+    """
+    if record[0] == 0:
+        return record[9:]
+    decoded = decode_record(record)
+    if decoded.tombstone:
+        return ABSENT
+    expire_at_ms, payload = decoded.expiry_ms or 0, decoded.payload
+    if decoded.type == Kind.STRING:
+        return Entry(Kind.STRING, payload, expire_at_ms) if expire_at_ms else payload
+    collection = collections.get(decoded.type)
+    if collection is None or payload[:1] != (PER_ELEMENT if decoded.generation else PACKED):
+        raise CorruptionError("", None, f"the value of type {decoded.type} is malformed")
+    if not decoded.generation:
+        return Entry(decoded.type, collection.unpack(payload[1:]), expire_at_ms)
+    unloaded = Unloaded(collection, _summary_of(payload[1:], decoded.type))
+    return Entry(decoded.type, unloaded, expire_at_ms, decoded.generation)
+
+
+def _summary_of(encoded: bytes, kind: int) -> Summary:
+    try:
+        summary = _decode_summary(encoded)
+    except msgspec.MsgspecError as failure:
+        raise CorruptionError("", None, f"a collection can't be decoded: {failure}") from None
+    end = left = summary.count
+    for index, count in summary.removals:
+        if not 0 <= index < index + count <= end or kind not in (Kind.LIST, Kind.SORTED_SET):
+            raise CorruptionError("", None, "a collection has an invalid removed range")
+        end, left = index, left - count
+    if left <= 0 or summary.content_bytes < 0:
+        raise CorruptionError("", None, "a collection has an invalid size")
+    return summary
+
+
+# --- fields and members ---
+
+
+def named_element(name: bytes, payload: bytes) -> Element:
+    """Encodes a field or member."""
+    if len(name) <= _NAME_BYTES_MAX:
+        return _kind_and_crc(_NAME, crc32(name)) + name, payload
+    key = _kind_and_crc(_LONG_NAME, crc32(name)) + hashlib.sha256(name).digest()
+    return key, encode_blob(name) + payload
+
+
+def removed_element(name: bytes) -> ChangedElement:
+    """Encodes a field or member that was removed."""
+    return named_element(name, b"")[0], None
+
+
+def payloads_by_name(elements: Iterable[Element]) -> dict[bytes, bytes]:
+    """Decodes results of `named_element`. Raises CorruptionError."""
+    found = {}
+    for key, payload in elements:
+        if key[0] == _NAME:
+            found[key[5:]] = payload
+        elif key[0] == _LONG_NAME:
+            name, end = decode_blob(payload, 0)
+            found[name] = payload[end:]
+        else:
+            raise CorruptionError("", None, f"an element has the unknown kind {key[0]}")
+    return found

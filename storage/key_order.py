@@ -1,0 +1,96 @@
+"""The order of the keys in a shard of a memtable, built on demand.
+
+The elements of each collection are sorted separately. So a scan of keys does not sort a million
+elements that were just written, and neither does loading another collection.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from itertools import islice
+
+from sortedcontainers import SortedList
+
+from storage.keys import PREFIX_BYTES, TERMINATOR, owner_of
+
+_STEP_KEYS = 250
+_SCAN_KEYS = 128
+
+
+class _SortedKeys:
+    """Keys that are appended to `unsorted`, and sorted when they are read."""
+
+    __slots__ = ("_sorted", "unsorted")
+
+    def __init__(self) -> None:
+        self.unsorted: list[bytes] = []
+        self._sorted: SortedList[bytes] = SortedList()
+
+    def sort_step(self) -> bool:
+        if len(self.unsorted) <= (_STEP_KEYS if self._sorted else 4 * _STEP_KEYS):
+            return False
+        self._sorted.update(self.unsorted[-_STEP_KEYS:])
+        del self.unsorted[-_STEP_KEYS:]
+        return True
+
+    def between(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        if self.unsorted:
+            self._sorted.update(self.unsorted)
+            self.unsorted.clear()
+        # In parts, because other scans may add keys in the meantime.
+        while part := list(islice(self._sorted.irange(start, end, (True, False)), _SCAN_KEYS)):
+            yield from part
+            start = part[-1] + b"\0"
+
+
+class KeyOrder:
+    """Sorts the keys of a dictionary from which no key is ever removed."""
+
+    __slots__ = ("_elements", "_keys", "_known", "_shard")
+
+    def __init__(self, shard: dict[bytes, bytes]) -> None:
+        self._shard = shard
+        #: Dictionaries keep insertion order, so new keys follow the first `_known`.
+        self._known = 0
+        self._keys = _SortedKeys()
+        #: By metadata key.
+        self._elements: dict[bytes, _SortedKeys] = {}
+
+    def take_new(self) -> None:
+        """Divides the new keys among their collections, in 0.1 us each."""
+        new = list(islice(reversed(self._shard), len(self._shard) - self._known))
+        self._known += len(new)
+        owner, elements, keys = b"", self._keys.unsorted, self._keys.unsorted
+        for key in new:
+            if owner and key.startswith(owner) and key != owner:
+                elements.append(key)
+            elif 0 < key.find(TERMINATOR, PREFIX_BYTES) < len(key) - 2:
+                owner = owner_of(key)
+                if owner not in self._elements:
+                    self._elements[owner] = _SortedKeys()
+                elements = self._elements[owner].unsorted
+                elements.append(key)
+            else:
+                keys.append(key)
+
+    def sort_step(self, owner: bytes) -> bool:
+        """Sorts some elements of a collection, or some other keys if `owner` is empty.
+
+        Returns False if few are unsorted.
+        """
+        self.take_new()
+        keys = self._elements.get(owner) if owner else self._keys
+        return keys is not None and keys.sort_step()
+
+    def between(self, start: bytes, end: bytes, *, with_elements: bool) -> Iterator[bytes]:
+        """Returns the keys of `[start, end)` in order."""
+        self.take_new()
+        if not (with_elements and self._elements):
+            return self._keys.between(start, end)
+        owner = owner_of(start)
+        if owner and end.startswith(owner):
+            elements = self._elements.get(owner)
+            return iter(()) if elements is None else elements.between(start, end)
+        parts = [keys for one, keys in self._elements.items() if (owner or start) <= one < end]
+        return heapq.merge(*[keys.between(start, end) for keys in (self._keys, *parts)])

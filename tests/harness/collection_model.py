@@ -1,0 +1,217 @@
+"""A plain model of the data types, and random requests for it.
+
+With `use_small_limits`, a few dozen elements take the paths of millions.
+"""
+
+from __future__ import annotations
+
+import copy
+from random import Random
+from typing import Any
+
+import hiredis
+import pytest
+
+from meridian_resp.keyspace import large_collections, value_records
+from tests.harness.simulated_server import request
+
+#: The first letter of a key names its type. All are in one slot.
+KEYS = [f"{kind}{number}{{t}}" for kind in "hlsz" for number in (1, 2)]
+_SCRIPT = """
+local replies = {}
+for i, command in ipairs(cjson.decode(ARGV[1])) do replies[i] = redis.pcall(unpack(command)) end
+return replies
+"""
+_READING = {"h": "HGETALL {}", "l": "LRANGE {} 0 -1", "s": "SMEMBERS {}"} | {
+    "z": "ZRANGE {} 0 -1 WITHSCORES"
+}
+ERROR = "error"
+
+Command = list[str]
+State = dict[str, Any]
+
+
+def use_small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(value_records, "PACKED_BYTES_MAX", 16)
+    monkeypatch.setattr(large_collections, "SLICE_ELEMENTS", 2)
+    monkeypatch.setattr(large_collections, "_FREED_ELEMENTS", 4)
+
+
+def parsed(data: bytes) -> list[Any]:
+    """Returns the replies in some bytes, with text instead of bytes."""
+    reader = hiredis.Reader(encoding="utf-8")
+    reader.feed(data)
+    replies = []
+    while (reply := reader.gets()) is not False:
+        replies.append(reply)
+    return replies
+
+
+def reading(key: str) -> Command:
+    return _READING[key[0]].format(key).split()
+
+
+class Request:
+    """Commands that take effect together: a single one, a transaction or a script."""
+
+    def __init__(self, form: str, commands: list[Command]) -> None:
+        self.form = form
+        self.commands = commands
+
+    def __repr__(self) -> str:
+        return f"{self.form} {[' '.join(command)[:60] for command in self.commands]}"
+
+    def encoded(self) -> bytes:
+        plain = b"".join([request(*command) for command in self.commands])
+        if self.form == "multi":
+            return request("MULTI") + plain + request("EXEC")
+        if self.form == "script":  # only its first key is declared
+            listed = str(self.commands).replace("'", '"')
+            return request("EVAL", _SCRIPT, 1, self.commands[0][1], listed)
+        return plain
+
+    def replies_in(self, data: bytes) -> list[Any] | None:
+        """Returns a reply for each command, in the model's form; None if they are incomplete."""
+        replies = parsed(data)
+        if len(replies) < (len(self.commands) + 2 if self.form == "multi" else 1):
+            return None
+        replies = replies if self.form == "single" else replies[-1]
+        assert isinstance(replies, list), (self, replies)
+        return list(map(_normalized, self.commands, replies))
+
+    def run(self, state: State) -> tuple[State, list[Any]]:
+        """Returns the state afterwards, and the replies."""
+        state = {key: copy.copy(value) for key, value in state.items()}
+        return state, [_run(state, *command) for command in self.commands]
+
+
+READ_ALL = Request("multi", [*map(reading, KEYS)])
+
+
+def _normalized(command: Command, reply: Any) -> Any:
+    if isinstance(reply, Exception):
+        return ERROR if str(reply).startswith(("WRONGTYPE", "ERR no such")) else str(reply)
+    if command[0] == "HGETALL":
+        return dict(zip(reply[::2], reply[1::2], strict=True))
+    return sorted(reply) if command[0] == "SMEMBERS" else reply
+
+
+def random_request(rng: Random, kind: str) -> Request:
+    form = rng.choice(["single"] * 5 + ["multi", "script"])
+    count = 1 if form == "single" else rng.randint(1, 4)
+    return Request(form, [_random_command(rng, kind) for _ in range(count)])
+
+
+def _random_command(rng: Random, kind: str) -> Command:
+    key, other = rng.sample([key for key in KEYS if key[0] == kind], 2)
+    pool = [*[f"e{number}" for number in range(40)], "long" * 70]
+    names = rng.sample(pool, rng.choice([1, 2, 20, 41]))
+    pairs = [(name, str(rng.randrange(9))) for name in names]
+    low, high = str(rng.choice([0, 1, 12])), str(rng.choice([-1, -2, -12, 14]))
+    own = {
+        "h": [["HSET", key, *[one for pair in pairs for one in pair]], ["HDEL", key, *names]],
+        "l": [
+            [rng.choice(["LPUSH", "RPUSH"]), key, *names],
+            [rng.choice(["LPOP", "RPOP"]), key, str(len(names))],
+            ["LTRIM", key, low, high],
+            ["LREM", key, "0", names[0]],
+            ["LINSERT", key, "BEFORE", names[0], names[-1]],
+            ["LSET", key, "-1", names[0]],
+            ["LLEN", key],
+        ],
+        "s": [["SADD", key, *names], ["SREM", key, *names], ["SUNIONSTORE", key, key, other]],
+        "z": [
+            ["ZADD", key, *[one for pair in pairs for one in reversed(pair)]],
+            ["ZREM", key, *names],
+            ["ZREMRANGEBYRANK", key, low, high],
+            ["ZRANGESTORE", key, other, low, high],
+            ["ZCARD", key],
+        ],
+    }[kind]
+    general = [["DEL", key], ["RENAME", key, other], ["COPY", key, other, "REPLACE"], reading(key)]
+    general.append(["EXPIRE", key, "100000"] if rng.random() < 0.8 else ["SET", key, "text"])
+    return rng.choice(rng.choice([own[:1], own, general]))
+
+
+def _run(state: State, name: str, key: str, *words: str) -> Any:
+    if name == "SET":
+        state[key] = words[0]
+        return "OK"
+    if name in ("DEL", "EXPIRE"):
+        return int((state.pop if name == "DEL" else state.get)(key, None) is not None)
+    if name in ("RENAME", "COPY"):
+        if key not in state:
+            return 0 if name == "COPY" else ERROR
+        state[words[0]] = copy.copy(state[key]) if name == "COPY" else state.pop(key)
+        return 1 if name == "COPY" else "OK"
+    sources = {"SUNIONSTORE": words, "ZRANGESTORE": words[:1]}.get(name, [key])
+    values = [state.get(source, [] if key[0] == "l" else {}) for source in sources]
+    if any(isinstance(value, str) for value in values):
+        return ERROR
+    value = copy.copy(values[0])
+    if name == "SUNIONSTORE":
+        value |= values[1]
+    reply = (_run_on_list if key[0] == "l" else _run_on_mapping)(value, name, words)
+    state[key] = value
+    if not value:
+        del state[key]
+    return reply
+
+
+def _between(items: list[Any], low: str, high: str) -> list[Any]:
+    return items[int(low) : int(high) + 1 or None]
+
+
+def _run_on_list(value: list[str], name: str, words: tuple[str, ...]) -> Any:
+    before = len(value)
+    match name:
+        case "LRANGE":
+            return list(value)
+        case "LPUSH":
+            value[:0] = reversed(words)
+        case "RPUSH":
+            value += words
+        case "LPOP" | "RPOP":
+            end = 0 if name == "LPOP" else -1
+            return [value.pop(end) for _ in range(min(int(words[0]), before))] or None
+        case "LTRIM":
+            value[:] = _between(value, *words)
+            return "OK"
+        case "LSET":
+            value[-1:] = words[1:] if value else ()
+            return "OK" if value else ERROR
+        case "LREM":
+            value[:] = [element for element in value if element != words[1]]
+            return before - len(value)
+        case "LINSERT" if value:
+            if words[1] not in value:
+                return -1
+            value.insert(value.index(words[1]), words[2])
+    return len(value)
+
+
+def _run_on_mapping(value: dict[str, str], name: str, words: tuple[str, ...]) -> Any:
+    before, ranked = len(value), sorted(value, key=lambda member: (value[member], member))
+    removed: Any = ()
+    match name:
+        case "HGETALL":
+            return dict(value)
+        case "SMEMBERS":
+            return ranked
+        case "ZRANGE":
+            return [item for member in ranked for item in (member, value[member])]
+        case "HSET":
+            value.update(zip(words[::2], words[1::2], strict=True))
+        case "ZADD":
+            value.update(zip(words[1::2], words[::2], strict=True))
+        case "SADD":
+            value.update(dict.fromkeys(words, ""))
+        case "HDEL" | "SREM" | "ZREM":
+            removed = words
+        case "ZREMRANGEBYRANK":
+            removed = _between(ranked, *words)
+        case "ZRANGESTORE":
+            removed = set(ranked) - set(_between(ranked, *words[1:]))
+    for member in removed:
+        value.pop(member, None)
+    return len(value) if name.endswith(("STORE", "CARD")) else abs(len(value) - before)
