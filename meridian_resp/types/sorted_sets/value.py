@@ -165,7 +165,7 @@ class SortedSet(Collection):
         order = self.order
         if isinstance(order, list):
             return order[start:stop][::-1] if backwards else order[start:stop]
-        return order.islice(start, stop, reverse=backwards)
+        return iter(order.islice(start, stop, reverse=backwards))
 
     def position(self, key: bytes) -> int:
         """How many order keys sort before these bytes."""

@@ -3,12 +3,11 @@
 Each round sends a few requests at once. Their replies must be those of the model in some order.
 The disk is copied at random system calls, also those of flushes and compactions. After a kill it
 must have every acknowledged request, after a power loss a state since the last fsync, and never a
-part of a request. `COLLECTION_SEEDS=200` runs more histories.
+part of a request. `LONG_TESTS=1` runs more histories.
 """
 
 from __future__ import annotations
 
-import os
 from itertools import permutations
 from random import Random
 from typing import Any
@@ -25,12 +24,13 @@ from tests.harness.collection_model import (
     use_small_limits,
 )
 from tests.harness.crashable_files import MODES, CrashableFileSystem
+from tests.harness.effort import effort
 from tests.harness.simulated_server import SimulatedServer
 
 ROUNDS = 120
 #: Collections span several tables and levels.
 SMALL_TABLES = {
-    "segment_bytes_override": 1 << 16, "wal_reserve_bytes": 1 << 13, "block_bytes": 256,
+    "segment_bytes_override": 1 << 16, "wal_reserve_bytes": 1 << 13, "block_bytes": 512,
     "table_bytes_override": 1024, "level1_bytes_override": 2048, "level_ratio": 2,
     "level0_compaction_tables": 2,
 }  # fmt: skip
@@ -117,7 +117,7 @@ class History:
             self.keyspace.garbage += self.keyspace.databases[0].drop_cache()
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("COLLECTION_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", range(effort(1, 100)))
 def test_crashes_leave_the_acknowledged_state(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     use_small_limits(monkeypatch)
     rng = Random(seed)

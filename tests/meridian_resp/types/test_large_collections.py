@@ -1,0 +1,233 @@
+"""Collections with one record per element: what they write, and who waits for them."""
+
+from __future__ import annotations
+
+from meridian_resp.config.choices import Permission
+import errno
+from random import Random
+from typing import Any
+
+import pytest
+import trio
+
+from storage import WriteBatch
+from storage.keys import SYSTEM_PREFIX, owner_of
+from storage.records import encode_tombstone, is_tombstone
+from tests.harness.collection_model import parsed, use_small_limits
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.failing_files import fail_at
+from tests.harness.memory_io import MemoryClient
+from tests.harness.simulated_server import SimulatedServer, line
+
+NAMES = [f"e{number:03}" for number in range(100)]
+FILLING = (
+    "HSET h " + " ".join(f"{name} v" for name in NAMES),
+    "RPUSH l " + " ".join(NAMES),
+    "SADD s " + " ".join(NAMES),
+    "ZADD z " + " ".join(f"{score} {name}" for score, name in enumerate(NAMES)),
+)
+
+
+class Server(SimulatedServer):
+    def __init__(self, files: CrashableFileSystem | None = None) -> None:
+        super().__init__(files=files, storage={"level0_compaction_tables": 2}, enable_debug_command=Permission.YES)
+        self.open()
+        self.keyspace = self.node.keyspace
+        self.client, self.slow = self.connect(), self.connect()
+
+    def reply(self, *commands: str) -> Any:
+        return parsed(self.ask(self.client, *commands))[-1]
+
+    def begin(self, client: MemoryClient, *commands: str) -> list[Any]:
+        """Returns the replies that arrive within three ticks."""
+        client.send(b"".join(map(line, commands)))
+        for _ in range(3):
+            self.tick()
+        return parsed(client.take())
+
+    def finish(self, client: MemoryClient) -> list[Any]:
+        self.step()
+        return parsed(client.take())
+
+    def restarted(self) -> Server:
+        return Server(self.files.process_clone())
+
+    def elements(self) -> list[bytes]:
+        records = self.engine.store.scan(b"", SYSTEM_PREFIX)
+        return [key for key, record in records if owner_of(key) and not is_tombstone(record)]
+
+    def reclaim(self) -> int:
+        """Merges all tables twice; returns the number of elements that are left."""
+        for _ in range(4):
+            while self.keyspace.large.clean_up():
+                self.reactor.end_tick()
+            self.reply("MSET " + " ".join(f"{name} v" for name in NAMES))
+            trio.run(self.compact)
+        return len(self.elements())
+
+
+@pytest.fixture
+def server(monkeypatch: pytest.MonkeyPatch) -> Server:
+    use_small_limits(monkeypatch)
+    made = Server()
+    made.reply(*FILLING)
+    return made
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["HSET h e050 w", "SREM s e050", "ZINCRBY z 1 e050", "LPOP l", "LREM l 1 e050", "LINSERT l AFTER e050 x", "EXPIRE h 100", "DEL z", "LTRIM l 40 60"],
+)
+def test_a_change_writes_at_most_two_records(server: Server, command: str) -> None:
+    before = server.keyspace.changes
+    server.reply(command)
+    assert 1 <= server.keyspace.changes - before <= 2
+
+
+def test_insertions_at_one_place_move_few_elements(server: Server) -> None:
+    expected, before, rng, pivot = list(NAMES), server.keyspace.changes, Random(1), "e050"
+    for number in range(600):
+        is_after = rng.random() < 0.5
+        server.reply(f"LINSERT l {'AFTER' if is_after else 'BEFORE'} {pivot} n{number}")
+        expected.insert(expected.index(pivot) + is_after, f"n{number}")
+        pivot = f"n{number}"
+    assert server.keyspace.changes - before < 600 * 30
+    assert server.restarted().reply("LRANGE l 0 -1") == expected
+
+
+def test_lengths_and_commands_for_keys_need_no_elements(server: Server) -> None:
+    commands = "HLEN h", "LLEN l", "SCARD s", "ZCARD z", "MEMORY USAGE z", "TYPE l", "DEL h"
+    cold = server.restarted()
+    assert cold.begin(cold.client, *commands) == server.begin(server.client, *commands)
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["HGET h e007"], ["MULTI", "INCR n", "LPOP l", "ZPOPMIN z", "EXEC"], ["BLPOP l 0"],
+        ["EVAL return{redis.call('incr','n'),redis.call('lpop',KEYS[1])} 1 l"],
+        ["ZINTERSTORE r 2 s z"], ["SORT s ALPHA STORE r"], ["MOVE z 1"], ["COPY l l DB 1"],
+    ],
+)  # fmt: skip
+def test_others_are_served_while_a_command_loads(server: Server, commands: list[str]) -> None:
+    cold = server.restarted()
+    cold.keyspace.cache_bytes_max = 0
+    early = cold.begin(cold.slow, *commands)
+    assert cold.begin(cold.client, "GET n") == [None]
+    assert len(early) < len(commands) and not cold.slow.take()
+    assert early + cold.finish(cold.slow) == parsed(server.ask(server.client, *commands))
+    assert cold.restarted().reply("DEBUG DIGEST") == server.reply("DEBUG DIGEST")
+    assert cold.keyspace.observers is None
+
+
+def test_a_watched_key_that_changes_during_the_load_fails_exec(server: Server) -> None:
+    cold = server.restarted()
+    cold.begin(cold.slow, "WATCH n", "MULTI", "LPOP l", "EXEC")
+    cold.reply("SET n 1")
+    assert cold.finish(cold.slow) == [None]
+
+
+def test_blocked_clients_keep_their_order_while_a_copy_is_loaded(server: Server) -> None:
+    workers = [server.connect() for _ in range(3)]
+    for worker in workers:
+        server.begin(worker, "BLPOP jobs 0")
+    server.reply("COPY l jobs")
+    assert [server.finish(worker) for worker in workers] == [[["jobs", one]] for one in NAMES[:3]]
+
+
+def test_a_writer_waits_for_a_rename_and_a_reader_does_not(server: Server) -> None:
+    assert server.begin(server.slow, "RENAME l new") == []
+    assert server.begin(server.client, "LINDEX l 0", "EXISTS new", "RPUSH l x") == ["e000", 0]
+    assert server.finish(server.client) == [1]
+    assert server.restarted().reply("LRANGE new 0 -1") == NAMES
+
+
+def test_a_rename_ends_although_scripts_change_its_key_in_every_tick(server: Server) -> None:
+    server.begin(server.slow, "RENAME l new")
+    for _ in range(10):
+        assert server.begin(server.client, "EVAL return(redis.call('rpush','l','x')) 0")
+    assert server.slow.take() == b"+OK\r\n"
+    assert server.reply("LLEN l") + server.reply("LLEN new") == 110
+
+
+@pytest.mark.parametrize("command", ["FLUSHDB", "SWAPDB 1 2"])
+def test_the_target_database_is_replaced_during_a_move(server: Server, command: str) -> None:
+    server.begin(server.slow, "MOVE l 1")
+    server.reply("SELECT 1", command)
+    assert server.restarted().reply("SELECT 1", "LRANGE l 0 -1") == NAMES
+
+
+def test_a_source_expires_during_a_computation(server: Server) -> None:
+    server.begin(server.slow, "SADD s more", "EXPIRE s 1", "ZUNIONSTORE r 2 s z")
+    server.pass_s(2)
+    assert server.finish(server.slow) == [100]
+
+
+@pytest.mark.parametrize("command", ["RENAME l new", "LINDEX new 0"])
+def test_a_failed_append_in_the_middle_loses_no_element(server: Server, command: str) -> None:
+    server.reply("COPY l new", "LTRIM l 50 -1", "LINDEX l 0", "LTRIM new 50 -1")
+    server.begin(server.slow, command)
+    server.files.on_call = fail_at(server.files.calls + 1, errno.ENOSPC)
+    server.tick()
+    assert server.engine.refusal is not None
+    trio.run(server.engine.background_step)
+    assert server.finish(server.slow)
+    for one in (server, server.restarted()):
+        assert one.reply("LRANGE new 0 -1") == NAMES[50:]
+
+
+def test_compaction_reclaims_the_elements_of_replaced_collections(server: Server) -> None:
+    assert server.reclaim() == 400
+    server.reply("COPY l kept", "LTRIM kept 0 9", "DEL h", "SET l text", "EXPIRE s 1")
+    server.pass_s(2)
+    server.reply("EXISTS s", "ZRANGESTORE z z 0 0")
+    assert server.reclaim() == 10
+
+
+def test_a_draft_survives_compaction_but_not_a_crash(server: Server) -> None:
+    server.reclaim()
+    server.begin(server.slow, "COPY l new")
+    crashed = server.restarted()
+    for _ in range(4):
+        server.tick()
+        trio.run(server.compact)
+    assert server.finish(server.slow) == [1]
+    assert server.reply("LRANGE new 0 -1") == NAMES
+    assert len(crashed.elements()) > 400
+    assert crashed.reclaim() == 400
+
+
+def test_a_missing_element_is_an_error_until_the_key_is_deleted(server: Server) -> None:
+    batch = WriteBatch()
+    for key in server.elements()[50::100]:
+        batch.put(key, encode_tombstone(server.keyspace.version))
+    server.engine.store.commit(batch)
+    cold = server.restarted()
+    assert "99 elements" in str(cold.reply("LPOP l"))
+    failure, count = cold.reply("MULTI", "HGETALL h", "INCR n", "EXEC")
+    assert "99 elements" in str(failure) and count == 1
+    assert cold.reply("DEL l", "RPUSH l x") == 1
+
+
+def test_a_collection_larger_than_the_cache_is_loaded_once(server: Server) -> None:
+    cold = server.restarted()
+    cold.keyspace.cache_bytes_max = 4000
+    cold.reply("HGET h e000")
+    for name in NAMES:
+        assert cold.begin(cold.client, f"SET {name} v", f"HGET h {name}") == ["OK", "v"]
+    for name in NAMES:
+        cold.reply(f"GET {name}")
+    assert cold.keyspace.cache_bytes <= 4000
+
+
+def test_long_replies_show_one_moment() -> None:
+    server, names = Server(), [f"{number:05}" for number in range(12_000)]
+    server.reply("HSET h " + " ".join(f"{name} v" for name in names))
+    server.slow.send(line("HGETALL h"))
+    server.begin(server.client, f"HDEL h {names[0]} {names[-1]}")
+    server.client.send(line(f"HDEL h {names[1]} {names[-2]}"))
+    received = b""
+    while not parsed(received):
+        assert server.step()
+        received += server.slow.take()
+    assert parsed(received)[0][::2] in (names, names[1:-1])
