@@ -15,6 +15,7 @@ from tools.bench import (
     cluster,
     compare,
     etcd,
+    growth,
     idle,
     mixed,
     page,
@@ -41,6 +42,7 @@ examples:
   meridian-bench compare --meridian 127.0.0.1:7401 --tests get
   meridian-bench idle --connections 10000     memory and CPU of idle connections
   meridian-bench mixed                        latency of normal clients next to noisy ones
+  meridian-bench growth                       commands on 100 to 1,000,000 elements
   meridian-bench page --output docs/performance.md    all measurements as a Markdown page
 """
 QUICK_REQUESTS = 50_000
@@ -90,7 +92,8 @@ def parser() -> argparse.ArgumentParser:
     add_mixed(
         measurements.add_parser("mixed", help="latency of normal clients next to noisy ones")
     )
-    add_page(measurements.add_parser("page", help="compare, idle and mixed, as Markdown"))
+    add_growth(measurements.add_parser("growth", help="commands on small and large collections"))
+    add_page(measurements.add_parser("page", help="compare, idle, mixed, growth as Markdown"))
     return top
 
 
@@ -161,7 +164,7 @@ def add_load(command: argparse.ArgumentParser) -> None:
         help=f"requests per run (default {REQUESTS:,}; quick {QUICK_REQUESTS:,})",
     )
     add("--rounds", type=positive, help="rounds per test, servers in turn (default 3; quick 1)")
-    add_requests(command)
+    add_requests(command, redis_benchmark.TESTS)
     add("--keys", type=positive, default=100_000, help="number of keys (default 100,000)")
     add(
         "--driver",
@@ -172,12 +175,17 @@ def add_load(command: argparse.ArgumentParser) -> None:
     add_servers(command)
 
 
-def add_requests(command: argparse.ArgumentParser) -> None:
+def add_requests(command: argparse.ArgumentParser, tests: Sequence[str] = workload.TESTS) -> None:
     add = command.add_argument
     add("--clients", type=positive, default=50, help="connections (default 50)")
     add("--value-bytes", type=positive, default=64, help="size of values (default 64)")
     add("--pipeline", type=positives, default=(1, 16), help="depths, for example 1,16 (default)")
-    add("--tests", type=tests, default=workload.TESTS, help="set,get (default) or one of them")
+    add(
+        "--tests",
+        type=lambda text: tests if text == "all" else known(text, tests),
+        default=workload.TESTS,
+        help=f"all, or some of: {', '.join(tests)} (default: set,get)",
+    )
 
 
 def add_idle(command: argparse.ArgumentParser) -> None:
@@ -205,6 +213,15 @@ def add_mixed(command: argparse.ArgumentParser) -> None:
     add_servers(command)
     add_formats(command)
     command.set_defaults(run=run_mixed)
+
+
+def add_growth(command: argparse.ArgumentParser) -> None:
+    add = command.add_argument
+    add("--sizes", type=positives, default=growth.SIZES, help="default 100,10000,1000000")
+    add("--seconds", type=duration, default=0.3, help="for each command and size (default 0.3)")
+    add_option(command)
+    add_formats(command, markdown=True)
+    command.set_defaults(run=run_growth)
 
 
 def add_servers(command: argparse.ArgumentParser) -> None:
@@ -350,6 +367,21 @@ def run_mixed(options: argparse.Namespace) -> str:
     return report.json_of(result) if options.json else mixed.as_text(result)
 
 
+def run_growth(options: argparse.Namespace) -> str:
+    server_core, load_core = cores_for_measuring()
+    settings = growth.Settings(
+        sizes=tuple(sorted(options.sizes)),
+        seconds=options.seconds,
+        server_core=server_core,
+        load_core=load_core,
+        extra=server_options(options.option),
+    )
+    result = growth.measure(settings)
+    if options.json:
+        return report.json_of(result)
+    return page.growth_sections(result) if options.markdown else growth.as_text(result)
+
+
 def server_options(pairs: Sequence[str]) -> tuple[str, ...]:
     """Converts `name=value` to `--name value`."""
     words: list[str] = []
@@ -381,10 +413,6 @@ def duration(text: str) -> float:
 
 def levels(text: str) -> tuple[str, ...]:
     return known(text, cluster.LEVELS)
-
-
-def tests(text: str) -> tuple[str, ...]:
-    return known(text, workload.TESTS)
 
 
 def phases(text: str) -> tuple[str, ...]:

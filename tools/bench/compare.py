@@ -29,7 +29,7 @@ from tools.bench.servers import (
     redis_server,
 )
 from tools.bench.workload import Packet, Workload
-from tools.connection import Address
+from tools.connection import Address, Connection
 
 OWN = "own"
 FILLING_CLIENTS = 4
@@ -123,6 +123,8 @@ def compare(settings: Settings) -> Comparison:
     """
     if settings.driver != OWN and not redis_benchmark.is_installed():
         raise BenchmarkError("redis-benchmark is not installed; use --driver own")
+    if settings.driver == OWN and not set(settings.tests) <= set(workload.TESTS):
+        raise BenchmarkError("tests other than set and get need redis-benchmark")
     with ExitStack() as stack:
         core = settings.server_core
         redis = stack.enter_context(redis_server(settings.redis, core))
@@ -138,6 +140,10 @@ def compare(settings: Settings) -> Comparison:
             progress.begin(f"filling {server.name}")
             keys = workload.filling(0, settings.keyspace, settings.value_bytes)
             drive_own(server.address, keys, FILLING_CLIENTS, progress.tick)
+            if any(test.startswith("lrange") for test in settings.tests):
+                elements = [b"x" * settings.value_bytes] * redis_benchmark.RANGE_LENGTH
+                with Connection(server.address) as connection:
+                    connection.call("RPUSH", redis_benchmark.RANGE_KEY, *elements)
             progress.finish()
         rows = tuple(measure_row(settings, servers, *cell, progress) for cell in cells)
     return Comparison(machine=this_machine(), settings=settings, servers=servers, rows=rows)

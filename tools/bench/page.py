@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tools.bench import compare, idle, mixed, report
+from tools.bench import compare, growth, idle, mixed, report
 
 CONNECTIONS = 10_000
 QUICK_CONNECTIONS = 500
@@ -46,7 +46,19 @@ def measure(settings: compare.Settings, *, quick: bool) -> str:
         extra=settings.meridian_options,
     )
     mixed_result = mixed.measure(mixed_settings(settings, quick=quick))
-    return page(comparison, idle_result, mixed_result, quick=quick)
+    growth_settings = growth.Settings(
+        sizes=growth.SIZES[:2] if quick else growth.SIZES,
+        seconds=0.02 if quick else 0.3,
+        server_core=settings.server_core,
+        load_core=settings.load_core,
+        extra=settings.meridian_options,
+    )
+    sections = growth_sections(growth.measure(growth_settings))
+    return page(comparison, idle_result, mixed_result, quick=quick) + "\n" + sections
+
+
+def growth_sections(result: growth.GrowthResult) -> str:
+    return "\n".join([section(*table) for table in growth.tables(result)])
 
 
 def mixed_settings(settings: compare.Settings, *, quick: bool) -> mixed.Settings:

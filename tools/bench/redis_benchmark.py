@@ -21,6 +21,15 @@ RUN_SECONDS_MAX = 600.0
 #: Interval of the progress bar. Each update takes CPU time from the load generator: with ten per
 #: second, p99 of both servers was higher.
 POLL_SECONDS = 0.5
+#: Its default list, in its order: pops take what earlier tests have added.
+TESTS = (
+    "ping_inline", "ping_mbulk", "set", "get", "incr", "lpush", "rpush", "lpop", "rpop", "sadd",
+    "hset", "spop", "zadd", "zpopmin", "lrange_100", "lrange_300", "lrange_500", "lrange_600",
+    "mset",
+)  # fmt: skip
+#: The list for LRANGE. The program's own tests would add as many LPUSH to the measured time.
+RANGE_KEY = "range-list"
+RANGE_LENGTH = 600
 
 
 def is_installed() -> bool:
@@ -40,7 +49,9 @@ def arguments(address: Address, workload: Workload) -> list[str]:
         "-p": address.port,
         "--precision": 3,
     }
-    return [PROGRAM, "--csv", *(str(word) for pair in options.items() for word in pair)]
+    words = [PROGRAM, "--csv", *(str(word) for pair in options.items() for word in pair)]
+    name, _, count = workload.test.partition("_")
+    return [*words, "LRANGE", RANGE_KEY, "0", str(int(count) - 1)] if name == "lrange" else words
 
 
 def drive(
