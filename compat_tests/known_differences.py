@@ -282,14 +282,20 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "large-collections",
-        "commands that change hashes, lists, sets or sorted sets of more than some thousand "
-        "elements",
-        "changes one element in place",
-        "writes the whole value to the log at the end of the tick, once for all its changes: "
-        "about 1 ms of CPU with 20,000 elements and 100 ms with a million, while other clients "
-        "wait",
-        "A value is one record. Divide large ones, hashes for example by a part of the field's "
-        "name.",
+        "the first command on the elements of a collection above 1 KB that is not cached",
+        "has all values in memory",
+        "loads the whole collection, some seconds for a million elements. Other clients are "
+        "served meanwhile, unless a script uses a key that it has not declared. Fields of hashes "
+        "and members of sets have another order afterwards",
+        "Each element is a record on disk. A collection must fit into memory.",
+    ),
+    KnownDifference(
+        "renamed-collections",
+        "RENAME, RENAMENX, MOVE of a collection",
+        "takes constant time",
+        "writes all elements again, like COPY. Commands that change the collection wait; in a "
+        "transaction or script, all clients wait",
+        "The name of the key is part of the storage key of each element.",
     ),
     KnownDifference(
         "cluster-forwarding",

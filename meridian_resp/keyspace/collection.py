@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import abc
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 
 import msgspec
 
@@ -12,6 +12,9 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.values import Kind
 
+T = TypeVar("T")
+#: Each type defines its changes. The keyspace only passes them on.
+OwnChange: TypeAlias = Any
 #: The end of an element's storage key, from its kind on, and the payload of its record.
 Element = tuple[bytes, bytes]
 #: The payload is None if the element was removed.
@@ -41,7 +44,7 @@ class Collection(abc.ABC):
         """Returns the number of elements. A key whose collection becomes empty is deleted."""
 
     @abc.abstractmethod
-    def apply(self, change: Any) -> None:  # each type has changes of its own
+    def apply(self, change: OwnChange) -> None:
         """Applies a change that was passed to `Effects.change`. Must not fail."""
 
     def remove_range(self, index: int, count: int) -> None:
@@ -162,7 +165,7 @@ class Unloaded:
         return self._memory_bytes
 
 
-def free_items(items: dict[bytes, Any], count: int) -> bool:
+def free_items(items: dict[bytes, T], count: int) -> bool:
     """Removes up to `count` items of a dictionary; returns whether more are left."""
     pop = items.popitem
     for _ in range(min(count, len(items))):

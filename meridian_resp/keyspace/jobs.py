@@ -12,6 +12,7 @@ started too often runs without a pause, so neither side starves.
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable, Generator, Hashable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -74,6 +75,7 @@ class Job:
         except StopIteration as stop:
             self.is_done, self.result = True, stop.value
         except Exception as failure:
+            traceback.clear_frames(failure.__traceback__)  # they may hold a million elements
             self.is_done, self.failure = True, failure
 
     def run(self) -> Steps[None]:
@@ -91,7 +93,7 @@ class Job:
     def cancel(self) -> None:
         self._steps.close()
         self.is_done = self.is_stale = True
-        self.result = None
+        self.result = self.failure = None
 
 
 class Jobs:
@@ -158,6 +160,7 @@ class Jobs:
     def _remove(self, name: Hashable) -> None:
         job = self.by_name.pop(name)
         job.cancel()
+        job.waiters = []  # they refer to the job
         for place in job.places:
             self.by_place[place].remove(job)
             if not self.by_place[place]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from meridian_resp.config.choices import Permission
 import errno
 from random import Random
 from typing import Any
@@ -10,11 +9,14 @@ from typing import Any
 import pytest
 import trio
 
+from meridian_resp.config.choices import Permission
 from storage import WriteBatch
 from storage.keys import SYSTEM_PREFIX, owner_of
 from storage.records import encode_tombstone, is_tombstone
 from tests.harness.collection_model import parsed, use_small_limits
+from tests.harness.command_runner import CommandRunner
 from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.documents import hex_example
 from tests.harness.failing_files import fail_at
 from tests.harness.memory_io import MemoryClient
 from tests.harness.simulated_server import SimulatedServer, line
@@ -30,7 +32,11 @@ FILLING = (
 
 class Server(SimulatedServer):
     def __init__(self, files: CrashableFileSystem | None = None) -> None:
-        super().__init__(files=files, storage={"level0_compaction_tables": 2}, enable_debug_command=Permission.YES)
+        super().__init__(
+            files=files,
+            storage={"level0_compaction_tables": 2},
+            enable_debug_command=Permission.YES,
+        )
         self.open()
         self.keyspace = self.node.keyspace
         self.client, self.slow = self.connect(), self.connect()
@@ -76,7 +82,17 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Server:
 
 @pytest.mark.parametrize(
     "command",
-    ["HSET h e050 w", "SREM s e050", "ZINCRBY z 1 e050", "LPOP l", "LREM l 1 e050", "LINSERT l AFTER e050 x", "EXPIRE h 100", "DEL z", "LTRIM l 40 60"],
+    [
+        "HSET h e050 w",
+        "SREM s e050",
+        "ZINCRBY z 1 e050",
+        "LPOP l",
+        "LREM l 1 e050",
+        "LINSERT l AFTER e050 x",
+        "EXPIRE h 100",
+        "DEL z",
+        "LTRIM l 40 60",
+    ],
 )
 def test_a_change_writes_at_most_two_records(server: Server, command: str) -> None:
     before = server.keyspace.changes
@@ -231,3 +247,12 @@ def test_long_replies_show_one_moment() -> None:
         assert server.step()
         received += server.slow.take()
     assert parsed(received)[0][::2] in (names, names[1:-1])
+
+
+def test_records_are_those_of_the_format_document() -> None:
+    runner = CommandRunner()
+    runner.run("HSET", "k", "f", "v", "g", "x" * 1024)
+    (element, record), _, (key, summary) = runner.store.batches[0][:3]
+    assert element[: len(key) + 8] == key + summary[1:9]
+    assert element[len(key) + 8 :] + record == hex_example("keys-and-records.md", "hash-element")
+    assert summary == hex_example("keys-and-records.md", "hash-summary")
