@@ -1,9 +1,4 @@
-"""Structure that a program can check is checked here, one function per rule.
-
-Good will does not keep a code base in order for long; a red test does. Every rule says why it is
-there. What may differ, and why, is in tests/tidy/exceptions.py; that the rules bite is shown in
-tests/tidy/test_rules.py.
-"""
+"""Checks the rules of docs/STYLE.md. tests/tidy/exceptions.py lists the exceptions."""
 
 from __future__ import annotations
 
@@ -26,7 +21,7 @@ from tests.tidy.sources import (
 Rule = Callable[[Source], list[str]]
 
 
-def hold(rule: Rule, sources: Iterable[Source], allowed: Mapping[str, str] | None = None) -> None:
+def check(rule: Rule, sources: Iterable[Source], allowed: Mapping[str, str] | None = None) -> None:
     """The rule finds nothing outside the allowed files, and every allowed file needs it."""
     allowed = allowed or {}
     found = {source.path: rule(source) for source in sources}
@@ -38,17 +33,22 @@ def hold(rule: Rule, sources: Iterable[Source], allowed: Mapping[str, str] | Non
 
 def test_functions_are_short() -> None:
     """At most 60 lines: a function fits on a screen, so its invariant can be seen at once."""
-    hold(rules.long_functions, all_sources())
+    check(rules.long_functions, all_sources())
 
 
 def test_lines_are_short() -> None:
     """At most 99 characters: two files stand side by side in a review."""
-    hold(rules.long_lines, all_sources())
+    check(rules.long_lines, all_sources())
+
+
+def test_modules_have_one_subject() -> None:
+    """Above 600 lines, look for a second subject. The check leaves some room beyond that."""
+    check(rules.long_modules, product_sources())
 
 
 def test_modules_are_named_by_a_noun() -> None:
-    """No utils, helpers, common: such a module has no subject and grows for ever."""
-    hold(rules.banned_module_name, product_sources())
+    """A module named utils or helpers has no subject and keeps growing."""
+    check(rules.banned_module_name, product_sources())
 
 
 def test_only_tools_print() -> None:
@@ -58,17 +58,17 @@ def test_only_tools_print() -> None:
         for source in product_sources()
         if source.top != "tools" and not source.path.endswith("/__main__.py")
     ]
-    hold(rules.prints, server)
+    check(rules.prints, server)
 
 
 def test_wall_clock_is_read_in_named_places() -> None:
-    """Hidden time cannot be simulated: the clock is handed in, except by the listed files."""
-    hold(rules.wall_clocks, product_sources(), exceptions.WALL_CLOCK)
+    """The clock is an argument everywhere else, so that tests can simulate it."""
+    check(rules.wall_clocks, product_sources(), exceptions.WALL_CLOCK)
 
 
 def test_cores_are_pure() -> None:
-    """A core without clock, chance, files or sockets replays bit for bit from a seed."""
-    hold(rules.impure_imports, core_sources())
+    """A core without clock, randomness and I/O replays exactly from a seed."""
+    check(rules.impure_imports, core_sources())
 
 
 def test_list_of_cores_is_current() -> None:
@@ -79,65 +79,59 @@ def test_list_of_cores_is_current() -> None:
     assert not_inside == [], not_inside
 
 
-def test_tests_use_no_global_chance() -> None:
-    """Tests are deterministic: chance comes from a seeded generator, printed on failure."""
-    hold(rules.global_chance, sources_of_tests())
+def test_tests_use_only_seeded_generators() -> None:
+    check(rules.global_chance, sources_of_tests())
 
 
 def test_tests_do_not_sleep() -> None:
     """A sleep is either too short (the test is flaky) or too long (the run is slow)."""
-    hold(rules.sleeps, sources_of_tests(), exceptions.SLEEPS)
+    check(rules.sleeps, sources_of_tests(), exceptions.SLEEPS)
 
 
-def test_nothing_is_left_open() -> None:
-    """Open work goes to an issue, where it is seen; a function that refuses is not a feature."""
-    hold(rules.open_work, all_sources())
+def test_no_unfinished_work_is_marked_in_the_code() -> None:
+    check(rules.open_work, all_sources())
 
 
 def test_no_machine_paths() -> None:
     """The project runs anywhere: no path of one developer's machine is written into it."""
-    hold(rules.machine_paths, all_sources())
+    check(rules.machine_paths, all_sources())
 
 
 def test_silenced_checks_have_a_reason() -> None:
     """`type: ignore` and `noqa` hide errors; the reason behind them must be readable."""
-    hold(rules.silenced_without_reason, all_sources())
+    check(rules.silenced_without_reason, all_sources())
 
 
 def test_nurseries_stay_with_their_function() -> None:
     """A nursery belongs to the function that opened it, so that a task's owner can be read."""
-    hold(rules.stored_nurseries, product_sources(), exceptions.STORED_NURSERY)
+    check(rules.stored_nurseries, product_sources(), exceptions.STORED_NURSERY)
 
 
 def test_public_signatures_are_typed() -> None:
     """No Any in a public signature: it switches the type checker off for every caller."""
-    hold(rules.untyped_public_names, product_sources())
+    check(rules.untyped_public_names, product_sources())
 
 
 def test_async_means_may_block() -> None:
     """Only functions that may block are async: an await is where other tasks run."""
-    hold(rules.async_without_await, product_sources(), exceptions.ASYNC_WITHOUT_AWAIT)
+    check(rules.async_without_await, product_sources(), exceptions.ASYNC_WITHOUT_AWAIT)
 
 
 def test_no_mixins() -> None:
-    """At most one concrete base: a mixin hopes for attributes that nobody promises."""
-    hold(rules.several_bases, product_sources(), exceptions.SEVERAL_BASES)
+    """A mixin depends on attributes that it does not declare."""
+    check(rules.several_bases, product_sources(), exceptions.SEVERAL_BASES)
 
 
 def test_imports_point_downwards() -> None:
-    """tools > meridian_resp > cluster > storage, and nobody imports tests."""
-    hold(rules.upward_imports, product_sources())
+    check(rules.upward_imports, product_sources())
 
 
 def test_compatibility_tests_are_a_black_box() -> None:
     """compat_tests would test our assumptions and not the wire if it imported our code."""
-    hold(rules.upward_imports, [s for s in sources_of_tests() if s.top == "compat_tests"])
+    check(rules.upward_imports, [s for s in sources_of_tests() if s.top == "compat_tests"])
 
 
 @pytest.mark.process
-@pytest.mark.skipif(
-    not (ROOT / "storage/compaction/worker.py").exists(), reason="there is no worker yet"
-)
 def test_worker_processes_start_without_trio() -> None:
     """A compaction worker starts often and must not pay for loading the event loop."""
     program = "import sys, storage.compaction.worker; print('trio' in sys.modules)"
@@ -148,7 +142,6 @@ def test_worker_processes_start_without_trio() -> None:
 
 
 def core_sources() -> list[Source]:
-    """The files of the pure cores."""
     return [
         source
         for source in product_sources()
@@ -160,3 +153,7 @@ def test_packages_are_the_known_ones() -> None:
     """A new top-level package must be entered in the layers, the types and this test."""
     found = {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests", "compat_tests"}
     assert found <= set(PACKAGES)
+
+
+def test_the_rules_see_product_and_tests() -> None:
+    assert {"tests/test_tidy.py", "storage/store.py"} <= {source.path for source in all_sources()}

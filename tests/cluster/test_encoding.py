@@ -34,7 +34,6 @@ from tests.cluster.metadata.maps import (
 @settings(max_examples=25)
 @given(st.integers(0, 2**32))
 def test_equal_maps_have_equal_bytes(seed: int) -> None:
-    """Whatever the order in which their parts were put in."""
     rng = Random(seed)
     current = some_map(rng)
     for number in range(25):
@@ -54,7 +53,6 @@ def test_equal_maps_have_equal_bytes(seed: int) -> None:
 
 
 def test_a_proposed_cluster_survives_its_bytes() -> None:
-    """With claims and settings."""
     claims = Claim(node_id(0), SlotSet.parse("0-5 9"), 3), Claim(node_id(1), SlotSet())
     initial = msgspec.structs.replace(
         initial_of([member(0), member(1)], *claims), replicas=2, settings={"b": "1", "a": "2"}
@@ -63,7 +61,6 @@ def test_a_proposed_cluster_survives_its_bytes() -> None:
 
 
 def test_the_digest_is_of_what_followers_hold() -> None:
-    """The same with and without remembered results, another one for another map."""
     current = run(first_map(2), SetSetting("name", "value"))
     assert current.results and len(current.digest()) == DIGEST_BYTES
     assert current.digest() == current.published().digest()
@@ -75,7 +72,6 @@ def test_the_digest_is_of_what_followers_hold() -> None:
 @settings(max_examples=60)
 @given(st.data())
 def test_damaged_bytes_are_refused_or_give_a_value(data: st.DataObject) -> None:
-    """A flipped, cut or repeated byte raises `EncodingError` and nothing else."""
     good = encode(first_map(2, Claim(node_id(0), SlotSet.span(0, 3))))
     start = data.draw(st.integers(0, len(good) - 1))
     length = data.draw(st.integers(0, 3))
@@ -91,7 +87,6 @@ def test_damaged_bytes_are_refused_or_give_a_value(data: st.DataObject) -> None:
 @settings(max_examples=60)
 @given(st.binary(max_size=40))
 def test_garbage_is_refused(garbage: bytes) -> None:
-    """By one error."""
     for kind in (ClusterMap, Proposal, InitialCluster, Delta):
         with pytest.raises(EncodingError):
             decode(garbage, kind)
@@ -129,13 +124,11 @@ _HEARTBEAT = Heartbeat(source=node_id(0), target=node_id(1), term=1, commit=0)
     ],
 )
 def test_wrong_values_are_refused_by_name(data: bytes, kind: Any, reason: str) -> None:
-    """The error names the first value that is wrong."""
     with pytest.raises(EncodingError, match=reason):
         decode(data, kind)
 
 
 def test_a_cluster_that_cannot_exist_is_refused() -> None:
-    """A proposer that does not belong to it."""
     data = encode(initial_of([member(0)])).replace(encode(node_id(0)), encode(node_id(7)), 1)
     with pytest.raises(EncodingError, match="no cluster can be made"):
         decode(data, InitialCluster)

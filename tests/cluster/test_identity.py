@@ -29,7 +29,6 @@ def test_ids_survive_their_bytes(packed: bytes) -> None:
 
 @given(st.integers())
 def test_new_ids_are_random_uuids(seed: int) -> None:
-    """Version 4 and the usual variant stand at their places, and another draw is another id."""
     rng = Random(seed)
     first, second = new_id(rng), new_id(rng)
     assert first != second
@@ -39,7 +38,6 @@ def test_new_ids_are_random_uuids(seed: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "a" * 36, "0" * 32, "{" + "0" * 34 + "}", "00000000-0000"])
 def test_other_texts_are_no_ids(text: str) -> None:
-    """Only the 36 characters are an id."""
     with pytest.raises(ValueError, match="not a UUID"):
         parse_id(text)
 
@@ -55,7 +53,6 @@ def test_other_texts_are_no_ids(text: str) -> None:
     ],
 )
 def test_endpoints_are_read_and_written(text: str, endpoint: Endpoint) -> None:
-    """Every usual way to write an endpoint is read, and what is written is read the same."""
     assert endpoint == parse_endpoint(text, 7400)
     assert endpoint == parse_endpoint(str(endpoint), 1)
 
@@ -70,7 +67,6 @@ def test_wrong_endpoints_are_refused(text: str) -> None:
 
 
 def test_a_restart_counts_and_draws_a_nonce() -> None:
-    """Two restarts of copies of one directory have one generation and different nonces."""
     generation = first_generation(Random(1))
     one, other = generation.next(Random(2)), generation.next(Random(3))
     assert generation.number == 1
@@ -79,6 +75,5 @@ def test_a_restart_counts_and_draws_a_nonce() -> None:
     assert one == Generation(2, one.nonce)
 
 
-def test_a_later_life_beats_any_incarnation() -> None:
-    """Generations are compared first."""
+def test_a_later_generation_beats_any_incarnation() -> None:
     assert Precedence(1, 99) < Precedence(2, 0) < Precedence(2, 1)

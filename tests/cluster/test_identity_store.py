@@ -1,4 +1,4 @@
-"""Who a node is, on disk."""
+"""The file with a node's id and generation."""
 
 from __future__ import annotations
 
@@ -59,14 +59,12 @@ def test_every_byte_is_checked() -> None:
         (b"meridian-node 1\xff\n", CorruptionError),
     ],
 )
-def test_what_checks_but_says_something_else(given: bytes, error: type[Exception]) -> None:
-    """A later version is told apart from nonsense."""
+def test_a_newer_format_differs_from_damage(given: bytes, error: type[Exception]) -> None:
     with pytest.raises(error):
         decode_identity(given + b"crc32c %08x\n" % checksum(given))
 
 
 def test_a_restart_keeps_the_id_and_counts() -> None:
-    """The generation grows by one per start, and the nonce is another one."""
     files, rng = CrashableFileSystem(), Random(1)
     first = load_identity(files, rng)
     second = load_identity(files, rng)
@@ -77,7 +75,6 @@ def test_a_restart_keeps_the_id_and_counts() -> None:
 
 
 def test_clones_differ_by_their_nonces() -> None:
-    """Two copies of a directory go on as the same generation; the nonce tells them apart."""
     files = CrashableFileSystem()
     load_identity(files, Random(1))
     copies = [files.crash_clone(Random(1), "kept") for _ in range(2)]
@@ -86,8 +83,7 @@ def test_clones_differ_by_their_nonces() -> None:
     assert one.generation.nonce != other.generation.nonce
 
 
-def test_a_life_begins_when_it_is_durable() -> None:
-    """An error means that nothing was begun: the next start has the same number."""
+def test_a_failed_write_does_not_advance_the_generation() -> None:
     files, rng = CrashableFileSystem(), Random(1)
     load_identity(files, rng)
     files.on_call = fault = FailWhile(errno.EIO, lambda operation, name: operation == "sync")
@@ -97,8 +93,7 @@ def test_a_life_begins_when_it_is_durable() -> None:
     assert load_identity(files, rng).generation.number == 2
 
 
-def test_no_boot_is_used_twice() -> None:
-    """A power cut at any call: what was used in a former life is never used again."""
+def test_no_generation_is_used_twice() -> None:
     for number in range(1, 40):
         files, rng = CrashableFileSystem(), Random(number)
         used: list[Identity] = []

@@ -27,7 +27,6 @@ shapes = st.lists(
 
 @given(shapes, st.integers(0, 20), st.sampled_from(KEYS))
 def test_lists_are_bounded_and_distinct(nodes: list[RingNode], count: int, key: str) -> None:
-    """Asking for more than there are gives all, once each; the first one owns the key."""
     ring = Ring(nodes, vnodes_per_weight=8)
     ring.check_invariants()
     found = ring.preference_list(key, count)
@@ -40,7 +39,6 @@ def test_lists_are_bounded_and_distinct(nodes: list[RingNode], count: int, key: 
 def test_domains_are_shared_only_when_they_must(
     nodes: list[RingNode], count: int, key: str
 ) -> None:
-    """A list covers as many datacenters, then racks, then machines as it has places for."""
     found = set(Ring(nodes, vnodes_per_weight=8).preference_list(key, count))
     chosen = [node for node in nodes if node.node in found]
     for domain in ("datacenter", "rack_key", "machine_key"):
@@ -51,13 +49,11 @@ def test_domains_are_shared_only_when_they_must(
 
 @given(st.integers(1, 9), st.sampled_from(KEYS))
 def test_the_answer_does_not_depend_on_the_order_of_nodes(count: int, key: str) -> None:
-    """Every process that knows the same nodes computes the same list."""
     nodes = nodes_of([(0, i % 3, i) for i in range(9)])
     assert Ring(nodes).preference_list(key, count) == Ring(nodes[::-1]).preference_list(key, count)
 
 
 def test_a_new_node_only_takes() -> None:
-    """Adding a node to ten moves about an eleventh of the keys, all of them to it."""
     nodes = nodes_of([(0, 0, i) for i in range(11)])
     before, after = Ring(nodes[:10]), Ring(nodes)
     moved = [key for key in KEYS if before.node_of(key) != after.node_of(key)]
@@ -66,7 +62,6 @@ def test_a_new_node_only_takes() -> None:
 
 
 def test_weight_is_a_share_of_the_ring() -> None:
-    """A node of four times the weight owns about four times the keys."""
     heavy = RingNode(NodeId("heavy"), weight=4.0)
     ring = Ring([heavy, *(RingNode(NodeId(f"n{i}")) for i in range(4))])
     owned = Counter(ring.node_of(f"k{i}") for i in range(4000))
@@ -75,13 +70,11 @@ def test_weight_is_a_share_of_the_ring() -> None:
     assert virtual_nodes(0.001) == 1
 
 
-def test_places_are_sha_256() -> None:
-    """Places are the first 64 bits of SHA-256, the same in every process and for ever."""
+def test_positions_are_sha_256() -> None:
     assert place_of("abc") == 0xBA7816BF8F01CFEA
 
 
 def test_an_empty_ring_owns_nothing() -> None:
-    """Without nodes a list is empty, and asking for an owner is an error."""
     ring = Ring([])
     assert ring.preference_list("k", 3) == ()
     with pytest.raises(LookupError):

@@ -1,4 +1,4 @@
-"""The composition root: listeners, names of commands, limits of the process, one whole life."""
+"""Starting a server: listeners, renamed commands, process limits, shutdown."""
 
 from __future__ import annotations
 
@@ -54,7 +54,6 @@ def test_renamed_commands() -> None:
 
 
 def test_commands_that_do_not_exist_yet_can_be_disabled(caplog: pytest.LogCaptureFixture) -> None:
-    """Files for Redis disable commands of all groups. A misspelt name is refused."""
     disabled = (CommandRename(b"SLAVEOF", b""), CommandRename(b"FLUSHALL", b""))
     assert renamed_table(disabled).find(b"flushall") is None
     assert "no command SLAVEOF" in caplog.text
@@ -65,14 +64,12 @@ def test_commands_that_do_not_exist_yet_can_be_disabled(caplog: pytest.LogCaptur
 def test_a_logfile_that_cannot_be_opened(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The server says which file and why, and does not start."""
     settings = Settings(logfile=str(tmp_path / "missing" / "meridian.log"))
     assert app.main(settings) == 1
     assert "missing/meridian.log" in capsys.readouterr().err
 
 
 def test_a_rename_that_cannot_be_done(capsys: pytest.CaptureFixture[str]) -> None:
-    """The process ends with 1 and names the option."""
     assert app.main(Settings(rename_command=(CommandRename(b"nosuch", b"x"),))) == 1
     assert "rename-command: there is no command nosuch" in capsys.readouterr().out
 
@@ -86,7 +83,6 @@ class CollectedListeners:
         self.collected: list[Listener] = []
 
     def add(self, listener: Listener) -> None:
-        """Keep it."""
         self.collected.append(listener)
 
 
@@ -111,13 +107,11 @@ def test_listeners(tmp_path: Path) -> None:
 
 
 def test_an_address_that_must_work() -> None:
-    """Without a minus its failure is an error that names it and the option `bind`."""
     with pytest.raises(OSError, match=rf"can't listen on {UNREACHABLE} port \d+: .* with bind$"):
         listen(Settings(port=free_port(), bind=(UNREACHABLE,)))
 
 
 def test_a_file_is_no_unix_socket(tmp_path: Path) -> None:
-    """A file of the user is not replaced."""
     path = tmp_path / "notes"
     path.write_text("important")
     with pytest.raises(OSError, match=f"cannot listen on unixsocket {path}: "):
@@ -134,7 +128,6 @@ def test_nothing_to_listen_on() -> None:
 def test_the_limit_of_open_files_follows_the_limit_of_clients(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """It is raised as far as allowed, also by CONFIG SET, which refuses more."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (600, hard))
     settings = Settings(maxclients=300)
@@ -153,8 +146,7 @@ def test_the_limit_of_open_files_follows_the_limit_of_clients(
         assert f"allows {hard - 512}" in caplog.text
 
 
-async def test_a_whole_life(tmp_path: Path) -> None:
-    """Start, serve, SHUTDOWN: the run returns 0, and the next one finds the data."""
+async def test_start_serve_shutdown_and_restart(tmp_path: Path) -> None:
     settings = Settings(
         dir=str(tmp_path), port=free_port(), http_port=0, compaction_workers=0, memtable_size_mb=1
     )
@@ -186,8 +178,9 @@ def test_a_directory_of_redis(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert [path.name for path in tmp_path.iterdir()] == ["dump.rdb"]
 
 
-def test_a_node_that_has_lost_its_keys(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Its identity is left: an empty start under the same id would be a silent loss."""
+def test_a_node_without_its_storage_files_does_not_start(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "cluster").mkdir()
     (tmp_path / "cluster" / "node").write_text("")
     settings = Settings(dir=str(tmp_path), port=free_port(), http_port=0)
@@ -208,7 +201,6 @@ async def connected(port: int) -> trio.SocketStream:
 def test_a_directory_that_cannot_be_opened(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Exit code 1 and one line that says why, without a traceback."""
     path = tmp_path / "file"
     path.write_text("")
     settings = Settings(dir=str(path), port=free_port(), http_port=0)

@@ -9,7 +9,6 @@ from meridian_resp.errors import CommandError
 
 
 def test_a_command_error_carries_its_text() -> None:
-    """The text is what the reply says, and what a log would show."""
     failure = CommandError(errors.SYNTAX)
     assert errors.SYNTAX == failure.text == str(failure)
 
@@ -19,7 +18,6 @@ def test_a_command_error_carries_its_text() -> None:
     [name for name in dir(errors) if name.isupper() and isinstance(getattr(errors, name), str)],
 )
 def test_every_text_begins_with_a_code(name: str) -> None:
-    """Clients tell errors apart by the first word, which is in upper case."""
     text = getattr(errors, name)
     code, _, rest = text.partition(" ")
     assert code.isupper()
@@ -28,13 +26,11 @@ def test_every_text_begins_with_a_code(name: str) -> None:
 
 
 def test_arity_errors_name_the_command() -> None:
-    """Sub-commands are named with their container."""
     expected = "ERR wrong number of arguments for 'config|get' command"
     assert expected == errors.wrong_arguments("config|get")
 
 
 def test_unknown_commands_show_their_arguments() -> None:
-    """Each argument is quoted and followed by a blank."""
     expected = "ERR unknown command 'foo', with args beginning with: 'a' 'b' "
     assert expected == errors.unknown_command(b"foo", [b"a", b"b"])
     assert (
@@ -51,18 +47,15 @@ def test_unknown_commands_are_cut() -> None:
 
 
 def test_unknown_subcommands_point_to_help() -> None:
-    """The container is named in upper case."""
     expected = "ERR unknown subcommand 'foo'. Try OBJECT HELP."
     assert expected == errors.unknown_subcommand("OBJECT", b"foo")
 
 
 def test_expiry_errors_name_the_command() -> None:
-    """The command stands in lower case."""
     assert errors.invalid_expire("setex") == "ERR invalid expire time in 'setex' command"
 
 
 def test_limits_are_named_with_their_options() -> None:
-    """Whoever meets a limit reads what was given, what is allowed, and what to change."""
     assert "513 bytes given, at most 512 allowed" in errors.key_too_long(513, 512)
     assert "key-size-max-bytes" in errors.key_too_long(513, 512)
     assert "value-size-max-bytes" in errors.value_too_long(9, 8)

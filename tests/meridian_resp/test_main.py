@@ -23,8 +23,7 @@ def _restored_signals() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-def test_mistakes_are_told_on_one_line_each(capsys: pytest.CaptureFixture[str]) -> None:
-    """Name, bounds and what was given; exit code 2; nothing on standard output."""
+def test_each_option_error_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--port", "70000", "--hz", "x"]) == EXIT_WRONG_OPTIONS == 2
     written = capsys.readouterr()
     assert written.out == ""
@@ -36,7 +35,6 @@ def test_mistakes_are_told_on_one_line_each(capsys: pytest.CaptureFixture[str]) 
 
 
 def test_help_and_version_end_well(capsys: pytest.CaptureFixture[str]) -> None:
-    """Both are written to standard output with exit code 0."""
     assert main(["--help"]) == 0
     assert capsys.readouterr().out.startswith("usage: meridian")
     assert main(["--version"]) == 0
@@ -45,7 +43,6 @@ def test_help_and_version_end_well(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.process
 def test_the_package_is_a_command(tmp_path: Path) -> None:
-    """`python -m meridian_resp` refuses a missing file without a traceback."""
     done = subprocess.run(
         [sys.executable, "-m", "meridian_resp", str(tmp_path / "none.conf")],
         capture_output=True,

@@ -283,7 +283,7 @@ class RaftScenario:
                 ]
         return self._told()
 
-    # The shell's duties.
+    # The caller's duties.
 
     def _tell(self, command: Command, event: Event) -> str:
         self._handle(command.arguments[0], event)

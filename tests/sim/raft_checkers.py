@@ -1,8 +1,4 @@
-"""What must hold in every history of a Raft group: figure 3 of the paper.
-
-The checkers see all nodes at once and remember everything, which no node could. Each raises
-`Violation` the moment a promise is broken, with enough words to find the place in the trace.
-"""
+"""Checks the properties of figure 3 of the Raft paper across all nodes of a simulation."""
 
 from __future__ import annotations
 
@@ -10,11 +6,11 @@ from cluster.raft import Entry, NodeId, RaftGroup, RaftStatus, Role
 
 
 class Violation(AssertionError):
-    """A promise of the protocol was broken."""
+    """A safety property does not hold."""
 
 
 class Checkers:
-    """The memory of a whole history."""
+    """Records the history of a simulation."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, NodeId] = {}
@@ -71,7 +67,7 @@ class Checkers:
             term_before = entry.term
 
     def see_applied(self, node: NodeId, applied: int, entries: tuple[Entry, ...]) -> None:
-        """Check State Machine Safety: everybody applies the same, in order, without gaps."""
+        """Checks State Machine Safety: all nodes apply the same entries in the same order."""
         for entry in entries:
             applied += 1
             if entry.index != applied:

@@ -1,9 +1,8 @@
-"""What goes wrong in a simulated Raft group: cuts, crashes, changes, and pairs of them that hurt.
+"""Faults for a simulated Raft group: partitions, crashes and membership changes.
 
-Single random faults seldom meet. The pairs are aimed at one rule each: at leases (a leader is cut
-off while another campaigns), at joint configurations (old and new voters are cut apart in
-mid-change), at what must be durable first (a crash while a save is under way), and at entries of
-old terms (leaders that come and go quickly).
+Independent faults rarely coincide, so some are combined to attack one rule: isolating a leader
+during an election, separating old and new voters during a change, crashing during a save, and
+changing leaders quickly.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from tests.sim.raft_world import World
 
 
 class Faults:
-    """Strikes again and again, at the pace and with the preferences of its seed."""
+    """Injects faults at a rate and in a mix that the seed chooses."""
 
     def __init__(self, world: World, names: list[NodeId]) -> None:
         self.world = world
@@ -45,13 +44,13 @@ class Faults:
         )
 
     def strike(self) -> None:
-        """Do one thing, and come back after a pause."""
+        """Injects one fault and schedules the next."""
         if self.is_on:
             self.random.choice(self.kinds)()
             self.world.after(self.random.uniform(0.05, self.pause_max_s), self.strike)
 
     def stop(self) -> None:
-        """No more faults; what is cut is joined again."""
+        """Ends all faults and heals the network."""
         self.is_on = False
         self.world.blocked.clear()
 
@@ -65,7 +64,7 @@ class Faults:
             self._cut([name], [n for n in self.names if n != name], is_one_way=False)
 
     def _depose(self) -> None:
-        """Cut the leader off, and let somebody else try to take over at once."""
+        """Isolates the leader and makes another node campaign."""
         leader = self.world.leader()
         if leader is not None:
             self._cut_off(leader.name)
@@ -73,14 +72,14 @@ class Faults:
             self.world.tell(self.random.choice(others), Campaign())
 
     def _transfer_and_cut(self) -> None:
-        """Hand over, and cut the old leader off when the message has just left."""
+        """Starts a transfer and isolates the old leader right after its message."""
         leader = self.world.leader()
         if leader is not None:
             self._transfer()
             self.world.after(self.random.uniform(0.0, 0.1), lambda: self._cut_off(leader.name))
 
     def _split_change(self) -> None:
-        """Replace voters, and cut those who leave from those who come in mid-change."""
+        """Replaces voters and separates the old from the new ones during the change."""
         leader = self.world.leader()
         if leader is None or leader.group is None:
             return
@@ -129,7 +128,7 @@ class Faults:
             self._crash(leader.name)
 
     def _crash_in_writing(self) -> None:
-        """What must be durable first is only tested by those who crash before it is."""
+        """Crashes a node during a save."""
         writing = [name for name in self.names if self.world.nodes[name].saving]
         if writing:
             self._crash(self.random.choice(writing))

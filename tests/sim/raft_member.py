@@ -1,6 +1,6 @@
-"""One Raft core alone, fed with messages by a test that plays all the others.
+"""One Raft core, for tests that play the other members.
 
-The member's disk is instant unless a test holds it; everything it says is kept in lists.
+Saves complete immediately unless the test holds the disk.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class LoneMember:
         return self.sent[before:]
 
     def settle(self) -> None:
-        """Do the shell's duties until the core wants no more."""
+        """Handles each `Ready` until there is none."""
         while readies := self.group.take():
             for ready in readies:
                 self.readies.append(ready)
@@ -130,7 +130,7 @@ class LoneMember:
         entries = disk.entries(disk.first_index, disk.last_index + 1, 1 << 30)
         return [entry.term for entry in entries]
 
-    # What the others say.
+    # Messages from other members.
 
     def vote_request(self, source: str, term: int, last: tuple[int, int]) -> VoteRequest:
         """A candidate whose log ends with (index, term)."""
@@ -159,11 +159,11 @@ class LoneMember:
         )
 
     def heartbeat(self, term: int, commit: int = 0) -> Heartbeat:
-        """A sign of life of the leader "2"."""
+        """A heartbeat of the leader "2"."""
         return Heartbeat(source="2", target="1", term=term, commit=commit)
 
     def accept(self, source: str, index: int) -> AppendReply:
-        """A follower holds everything up to an index."""
+        """A follower's acknowledgement."""
         return AppendReply(source=source, target="1", term=self.group.term, index=index)
 
     def beat_back(self, source: str) -> HeartbeatReply:

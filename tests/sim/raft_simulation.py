@@ -1,8 +1,7 @@
-"""Random histories of a Raft group under faults: `python -m tests.sim.raft_simulation --seed N`.
+"""Simulates a Raft group under faults: `python -m tests.sim.raft_simulation --seed N`.
 
-A seed fixes everything: how many nodes, which options, how bad the network is, who crashes when,
-who is cut off, which members come and go. Most of a history is trouble; then everything heals, and
-the group must elect a leader, commit something new and converge.
+The seed chooses nodes, options and faults. After the faults end, the group must elect a leader,
+commit a new entry and converge.
 """
 
 from __future__ import annotations
@@ -63,12 +62,7 @@ class Simulation:
         )
 
     def run(self) -> None:
-        """Play the history.
-
-        Raises:
-            Violation: a promise was broken.
-            AssertionError: an invariant inside a core was.
-        """
+        """Runs the simulation. Raises `Violation` or `AssertionError` if a check fails."""
         self.world.after(0.1, self._propose)
         self.world.after(0.5, self.faults.strike)
         self.world.after(0.3, self._compact)

@@ -140,10 +140,10 @@ class World(VirtualTime):
         leaders = [n for n in self.nodes.values() if n.group and n.group.role is Role.LEADER]
         return max(leaders, key=lambda n: n.group.term if n.group else 0, default=None)
 
-    # What a shell does with a Ready.
+    # Handling a `Ready`.
 
     def settle(self, node: SimulatedNode) -> None:
-        """Take what the core says until it says no more."""
+        """Handles each `Ready` until there is none."""
         group = node.group
         assert group is not None
         while True:
@@ -221,7 +221,7 @@ class World(VirtualTime):
             return
         due = max(deadline / node.clock_rate, self.now)
         if node.wake_at is not None and self.now < node.wake_at <= due:
-            return  # an earlier look is on its way
+            return  # an earlier timer is set
         node.wake_at = due
         boot = node.boot
         self.after(due - self.now + 1e-9, lambda: self._look(node, boot))

@@ -1,8 +1,4 @@
-"""What is measured on simulated clusters: how fast news spreads, who is held dead, what it costs.
-
-Each experiment takes a world that has formed and returns figures; what they have to be is said by
-the tests (tests/cluster/membership/test_swim_cluster.py) and by `swim_simulation`.
-"""
+"""Measures simulated clusters: dissemination time, false deaths and traffic."""
 
 from __future__ import annotations
 
@@ -31,10 +27,9 @@ class Spread:
 
 @frozen
 class Calm:
-    """A time in which nobody died: what was held all the same, and what it cost.
+    """False suspicions, false deaths and traffic in a period without failures.
 
-    `bytes_per_s` is what a node sent on average by gossip and by heartbeats, which are also
-    given alone; headers of IP, UDP and TCP, frames and seals are included.
+    `bytes_per_s` is the mean per node, including heartbeats and all protocol headers.
     """
 
     duration_s: float
@@ -78,7 +73,7 @@ def formed(
 
 
 def measure_spread(world: World, origin: Node) -> Spread:
-    """Let a node change its facts and see when the others know."""
+    """Changes a node's metadata and measures when the others have it."""
     began = world.now
     heard: list[float] = []
     metadata = origin.core.member(origin.node)
@@ -99,10 +94,7 @@ def measure_spread(world: World, origin: Node) -> Spread:
 
 
 def measure_calm(world: World, duration_s: float) -> Calm:
-    """Let time pass and count what is said about nodes that are well.
-
-    Gossip and heartbeats are measured together when the world has heartbeats.
-    """
+    """Measures a period without failures."""
     told: Counter[MemberStatus] = Counter()
 
     def watch(_node: Node, change: MemberChanged) -> None:
@@ -127,7 +119,7 @@ def measure_calm(world: World, duration_s: float) -> Calm:
 
 
 def measure_death(world: World, victim: Node, timeout_s: float = 300.0) -> Death:
-    """Kill a node and see when the others hold it dead."""
+    """Kills a node and measures when the others declare it dead."""
     began = world.now
     world.kill(victim)
     suspected: list[float] = []

@@ -1,12 +1,7 @@
-"""A picture of what gossip costs: bytes per node and second over the number of nodes, as SVG.
+"""Plots gossip traffic per node over cluster size: `python -m tests.sim.swim_plot`.
 
-The points are kept beside the picture as text (`nodes,slow share,bytes,heartbeat bytes`), so that
-the picture can be drawn again, and a test that it shows them, without hours of simulation:
-
-    python -m tests.sim.swim_plot
-
-Written by hand since it needs ten shapes; a plotting library would be the greatest dependency of
-the project. The same points give the same bytes, so a change of the picture is a change of them.
+The points are stored beside the SVG file, so it can be redrawn and tested without a simulation.
+Equal points give equal bytes.
 """
 
 from __future__ import annotations

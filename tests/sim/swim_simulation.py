@@ -1,10 +1,7 @@
-"""Simulate membership cores: `python -m tests.sim.swim_simulation --nodes 50 --seed 7`.
+"""Simulates membership cores: `python -m tests.sim.swim_simulation --nodes 50 --seed 7`.
 
-Without `--check` it prints what the chosen network does to a cluster of the chosen size. With
-`--check` it runs the promised sizes and conditions one after the other, prints a table in the form
-of docs/protocols/gossip.md, and ends with code 1 when a promise does not hold; `--write` then
-draws the picture of that page anew. At 500 nodes that takes a quarter of an hour of processor
-time.
+`--check` verifies the figures of docs/protocols/gossip.md, prints its table, and exits with 1 if
+one is missed. `--write` also redraws its picture. With 500 nodes, this takes 15 minutes.
 """
 
 from __future__ import annotations
@@ -118,7 +115,7 @@ def calm_of(nodes: int, seed: int, slow_share: float, duration_s: float) -> Calm
 
 
 def check_calm(nodes: int, calm: Calm) -> bool:
-    """Nobody is held dead in ten minutes at 2 % loss with 30 % of the nodes slow."""
+    """No false death in ten minutes, with 2 % loss and 30 % slow nodes."""
     return row(
         f"{calm.duration_s / 60:.0f} min, {nodes} nodes, 2 % loss, 30 % slow",
         f"{calm.false_deaths} false deaths ({calm.refutations} refutations, "

@@ -31,7 +31,7 @@ HEARTBEAT_INTERVAL_S = PhiOptions().heartbeat_interval_s
 
 @define(eq=False)
 class Node:
-    """One core, its machine, and what it said to its caller."""
+    """One core, its machine and its outputs."""
 
     node: NodeId
     core: Swim
@@ -42,7 +42,6 @@ class Node:
     has_left: bool = False
 
     def status_of(self, other: NodeId) -> MemberStatus | None:
-        """What this node holds another to be."""
         member = self.core.member(other)
         return None if member is None else member.status
 
@@ -127,11 +126,11 @@ class World:
             self._beat(node.machine, len(targets) * size)
 
     def kill(self, node: Node) -> None:
-        """Stop a node without a word."""
+        """Stops a node without a leave."""
         node.machine.is_up = False
 
     def restart(self, node: Node, *, seeds: tuple[Endpoint, ...] = ()) -> Node:
-        """Start the next life of a node at its endpoint; the old object is out of use."""
+        """Starts the next generation of a node at the same endpoint."""
         self.kill(node)
         generation = node.generation.next(self.rng)
         made = self._start(node.node, node.machine.endpoint, generation, None, None)
@@ -156,7 +155,7 @@ class World:
         return [node for node in self.nodes if node.machine.is_up]
 
     def is_agreed(self) -> bool:
-        """Whether all running nodes hold exactly each other for alive."""
+        """Whether each running node considers exactly the running nodes alive."""
         running = {node.node for node in self.up()}
         return all(
             {m.node for m in node.core.members() if m.status is MemberStatus.ALIVE} == running
@@ -164,7 +163,6 @@ class World:
         )
 
     def check_invariants(self) -> None:
-        """Every core holds what always holds."""
         for node in self.nodes:
             node.core.check_invariants()
 

@@ -1,20 +1,18 @@
-"""The statistics of the engine."""
+"""Counting durations in buckets."""
 
 from __future__ import annotations
 
-import pytest
-from attrs.exceptions import FrozenInstanceError
-
-from storage.statistics import COMPACTION_BUCKETS_S, LevelStatistics, StorageStatistics
+from storage.statistics import COMPACTION_BUCKETS_S, Durations
 
 
-def test_statistics_are_frozen_and_start_at_zero() -> None:
-    statistics = StorageStatistics()
-    assert (statistics.appended_offset, statistics.refusal, statistics.levels) == (0, None, ())
-    with pytest.raises(FrozenInstanceError):
-        statistics.syncs = 1  # type: ignore[misc]  # the point of the test
-
-
-def test_every_bucket_has_a_count() -> None:
-    assert len(COMPACTION_BUCKETS_S) + 1 == len(LevelStatistics(0).compaction_buckets)
-    assert sorted(set(COMPACTION_BUCKETS_S)) == list(COMPACTION_BUCKETS_S)
+def test_buckets_hold_what_is_at_most_their_bound() -> None:
+    durations = Durations()
+    assert durations.levels() == 0
+    durations.add(1, COMPACTION_BUCKETS_S[2])
+    durations.add(1, 0.0)
+    durations.add(1, 1e9)
+    expected = [0] * (len(COMPACTION_BUCKETS_S) + 1)
+    expected[0] = expected[2] = expected[-1] = 1
+    assert tuple(expected) == durations.buckets(1)
+    assert 1e9 + COMPACTION_BUCKETS_S[2] == durations.seconds(1)
+    assert (durations.levels(), durations.seconds(0), sum(durations.buckets(0))) == (2, 0.0, 0)

@@ -1,7 +1,4 @@
-"""What the rules let pass, each with its reason.
-
-An entry that is no longer needed fails the test as well, so these lists only hold what is true.
-"""
+"""Exceptions from the rules, with reasons. An entry that is no longer needed fails the test."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""The rules about single files. Each takes a `Source` and returns its findings.
-
-Why a rule is there is said where it is applied, in tests/test_tidy.py; here is only how it looks.
-"""
+"""The rules for single files. Each returns its findings; tests/test_tidy.py gives the reasons."""
 
 from __future__ import annotations
 
@@ -12,6 +9,7 @@ from collections.abc import Iterator
 from tests.tidy.sources import PACKAGES, Function, Source, dotted, is_stub_body
 
 FUNCTION_LINES_MAX = 60
+MODULE_LINES_MAX = 750
 LINE_CHARACTERS_MAX = 99
 
 BANNED_MODULE_NAMES = frozenset({"utils", "util", "helpers", "common", "manager", "misc"})
@@ -49,10 +47,10 @@ IMPURE_MODULES = frozenset(
 OPEN_WORK = re.compile(r"\b(" + "|".join(("TO" + "DO", "FIX" + "ME", "HA" + "CK")) + r")\b")
 MACHINE_PATH = re.compile(r"(?<![\w.])/(?:home|root|Users|work)/\w")
 SILENCED = re.compile(r"#\s*(?:type:\s*ignore(?:\[[\w, -]*\])?|noqa(?::\s*[A-Z]+[0-9]+)?)(.*)$")
-# A generator is async when its reader is; it may have nothing to wait for itself.
+# An async generator need not await anything itself.
 WAITING = (ast.Await, ast.AsyncFor, ast.AsyncWith, ast.Yield)
 SLEEPS = frozenset({"time.sleep", "trio.sleep", "trio.sleep_until", "asyncio.sleep"})
-#: Fixtures of pytest-trio: who asks for one of them lives in virtual time.
+#: A test that uses one of these fixtures runs in virtual time.
 VIRTUAL_CLOCKS = frozenset({"autojump_clock", "mock_clock"})
 KINDS = frozenset(
     {"ABC", "Enum", "IntEnum", "Flag", "IntFlag", "StrEnum", "Exception", "Protocol", "Generic"}
@@ -74,8 +72,23 @@ def long_functions(source: Source) -> list[str]:
     ]
 
 
+def long_modules(source: Source) -> list[str]:
+    count = len(source.lines)
+    return [f"{source.path}: {count} lines"] if count > MODULE_LINES_MAX else []
+
+
+def placeholder_callbacks(source: Source) -> list[str]:
+    """Assignments of a lambda that only returns a constant."""
+    return [
+        source.at(node, "placeholder callback")
+        for node in source.nodes
+        if isinstance(node, ast.Assign | ast.AnnAssign)
+        and isinstance(node.value, ast.Lambda)
+        and isinstance(node.value.body, ast.Constant)
+    ]
+
+
 def long_lines(source: Source) -> list[str]:
-    """Lines with more characters than the limit."""
     return [
         f"{source.path}:{number}: {len(line)} characters"
         for number, line in enumerate(source.lines, 1)
@@ -84,18 +97,16 @@ def long_lines(source: Source) -> list[str]:
 
 
 def banned_module_name(source: Source) -> list[str]:
-    """A module or package called after nothing in particular."""
     parts = source.module.split(".")
     return [f"{source.path}: {part}" for part in parts if part in BANNED_MODULE_NAMES]
 
 
 def prints(source: Source) -> list[str]:
-    """Calls of print."""
     return [source.at(call, "print") for call in calls_of(source, frozenset({"print"}))]
 
 
 def wall_clocks(source: Source) -> list[str]:
-    """Readings of the wall clock, called or handed on as a function."""
+    """Calls of the wall clock, and references to it."""
     aliases = {alias for _, alias in source.imports() if alias in {"time.time", "time.time_ns"}}
     found = [
         source.at(node, dotted(node))
@@ -106,7 +117,7 @@ def wall_clocks(source: Source) -> list[str]:
 
 
 def impure_imports(source: Source) -> list[str]:
-    """Imports through which a core would see the world; module-level chance too."""
+    """Imports of I/O, clocks and the global random generator."""
     found = [
         source.at(node, f"imports {name}")
         for node, name in source.imports()
@@ -134,7 +145,7 @@ def global_chance(source: Source) -> list[str]:
 
 
 def open_work(source: Source) -> list[str]:
-    """Marks of unfinished work, and functions that refuse to be called."""
+    """Markers of unfinished work, and unimplemented functions."""
     found = [
         f"{source.path}:{number}: {match.group(1)}"
         for number, line in enumerate(source.lines, 1)
@@ -160,7 +171,7 @@ def machine_paths(source: Source) -> list[str]:
 
 
 def silenced_without_reason(source: Source) -> list[str]:
-    """Silenced checkers without a word why behind the code."""
+    """Suppressed checks without a reason on the same line."""
     return [
         f"{source.path}:{number}: {match.group(0)}"
         for number, line in enumerate(source.lines, 1)
@@ -169,7 +180,6 @@ def silenced_without_reason(source: Source) -> list[str]:
 
 
 def stored_nurseries(source: Source) -> list[str]:
-    """Nurseries kept on an object, where nobody sees any more who owns the tasks."""
     found = []
     for node in source.nodes:
         targets: list[ast.expr] = []

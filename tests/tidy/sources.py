@@ -1,9 +1,4 @@
-"""The project's Python files, read and parsed once, and small questions about a syntax tree.
-
-Everything here is standard library, so that the rules run wherever Python runs. A rule gets a
-`Source` and returns what it found; it never opens a file itself, so a rule can be shown to bite
-on a few lines of made-up source (tests/tidy/test_rules.py).
-"""
+"""Reads and parses the project's Python files once, for all rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each rule of the tidy test finds what it forbids and lets the allowed neighbour pass."""
+"""Tests of the rules themselves."""
 
 from __future__ import annotations
 
@@ -7,17 +7,19 @@ from collections.abc import Callable
 import pytest
 
 from tests.tidy import rules
-from tests.tidy.sources import ROOT, Source, all_sources
+from tests.tidy.sources import Source
 
 # Forbidden words are put together, so that this file does not contain them.
 LATER = "TO" + "DO"
 IGNORE = "# type: " + "ignore[misc]"
 SILENT = "# no" + "qa: E501"
-PATH = "/ho" + "me/somebody/x"
+PATH = "/ho" + "me/user/x"
 
 CASES: list[tuple[Callable[[Source], list[str]], str, str]] = [
     (rules.long_functions, "def f():\n" + "    a = 1\n" * 60, "def f():\n" + "    a = 1\n" * 59),
     (rules.long_lines, "#" * 100, "#" * 99),
+    (rules.long_modules, "\n" * 751, "\n" * 750),
+    (rules.placeholder_callbacks, "self.on_x = lambda: None", "self.on_x = on_x"),
     (rules.prints, "print(1)", "a.print(1)"),
     (rules.wall_clocks, "import time\ntime.time()", "import time\ntime.monotonic()"),
     (rules.wall_clocks, "clock = time.time_ns", "clock = time.monotonic_ns"),
@@ -49,7 +51,9 @@ CASES: list[tuple[Callable[[Source], list[str]], str, str]] = [
 
 
 @pytest.mark.parametrize(("rule", "bad", "good"), CASES)
-def test_rule_bites_and_spares(rule: Callable[[Source], list[str]], bad: str, good: str) -> None:
+def test_each_rule_finds_only_violations(
+    rule: Callable[[Source], list[str]], bad: str, good: str
+) -> None:
     """The first text breaks the rule, the second does not."""
     assert rule(Source("storage/sample.py", bad)) != []
     assert rule(Source("storage/sample.py", good)) == []
@@ -80,11 +84,3 @@ def test_module_names_without_a_subject_are_found() -> None:
 def test_imports_point_downwards_only(path: str, imported: str, allowed: bool) -> None:
     """The direction is tools > meridian_resp > cluster > storage; compat_tests see nothing."""
     assert (rules.upward_imports(Source(path, f"import {imported}")) == []) is allowed
-
-
-def test_all_files_are_read() -> None:
-    """The list of sources holds this very file and files of the product."""
-    paths = {source.path for source in all_sources()}
-    assert "tests/tidy/test_rules.py" in paths
-    assert "tools/__init__.py" in paths
-    assert all((ROOT / path).is_file() for path in paths)

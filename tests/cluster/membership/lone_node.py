@@ -1,4 +1,4 @@
-"""One membership core, spoken to by made-up peers: what the tests of its parts share."""
+"""One membership core with simulated peers."""
 
 from __future__ import annotations
 
@@ -28,13 +28,12 @@ def endpoint_of(peer: NodeId) -> Endpoint:
 
 
 def alive(peer: NodeId, incarnation: int = 0, generation: int = 1, nonce: int = 7) -> Alive:
-    """A peer's word about itself."""
+    """A peer's Alive claim."""
     start = Generation(generation, nonce)
     return Alive(peer, endpoint_of(peer), start, incarnation, None, NodeMetadata())
 
 
 def at(generation: int, incarnation: int) -> Precedence:
-    """Short for a precedence."""
     return Precedence(generation, incarnation)
 
 
@@ -72,18 +71,17 @@ class LoneNode:
         is_stream: bool = False,
         map_epoch: int = 0,
     ) -> None:
-        """Take a packet."""
+        """Delivers a packet."""
         packet = Packet(cluster, sender, map_epoch, messages)
         self.core.receive(packet, endpoint_of(sender), self.now, is_stream=is_stream)
         self.note()
 
     def note(self) -> None:
-        """Collect the outputs."""
         self.said += self.core.take()
         self.core.check_invariants()
 
     def forget(self) -> None:
-        """Look only at what is said from now on."""
+        """Clears the collected outputs."""
         self.said.clear()
 
     def pass_time(self, seconds: float) -> None:
@@ -96,7 +94,6 @@ class LoneNode:
         self.now = end
 
     def status(self, peer: NodeId) -> MemberStatus | None:
-        """What a peer is held to be."""
         member = self.core.member(peer)
         return None if member is None else member.status
 
@@ -118,5 +115,5 @@ class LoneNode:
 
 
 def elsewhere(claim: Alive) -> Alive:
-    """The same word from another address."""
+    """The same claim with another address."""
     return replace(claim, endpoint=Endpoint("10.9.9.9", 7400))

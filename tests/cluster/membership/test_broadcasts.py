@@ -18,14 +18,12 @@ def suspect(node: NodeId, incarnation: int = 0) -> Suspect:
 
 
 def test_limit_is_four_times_the_digits() -> None:
-    """4 * ceil(log10(N + 1)): 4 up to nine nodes, 12 at 500."""
     assert [retransmit_limit(n, 4) for n in (1, 9, 10, 99, 100, 500, 999)] == [
         4, 4, 8, 8, 12, 12, 12,
     ]  # fmt: skip
 
 
 def test_a_newer_rumour_takes_the_place_of_an_older_one() -> None:
-    """There is one rumour per node, and a new one starts counting anew."""
     queue = Broadcasts()
     queue.queue(suspect(NODES[1]), 40)
     queue.take(1000, 3)
@@ -36,7 +34,6 @@ def test_a_newer_rumour_takes_the_place_of_an_older_one() -> None:
 
 
 def test_what_was_sent_least_goes_first_and_the_newest_of_it() -> None:
-    """A flood of old rumours does not hold up a fresh one."""
     queue = Broadcasts()
     for node in NODES[:5]:
         queue.queue(suspect(node), 40)
@@ -55,7 +52,6 @@ def test_what_was_sent_least_goes_first_and_the_newest_of_it() -> None:
 def test_packets_are_never_overfull_and_nothing_is_sent_too_often(
     rumours: list[tuple[NodeId, int]], room: int, limit: int
 ) -> None:
-    """What is taken fits; a rumour that fits at all is sent exactly `limit` times."""
     queue, sizes = Broadcasts(), {}
     for node, size in rumours:
         queue.queue(suspect(node), size)
@@ -81,7 +77,6 @@ def test_dropped_rumours_are_gone() -> None:
 
 
 def test_what_large_rumours_leave_is_filled_by_a_small_one() -> None:
-    """The search goes on until the smallest rumour would not fit, however old that one is."""
     queue = Broadcasts()
     queue.queue(suspect(NODES[1]), 20)
     for node in NODES[2:6]:

@@ -43,7 +43,7 @@ ALIVE, SUSPECTED, DEAD, LEFT = MemberStatus
 
 
 def judged(first: Claim, second: Claim) -> MemberStatus | None:
-    """What A is held to be after two claims about incarnation 5."""
+    """The status of A after two claims about incarnation 5."""
     node = LoneNode(3)
     node.hear(A, alive(A, 5))
     node.hear(B, first)
@@ -52,17 +52,14 @@ def judged(first: Claim, second: Claim) -> MemberStatus | None:
 
 
 def suspect(incarnation: int, accuser: str = "b") -> Suspect:
-    """An accusation of A."""
     return Suspect(A, at(1, incarnation), B if accuser == "b" else C)
 
 
 def dead(incarnation: int) -> Dead:
-    """A verdict about A."""
     return Dead(A, at(1, incarnation), B)
 
 
 def left(incarnation: int) -> Left:
-    """A's own farewell."""
     return Left(A, at(1, incarnation))
 
 
@@ -88,13 +85,12 @@ def left(incarnation: int) -> Left:
     ],
 )
 def test_precedence_decides(first: Claim, second: Claim, expected: MemberStatus) -> None:
-    """SWIM section 4.2: each claim holds over what is older or, at the same age, weaker."""
+    """SWIM section 4.2: a claim overrides older ones, and weaker ones of the same precedence."""
     assert judged(first, second) is expected
 
 
 @given(st.permutations([alive(A, 5), suspect(5), dead(5), alive(A, 6), suspect(6), left(6)]))
 def test_the_order_of_arrival_does_not_matter_in_the_end(claims: list[Claim]) -> None:
-    """Whatever order claims come in, twice over, the strongest of the newest holds."""
     node = LoneNode(3)
     for claim in (*claims, *claims):
         node.hear(B, claim)
@@ -102,14 +98,12 @@ def test_the_order_of_arrival_does_not_matter_in_the_end(claims: list[Claim]) ->
 
 
 def test_claims_about_strangers_are_dropped() -> None:
-    """Without an Alive nothing is known to hold a claim against."""
     node = LoneNode(0)
     node.hear(B, suspect(1), dead(1), left(1))
     assert node.status(A) is None
 
 
 def test_a_suspicion_ends_in_death_unless_refuted() -> None:
-    """Three nodes cannot confirm: the least timeout of 4 s counts; a refutation stops it."""
     for is_refuted in (False, True):
         node = LoneNode(2)
         node.hear(B, suspect(0))
@@ -123,8 +117,7 @@ def test_a_suspicion_ends_in_death_unless_refuted() -> None:
         assert node.changes(A)[began:] == ([] if is_refuted else [DEAD])
 
 
-def test_others_are_asked_before_a_suspect_is_held_dead() -> None:
-    """At half and three quarters of 24 s, in the name of an accuser, and the suspect too."""
+def test_other_nodes_are_asked_before_a_suspect_is_declared_dead() -> None:
     node = LoneNode(6)
     node.hear(B, suspect(0))
     asked: dict[float, set[Endpoint]] = {}
@@ -156,7 +149,6 @@ def test_confirmations_hasten_the_end() -> None:
 
 @pytest.mark.parametrize("claim", [Suspect(OWN, at(2, 3), B), Dead(OWN, at(2, 3), B)])
 def test_a_claim_against_oneself_is_refuted(claim: Claim) -> None:
-    """By an Alive of the next incarnation, which costs local health; old claims are ignored."""
     node = LoneNode(2)
     node.hear(B, claim)
     assert node.core.member(OWN) is not None
@@ -168,7 +160,6 @@ def test_a_claim_against_oneself_is_refuted(claim: Claim) -> None:
 
 
 def test_two_processes_with_one_id_are_noticed() -> None:
-    """Another nonce, or a newer life elsewhere while this one lives, is refused and reported."""
     for claim in (alive(A, 9, nonce=8), elsewhere(alive(A, 0, generation=2))):
         node = LoneNode(2)
         node.hear(B, claim)
@@ -181,11 +172,7 @@ def test_two_processes_with_one_id_are_noticed() -> None:
         assert len(node.told(IdentityConflict)) == 1  # once a minute
 
 
-def test_a_copy_is_told_who_has_its_id() -> None:
-    """It formed a cluster with others before it heard of the original; now it hears at once.
-
-    A later life at another address is not told: its former life is dead soon.
-    """
+def test_a_copy_receives_the_claim_of_the_original() -> None:
     node = LoneNode(2)
     node.hear(B, elsewhere(alive(A, 0, generation=2)))
     assert list(node.sent(Alive)) == []
@@ -198,7 +185,6 @@ def test_a_copy_is_told_who_has_its_id() -> None:
 
 
 def test_a_newcomer_is_taken_when_the_holder_is_dead() -> None:
-    """A restart at another address is refused only while the old life seems to live."""
     node = LoneNode(2)
     newcomer = elsewhere(alive(A, 0, generation=2))
     node.hear(B, dead(0), newcomer)
@@ -207,8 +193,7 @@ def test_a_newcomer_is_taken_when_the_holder_is_dead() -> None:
     assert (member.status, member.endpoint) == (ALIVE, newcomer.endpoint)
 
 
-def test_the_burial_of_an_earlier_generation_makes_a_node_speak_up() -> None:
-    """Those who refused this life, because the earlier one seemed alive, hear of it again."""
+def test_the_death_of_an_earlier_generation_triggers_an_alive() -> None:
     node = LoneNode(2)
     node.pass_time(10.0)
     node.forget()
@@ -219,7 +204,6 @@ def test_the_burial_of_an_earlier_generation_makes_a_node_speak_up() -> None:
 
 
 def test_a_clone_of_oneself_is_noticed() -> None:
-    """The same generation with another nonce, about the own id: one of the two has to stop."""
     node = LoneNode(1)
     own = node.core.member(OWN)
     assert own is not None
@@ -229,7 +213,6 @@ def test_a_clone_of_oneself_is_noticed() -> None:
 
 
 def test_removed_ids_are_refused_until_the_end_of_quarantine() -> None:
-    """Forgotten at once, refused in any life, told on, and welcome again afterwards."""
     node = LoneNode(3)
     node.hear(B, Removed(A, 60))
     assert node.status(A) is ALIVE, "another node may be mistaken"
@@ -249,15 +232,13 @@ def test_removed_ids_are_refused_until_the_end_of_quarantine() -> None:
 
 
 def test_a_node_that_is_called_removed_reports_it_and_goes_on() -> None:
-    """A false word silenced a node forever that had accepted a proposal of a cluster."""
     node = LoneNode(2)
     node.hear(B, Removed(OWN, 60), Removed(OWN, 60), Dead(OWN, at(2, 0), B))
     assert node.told(SelfRemoved) == [SelfRemoved()]
     assert node.core.statistics().counts["refutations"] == 1
 
 
-def test_two_nodes_that_hold_each_other_for_removed_fall_silent() -> None:
-    """They answered each packet of the other with another one."""
+def test_nodes_that_removed_each_other_do_not_reply_forever() -> None:
     node = LoneNode(2)
     node.core.remove(A, node.now)
     node.forget()
@@ -266,7 +247,6 @@ def test_two_nodes_that_hold_each_other_for_removed_fall_silent() -> None:
 
 
 def test_members_of_another_cluster_are_refused() -> None:
-    """Also when an unformed node passes them on; one that turns out to be such is forgotten."""
     node = LoneNode(1, cluster=MINE)
     node.hear(A, replace(alive(B), cluster=THEIRS), replace(alive(C), cluster=MINE))
     assert (node.status(B), node.status(C)) == (None, ALIVE)
@@ -299,7 +279,6 @@ def test_changes_are_reported_once() -> None:
 
 
 def test_an_accusation_far_ahead_is_not_believed() -> None:
-    """It would take the last incarnation, and the node could never refute another one."""
     node = LoneNode(2)
     node.hear(B, Suspect(OWN, at(2, COUNTER_MAX - 1), A), Dead(A, at(1, COUNTER_MAX - 1), B))
     node.pass_time(0.3)
@@ -311,7 +290,6 @@ KNOWN = 77
 
 
 def test_a_member_is_replaced_only_by_a_start_that_follows_the_one_in_the_map() -> None:
-    """Whatever generation a claim names."""
     node = LoneNode(2)
     node.core.set_starts({A: KNOWN, B: 0}, node.now)
     for follows, nonce, is_taken in ((0, 5, False), (KNOWN, 6, True), (3, KNOWN, True)):
@@ -325,7 +303,6 @@ def test_a_member_is_replaced_only_by_a_start_that_follows_the_one_in_the_map() 
 
 
 def test_a_node_with_a_map_believes_the_map_alone_about_removals() -> None:
-    """A mistaken word would end a member; it only makes the accused look for a newer map."""
     node = LoneNode(2)
     node.core.set_starts({OWN: 0, A: 0, B: 0}, node.now)
     node.hear(B, Removed(A, 1000), Removed(OWN, 1000))
@@ -335,8 +312,7 @@ def test_a_node_with_a_map_believes_the_map_alone_about_removals() -> None:
     assert list(node.sent(Ping))
 
 
-def test_a_node_with_a_map_meets_others_before_it_believes_that_they_exist() -> None:
-    """Heard of as alive, or as dead first: it must answer at its own endpoint."""
+def test_a_node_outside_the_map_must_reply_before_it_counts() -> None:
     for status in (ALIVE, DEAD):
         node = LoneNode(1)
         node.core.set_starts({OWN: 0, A: 0}, node.now)
@@ -351,8 +327,7 @@ def test_a_node_with_a_map_meets_others_before_it_believes_that_they_exist() -> 
 
 
 @pytest.mark.parametrize("generation", [1, 9])
-def test_a_false_word_about_a_later_life_kept_a_node_out(generation: int) -> None:
-    """What a node says itself replaces a dead entry that no map confirms; hearsay does not."""
+def test_a_forged_later_generation_does_not_keep_a_node_out(generation: int) -> None:
     node = LoneNode(3)
     false = elsewhere(alive(PEERS[4], COUNTER_MAX - 1, generation, nonce=1))
     node.hear(B, false, Dead(PEERS[4], false.precedence, B))
@@ -364,7 +339,6 @@ def test_a_false_word_about_a_later_life_kept_a_node_out(generation: int) -> Non
 
 
 def test_a_dead_member_is_not_replaced_by_an_earlier_generation() -> None:
-    """The map names its start."""
     node = LoneNode(3)
     node.hear(A, alive(A, 0, 5, nonce=9))
     node.core.set_starts({A: 9}, node.now)
@@ -374,7 +348,6 @@ def test_a_dead_member_is_not_replaced_by_an_earlier_generation() -> None:
 
 
 def test_a_claim_about_another_cluster_does_not_evict_a_member() -> None:
-    """Only a start that follows the one in the map can say that a member has left."""
     node = LoneNode(1, cluster=MINE)
     node.core.set_starts({OWN: 0, A: KNOWN}, node.now)
     node.hear(B, replace(alive(A, 9, generation=9), cluster=THEIRS))

@@ -20,12 +20,10 @@ A, B, C = PEERS[:3]
 
 @pytest.mark.parametrize(("nodes", "pause"), [(1, 30), (32, 30), (33, 60), (64, 60), (500, 150)])
 def test_pause_grows_with_the_logarithm(nodes: int, pause: float) -> None:
-    """Every 30 s up to 32 nodes, 30 s more for each doubling begun."""
     assert sync_pause_s(nodes, interval_s=30.0, scale_nodes=32) == pause
 
 
 def test_a_join_asks_for_everything_and_is_repeated_until_answered() -> None:
-    """With growing pauses; after eight attempts it is reported as failed."""
     node = LoneNode()
     node.core.join((endpoint_of(A), HOME), node.now)
     node.note()
@@ -37,7 +35,6 @@ def test_a_join_asks_for_everything_and_is_repeated_until_answered() -> None:
 
 
 def test_an_answered_join_is_over() -> None:
-    """The rows are taken, and nothing more is asked."""
     node = LoneNode()
     node.core.join((endpoint_of(A),), node.now)
     rows = tuple(SyncEntry(alive(peer), MemberStatus.ALIVE, 0) for peer in (A, B))
@@ -63,7 +60,6 @@ def test_equal_tables_exchange_nothing() -> None:
 
 
 def test_only_buckets_that_differ_are_sent() -> None:
-    """And the same buckets are asked for; removed ids go along when they differ."""
     node = LoneNode(4)
     own = list(node.core._local.table.digests(node.now))
     own[int(A[:2], 16) % 32] ^= 1
@@ -80,7 +76,6 @@ def test_only_buckets_that_differ_are_sent() -> None:
 
 
 def test_dead_nodes_are_asked_again() -> None:
-    """Two halves of a long partition find each other."""
     node = LoneNode(1)
     node.hear(B, Dead(A, at(1, 0), B))
     node.pass_time(120.0)
@@ -95,7 +90,6 @@ def test_long_dead_nodes_are_forgotten() -> None:
 
 
 def test_a_node_that_is_alone_does_not_call_back_whom_it_removed() -> None:
-    """In a cluster of two the one that stays is alone, and its seed is where the other one was."""
     node = LoneNode(1)
     node.core.join((endpoint_of(PEERS[0]),), node.now)
     node.hear(PEERS[0], SyncStates((), (), ()), is_stream=True)

@@ -66,8 +66,7 @@ def read(table: MembershipTable, query: str) -> list[tuple[object, ...]]:
         return connection.execute(query).fetchall()
 
 
-def test_the_row_of_a_node() -> None:
-    """Columns are those of the specification; all else is JSON."""
+def test_a_row_has_the_specified_columns() -> None:
     row = row_of()
     assert evolve(row, metadata="") == MemberRow(
         A, "10.0.0.1", 7400, "alive", 3, "east", "rack7", 2.5, "2023-11-14T22:13:20.123Z", ""
@@ -95,22 +94,21 @@ def test_the_row_of_a_node() -> None:
         (MemberStatus.LEFT, "left", 40),
     ],
 )
-def test_heartbeat_without_a_detector(status: MemberStatus, word: str, seconds_ago: int) -> None:
-    """While gossip holds it alive that is as good as a heartbeat; then it ages from the change."""
+def test_last_heartbeat_of_an_unmonitored_node(
+    status: MemberStatus, word: str, seconds_ago: int
+) -> None:
     row = row_of(evolve(VIEW, status=status))
     assert row.status == word
     assert row.last_heartbeat == timestamp_text(WALL_MS - seconds_ago * 1000)
 
 
-def test_heartbeat_with_a_detector() -> None:
-    """The detector knows better; a phi beyond all bounds is a number in JSON all the same."""
+def test_last_heartbeat_and_phi_of_a_monitored_node() -> None:
     row = member_row(VIEW, phi=math.inf, silent_s=1.5, now=140.0, wall_ms=WALL_MS)
     assert row.last_heartbeat == timestamp_text(WALL_MS - 1500)
     assert json.loads(row.metadata)["phi"] == 1000.0
 
 
 def test_columns_of_table_and_view(tmp_path: Path) -> None:
-    """Names and order are those of the specification."""
     table = MembershipTable(str(tmp_path))
     table.write(batch())
     columns = [row[1] for row in read(table, "PRAGMA table_info(cluster_membership)")]
@@ -162,7 +160,6 @@ def test_active_nodes(tmp_path: Path) -> None:
 @pytest.mark.skipif(not shutil.which("sqlite3"), reason="the sqlite3 tool is not installed")
 @pytest.mark.process
 def test_the_sqlite3_tool_reads_while_it_is_written(tmp_path: Path) -> None:
-    """A person's tool sees what was written although the writer has the file open."""
     table = MembershipTable(str(tmp_path))
     table.write(batch(row_of(wall_ms=wall_ms())))
     query = "SELECT node_id, json_extract(metadata, '$.incarnation') FROM cluster_membership"
@@ -178,7 +175,6 @@ def test_the_sqlite3_tool_reads_while_it_is_written(tmp_path: Path) -> None:
 
 
 def test_a_reader_does_not_hold_up_the_writer(tmp_path: Path) -> None:
-    """Somebody's open transaction reads the former state; writing goes on."""
     table = MembershipTable(str(tmp_path))
     table.write(batch(row_of()))
     reader = sqlite3.connect(table.path, isolation_level=None)
@@ -192,7 +188,6 @@ def test_a_reader_does_not_hold_up_the_writer(tmp_path: Path) -> None:
 
 
 def test_a_restart_keeps_the_rows(tmp_path: Path) -> None:
-    """Until they are too old, nodes that were known in the former life can be looked up."""
     table = MembershipTable(str(tmp_path))
     table.write(batch(row_of()))
     table.close()
@@ -202,8 +197,7 @@ def test_a_restart_keeps_the_rows(tmp_path: Path) -> None:
     table.close()
 
 
-def test_a_batch_is_done_or_not(tmp_path: Path) -> None:
-    """An error in the middle leaves nothing of the batch behind, and the next one is fine."""
+def test_a_batch_is_atomic(tmp_path: Path) -> None:
     table = MembershipTable(str(tmp_path))
     table.write(batch())
     bad = evolve(row_of(evolve(VIEW, node=B)), address=None)
@@ -215,8 +209,7 @@ def test_a_batch_is_done_or_not(tmp_path: Path) -> None:
     table.close()
 
 
-def test_a_table_of_another_version_is_made_anew(tmp_path: Path) -> None:
-    """It is a picture: what it holds is drawn again."""
+def test_a_table_of_another_version_is_rebuilt(tmp_path: Path) -> None:
     table = MembershipTable(str(tmp_path))
     connection = sqlite3.connect(table.path)
     connection.executescript(
@@ -230,7 +223,6 @@ def test_a_table_of_another_version_is_made_anew(tmp_path: Path) -> None:
 
 
 def test_a_damaged_file_is_put_aside(tmp_path: Path) -> None:
-    """It fails once, is kept for whoever wants to look, and a new one takes its place."""
     table = MembershipTable(str(tmp_path))
     Path(table.path).write_bytes(b"this is no database at all, by any measure" * 100)
     Path(table.path + "-wal").write_bytes(b"the log of the damaged file")

@@ -76,13 +76,11 @@ def look_until(made: PhiDetector, began: float, end: float) -> None:
 
 
 def test_pi_is_pi() -> None:
-    """What the tests compare with is itself compared."""
     assert str(many_digits_of_pi(60))[:50] == str(PI)[:50]
 
 
 @given(st.floats(-6.0, 37.0))
 def test_phi_agrees_with_exact_values(z: float) -> None:
-    """To 12 digits over the whole range in which the tail is a number, beyond 8 sigma too."""
     expected = exact_phi(z) if z > 0 else exact_below_mean(z)
     assert phi_of(10.0 + z, 10.0, 1.0) == pytest.approx(expected, rel=1e-10, abs=1e-300)
 
@@ -96,7 +94,6 @@ def exact_below_mean(z: float) -> float:
 
 
 def test_phi_of_the_impossible_is_infinite() -> None:
-    """Where the tail is 0 in floating point, phi is infinite and not an error."""
     assert phi_of(1000.0, 1.0, 0.1) == math.inf
     assert 8 < phi_of(9.3, 1.0, 1.0) < 17  # 8.3 sigma: 1 - F is 0 there, erfc is not
 
@@ -109,7 +106,6 @@ def test_phi_of_the_impossible_is_infinite() -> None:
 def test_phi_never_falls_while_nothing_is_heard(
     pauses: list[float], first: float, second: float
 ) -> None:
-    """Whatever was heard before, more silence is never less suspicious; phi is never negative."""
     now, beats = 0.0, [0.0]
     for pause in pauses:
         now += pause
@@ -137,7 +133,6 @@ def test_window_forgets_exactly(intervals: list[int]) -> None:
 
 
 def test_levels_are_at_one_and_eight() -> None:
-    """alive < 1 <= suspected < 8 <= dead, in this order as time passes; a heartbeat resets."""
     made = steady()
     seen = []
     now = 99.0
@@ -153,15 +148,13 @@ def test_levels_are_at_one_and_eight() -> None:
 
 
 def test_deviation_has_a_floor_and_a_pause_is_accepted() -> None:
-    """A perfectly regular peer is not suspected for being late by the acceptable pause."""
     made = steady()
     assert made.phi(PEER, 99.0 + 1.0 + OPTIONS.acceptable_pause_s) < 1
     look_until(made, 99.0, 102.9)
     assert made.level(PEER, 102.9) is Level.DEAD
 
 
-def test_nobody_is_convicted_right_after_a_local_pause() -> None:
-    """A process that was stopped for a minute suspects, but does not hold dead, until it read."""
+def test_no_peer_is_dead_right_after_a_local_pause() -> None:
     made = steady()
     made.look(99.5)
     assert made.phi(PEER, 160.0) == math.inf
@@ -187,7 +180,6 @@ def test_strangers_have_no_phi() -> None:
 
 
 def test_an_outage_is_not_learnt() -> None:
-    """A minute without heartbeats does not make the next minute without them normal."""
     made = steady()
     look_until(made, 99.0, 159.0)
     deviation = made._peers[PEER].deviation_s()

@@ -1,9 +1,14 @@
+"""Probes and local health."""
+
 from __future__ import annotations
 
+from hypothesis import given
+from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cluster.encoding import encode
 from cluster.membership.events import SendPacket
+from cluster.membership.local_node import Awareness
 from cluster.membership.messages import (
     Ack,
     Alive,
@@ -28,7 +33,6 @@ def first_ping(node: LoneNode) -> Ping:
 
 
 def test_a_ping_is_answered_in_the_way_it_came() -> None:
-    """By datagram or stream, with its number; one for somebody else is not answered."""
     node = LoneNode(1)
     for is_stream in (False, True):
         node.forget()
@@ -40,13 +44,12 @@ def test_a_ping_is_answered_in_the_way_it_came() -> None:
 
 
 def in_the_answer(node: LoneNode) -> list[Alive]:
-    """What the datagram that holds an Ack says of who lives."""
+    """The Alive claims in the datagram with the Ack."""
     (answer,) = (s.packet for s in node.told(SendPacket) if Ack(9) in s.packet.messages)
     return [message for message in answer.messages if isinstance(message, Alive)]
 
 
 def test_the_answer_refutes_what_came_with_the_ping() -> None:
-    """It was sent before the suspicion was looked at, and the refutation went to chance."""
     node = LoneNode(3)
     node.pass_time(5.0)
     node.forget()
@@ -55,7 +58,6 @@ def test_the_answer_refutes_what_came_with_the_ping() -> None:
 
 
 def test_an_accuser_who_missed_the_refutation_is_told_again() -> None:
-    """The stale suspicion was ignored, so its holder went on to hold us dead."""
     node = LoneNode(3)
     node.hear(C, Suspect(OWN, at(2, 0), B))
     node.pass_time(5.0)
@@ -64,8 +66,7 @@ def test_an_accuser_who_missed_the_refutation_is_told_again() -> None:
     assert [(word.node, word.incarnation) for word in in_the_answer(node)] == [(OWN, 1)]
 
 
-def test_the_answer_corrects_what_is_known_better() -> None:
-    """A refutation that the asker missed comes from whom it asks; nothing that is not newer."""
+def test_an_ack_carries_newer_claims() -> None:
     node = LoneNode(3)
     node.hear(B, alive(B, 4), alive(C, 4))
     node.pass_time(5.0)
@@ -75,7 +76,6 @@ def test_the_answer_corrects_what_is_known_better() -> None:
 
 
 def test_answers_with_corrections_fit_into_a_datagram() -> None:
-    """Whatever the accused have to say about themselves."""
     node = LoneNode(6)
     long = replace(alive(B).metadata, datacenter="d" * 64, rack="r" * 64, machine="m" * 64)
     for peer in PEERS[1:]:
@@ -90,7 +90,6 @@ def test_answers_with_corrections_fit_into_a_datagram() -> None:
 
 
 def test_an_answered_probe_is_the_end_of_it() -> None:
-    """Nobody else is asked, and local health gets better."""
     node = LoneNode(4)
     node.core._local.awareness.apply(1)
     ping = first_ping(node)
@@ -101,7 +100,6 @@ def test_an_answered_probe_is_the_end_of_it() -> None:
 
 
 def test_without_an_answer_three_others_and_the_stream_are_tried() -> None:
-    """After half a second; after the whole one the target is suspected."""
     node = LoneNode(6)
     ping = first_ping(node)
     node.pass_time(0.51)
@@ -114,8 +112,7 @@ def test_without_an_answer_three_others_and_the_stream_are_tried() -> None:
     assert node.status(ping.target) is MemberStatus.SUSPECTED
 
 
-def test_missing_nacks_are_held_against_oneself() -> None:
-    """Three silent relays cost three points of local health; three that send_nack none."""
+def test_missing_nacks_raise_the_health_score() -> None:
     for nacks, expected in ((0, 3), (3, 0)):
         node = LoneNode(6)
         ping = first_ping(node)
@@ -127,7 +124,6 @@ def test_missing_nacks_are_held_against_oneself() -> None:
 
 
 def test_a_slow_node_probes_less_and_waits_longer() -> None:
-    """Interval and timeout are multiplied by the score plus one."""
     node = LoneNode(6)
     node.core._local.awareness.apply(3)
     ping = first_ping(node)
@@ -141,7 +137,6 @@ def test_a_slow_node_probes_less_and_waits_longer() -> None:
 
 
 def test_a_suspect_hears_of_it_with_the_ping() -> None:
-    """The buddy system: the accusation goes along, so that the answer can refute it."""
     node = LoneNode(1)
     node.hear(B, Suspect(A, at(1, 0), B))
     node.pass_time(0.5)
@@ -150,8 +145,7 @@ def test_a_suspect_hears_of_it_with_the_ping() -> None:
     assert Suspect(A, at(1, 0), OWN) in [m for _, m, _ in node.sent(Suspect)]
 
 
-def test_a_relay_passes_answers_on_and_complains_in_time() -> None:
-    """With the asker's number; a Nack comes after 0.4 s, before the asker gives up."""
+def test_a_relay_forwards_acks_and_sends_nacks_in_time() -> None:
     for is_answered in (True, False):
         node = LoneNode(2)
         node.hear(A, IndirectPing(77, B, endpoint_of(B)))
@@ -168,8 +162,7 @@ def test_a_relay_passes_answers_on_and_complains_in_time() -> None:
         assert [m for _, m, _ in node.sent(Ack)] == [Ack(77)], "late answers are passed on too"
 
 
-def test_a_pause_of_this_process_convicts_nobody() -> None:
-    """After a minute of standing still the open probe goes on where it was."""
+def test_a_local_pause_causes_no_suspicion() -> None:
     node = LoneNode(6)
     ping = first_ping(node)
     node.now += 60.0
@@ -180,3 +173,13 @@ def test_a_pause_of_this_process_convicts_nobody() -> None:
     node.hear(ping.target, Ack(ping.sequence))
     node.pass_time(0.4)
     assert node.status(ping.target) is MemberStatus.ALIVE
+
+
+@given(st.lists(st.integers(-4, 4)))
+def test_score_stays_within_its_bounds(deltas: list[int]) -> None:
+    awareness = Awareness(8)
+    for delta in deltas:
+        before = awareness.score
+        awareness.apply(delta)
+        assert awareness.score == min(max(before + delta, 0), 7)
+        assert awareness.scale(0.5) == 0.5 * (awareness.score + 1)

@@ -30,7 +30,6 @@ def test_timeout_shrinks_with_confirmations() -> None:
 
 
 def test_only_new_accusers_count_and_not_too_many() -> None:
-    """The first accuser and a repeated one confirm nothing; beyond the wanted number none does."""
     made = suspicion(confirmations=1)
     assert not made.confirm(A)
     assert made.confirm(NodeId("b"))
@@ -40,7 +39,6 @@ def test_only_new_accusers_count_and_not_too_many() -> None:
 
 
 def test_without_confirmers_the_timeout_is_the_least() -> None:
-    """A cluster too small to confirm does not wait for what cannot come."""
     assert suspicion(confirmations=0).deadline() == 12.0
     assert confirmations_wanted(3, 4) == 0
     assert confirmations_wanted(4, 4) == 2
@@ -48,7 +46,6 @@ def test_without_confirmers_the_timeout_is_the_least() -> None:
 
 @given(st.integers(1, 10_000))
 def test_bounds_grow_with_the_logarithm_of_the_cluster(nodes: int) -> None:
-    """4 * log10(N) probe intervals, at least 4, and six times that."""
     least, greatest = suspicion_bounds_s(nodes, 1.0, multiplier=4, max_multiplier=6)
     assert least == pytest.approx(4 * max(1.0, math.log10(nodes)))
     assert greatest == pytest.approx(6 * least)

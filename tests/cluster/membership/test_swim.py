@@ -1,8 +1,12 @@
+"""The interface of the membership core."""
+
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 from msgspec.structs import replace
 
+from cluster.errors import OptionError
 from cluster.identity import Endpoint
 from cluster.membership.events import (
     EpochSeen,
@@ -24,6 +28,7 @@ from cluster.membership.messages import (
     SyncStates,
 )
 from cluster.membership.node_metadata import NodeMetadata
+from cluster.membership.options import SwimOptions
 from tests.cluster.membership.lone_node import (
     MINE,
     OWN,
@@ -39,7 +44,6 @@ A, B, C = PEERS[:3]
 
 
 def test_another_formed_cluster_is_not_heard() -> None:
-    """Its packets are dropped whole, counted, and reported once a second."""
     node = LoneNode(1, cluster=MINE)
     for _ in range(3):
         node.hear(A, Ping(1, OWN), alive(B), cluster=THEIRS)
@@ -50,7 +54,6 @@ def test_another_formed_cluster_is_not_heard() -> None:
 
 
 def test_unformed_nodes_are_heard_by_all() -> None:
-    """A node without a cluster may be taken in; one with ours is."""
     node = LoneNode(0, cluster=MINE)
     node.hear(A, alive(A))
     node.hear(B, replace(alive(B), cluster=MINE), cluster=MINE)
@@ -58,7 +61,6 @@ def test_unformed_nodes_are_heard_by_all() -> None:
 
 
 def test_adopting_a_cluster_forgets_the_members_of_others() -> None:
-    """And says so of itself, by a new incarnation, as packets do from then on."""
     node = LoneNode(0)
     node.hear(A, replace(alive(A), cluster=MINE))
     node.hear(B, replace(alive(B), cluster=THEIRS))
@@ -71,7 +73,6 @@ def test_adopting_a_cluster_forgets_the_members_of_others() -> None:
 
 
 def test_a_node_that_left_its_cluster_says_so() -> None:
-    """It is unformed again, and the epochs of the cluster that it left count no more."""
     node = LoneNode(0)
     node.core.set_cluster(MINE, node.now)
     node.core.advertise_epoch(7)
@@ -84,7 +85,6 @@ def test_a_node_that_left_its_cluster_says_so() -> None:
 
 
 def test_epochs_travel_with_every_packet() -> None:
-    """A newer map elsewhere is reported with where to fetch it; ours is told to all."""
     node = LoneNode(1)
     node.core.advertise_epoch(5)
     node.hear(A, Ping(1, OWN), map_epoch=5)
@@ -95,8 +95,7 @@ def test_epochs_travel_with_every_packet() -> None:
     assert {packet.map_epoch for packet in packets} == {5}
 
 
-def test_changed_facts_are_told() -> None:
-    """By a new incarnation, so that they hold over the old ones."""
+def test_changed_metadata_is_gossiped() -> None:
     node = LoneNode(2)
     node.core.set_metadata(NodeMetadata(capacity_weight=2.5), node.now)
     node.note()
@@ -107,7 +106,6 @@ def test_changed_facts_are_told() -> None:
 
 @pytest.mark.parametrize("scale", [0.5, 1.0, 5.0])
 def test_the_time_to_refute_can_be_changed(scale: float) -> None:
-    """An operator who expects long pauses gives suspected nodes more than the usual 4 to 24 s."""
     node = LoneNode(4)
     node.hear(A, alive(A, generation=2), alive(B))
     node.core.scale_suspicions(scale)
@@ -119,7 +117,6 @@ def test_the_time_to_refute_can_be_changed(scale: float) -> None:
 
 
 def test_a_leaving_node_says_so_and_refutes_nothing() -> None:
-    """The leave ends when it was told often enough; alone it ends at once."""
     node = LoneNode(3)
     node.core.leave(node.now)
     node.hear(A, Suspect(OWN, at(2, 0), A))
@@ -141,7 +138,6 @@ def test_removing_a_node_spreads() -> None:
 
 
 def test_packets_under_the_own_id_are_dropped() -> None:
-    """A clone, or a way that leads back: nothing it says is believed."""
     node = LoneNode(1)
     node.hear(A)
     node.core.receive(Packet(None, OWN, 0, (alive(B),)), endpoint_of(A), node.now)
@@ -150,7 +146,6 @@ def test_packets_under_the_own_id_are_dropped() -> None:
 
 
 def test_an_idle_node_alone_says_nothing() -> None:
-    """Without anybody to talk to there are no packets, and statistics are sober."""
     node = LoneNode(0)
     node.pass_time(300.0)
     assert node.said == []
@@ -160,7 +155,6 @@ def test_an_idle_node_alone_says_nothing() -> None:
 
 
 def test_early_calls_of_the_deadline_do_nothing() -> None:
-    """Who wakes the core too soon, or twice, changes nothing."""
     node = LoneNode(3)
     deadline = node.core.deadline()
     for _ in range(3):
@@ -171,7 +165,6 @@ def test_early_calls_of_the_deadline_do_nothing() -> None:
 
 
 def test_loopback_addresses_stay_on_their_machine() -> None:
-    """On another machine they would mean another node, so claims with them are left out."""
     node = LoneNode(1)
     local = Endpoint("127.0.0.1", 7400)
     node.hear(A, replace(alive(B), endpoint=local), alive(C), SyncDigest(()))
@@ -184,11 +177,36 @@ def test_loopback_addresses_stay_on_their_machine() -> None:
     assert B not in told | shown
 
 
-def test_a_changed_endpoint_is_told() -> None:
-    """As a new incarnation, so that it replaces the former one."""
+def test_a_changed_endpoint_is_gossiped() -> None:
     node = LoneNode(1)
     endpoint = Endpoint("10.1.1.1", 7400)
     node.core.set_endpoint(endpoint, node.now)
     node.pass_time(0.3)
     own = [claim for _, claim, _ in node.sent(Alive) if claim.node == OWN]
     assert (own[-1].endpoint, own[-1].incarnation) == (endpoint, 1)
+
+
+def test_defaults_are_the_lan_profile() -> None:
+    options = SwimOptions()
+    options.validate()
+    assert (options.probe_interval_s, options.probe_timeout_s) == (1.0, 0.5)
+    assert (options.gossip_interval_s, options.gossip_nodes) == (0.2, 3)
+    assert (options.suspicion_multiplier, options.suspicion_max_multiplier) == (4, 6)
+    assert (options.retransmit_multiplier, options.indirect_probes) == (4, 3)
+    assert (options.sync_interval_s, options.packet_bytes_max) == (30.0, 1400)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("probe_timeout_s", 1.0),
+        ("nack_share", 1.0),
+        ("gossip_interval_s", 0.0),
+        ("suspicion_multiplier", 1),
+        ("awareness_max", 0),
+        ("packet_bytes_max", 600),
+    ],
+)
+def test_invalid_options_are_named(name: str, value: float) -> None:
+    with pytest.raises(OptionError, match=name):
+        evolve(SwimOptions(), **{name: value}).validate()

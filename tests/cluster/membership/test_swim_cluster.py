@@ -17,10 +17,7 @@ LOSSY = NetworkOptions(loss=0.1, duplication=0.05, delay_s=(0.0002, 0.05))
 
 @pytest.mark.parametrize("seed", range(3))
 def test_nodes_find_each_other(seed: int) -> None:
-    """Through one seed, at 10 % loss, doubled and overtaking packets, all through the codec.
-
-    Most at once; whom a rumour missed by its first exchange of tables.
-    """
+    """Through one seed, with 10 % loss, duplicates and reordering."""
     world = formed(20, seed, network=LOSSY, is_wire=True)
     world.check_invariants()
     assert world.now <= world.options.sync_interval_s
@@ -28,15 +25,13 @@ def test_nodes_find_each_other(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(effort(1, 3)))
 def test_rumours_spread_within_ten_intervals(seed: int) -> None:
-    """99 % of 50 nodes at 10 % loss know news within 10 gossip intervals: the median of five."""
     world = formed(50, seed, network=NetworkOptions(loss=0.1))
     spread = [measure_spread(world, world.rng.choice(world.nodes)) for _ in range(5)]
     assert sorted(rumour.most_s for rumour in spread)[2] <= 10 * 0.2
 
 
 @pytest.mark.parametrize("seed", range(effort(1, 3)))
-def test_slow_nodes_are_not_held_dead(seed: int) -> None:
-    """Two minutes at 2 % loss in which 30 % of the nodes stall up to 3 s: nobody is dead."""
+def test_slow_nodes_are_not_declared_dead(seed: int) -> None:
     world = formed(20, seed, network=NetworkOptions(loss=0.02))
     world.slow_down(0.3)
     assert measure_calm(world, 120.0).false_deaths == 0
@@ -45,7 +40,6 @@ def test_slow_nodes_are_not_held_dead(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_refutation_that_missed_a_node_reaches_it_before_the_verdict(seed: int) -> None:
-    """Ten nodes, of which one heard the suspicion and not its end: it held the suspect dead."""
     world = formed(10, seed)
     deaf, suspect = world.nodes[3], world.nodes[6]
     held = deaf.core.member(suspect.node)
@@ -65,13 +59,11 @@ def test_a_refutation_that_missed_a_node_reaches_it_before_the_verdict(seed: int
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_killed_node_is_dead_everywhere(seed: int) -> None:
-    """Within 20 s in a cluster of 20, in every table, at 2 % loss."""
     world = formed(20, seed, network=NetworkOptions(loss=0.02))
     assert measure_death(world, world.nodes[7]).all_dead_s < 20
 
 
 def test_traffic_does_not_grow_with_the_cluster() -> None:
-    """A node among 50 sends at most a quarter more than one among 15."""
     rates = [measure_calm(formed(size, 1), 120.0).bytes_per_s for size in (15, 50)]
     assert rates[1] <= 1.25 * rates[0]
 
@@ -90,7 +82,6 @@ def test_a_seed_replays_exactly() -> None:
 
 
 def test_a_restarted_node_is_itself_again() -> None:
-    """The next life holds over the death of the one before, with the same id."""
     world = formed(10, 1)
     victim = world.nodes[4]
     measure_death(world, victim)
@@ -102,7 +93,6 @@ def test_a_restarted_node_is_itself_again() -> None:
 
 
 def test_a_node_that_leaves_is_left_and_not_dead() -> None:
-    """All know it at once, and nobody suspects it."""
     world = formed(10, 2)
     leaver = world.nodes[3]
     world.put(leaver, Swim.leave)
@@ -112,8 +102,7 @@ def test_a_node_that_leaves_is_left_and_not_dead() -> None:
 
 
 @pytest.mark.parametrize("minutes", [0.5, 5])
-def test_a_partition_heals(minutes: float) -> None:
-    """Both halves bury each other and are one again within a minute after it, however long."""
+def test_both_sides_of_a_partition_reunite_within_a_minute(minutes: float) -> None:
     world = formed(12, 3, network=NetworkOptions(loss=0.02))
     world.network.divide(
         [[n.machine for n in world.nodes[:5]], [n.machine for n in world.nodes[5:]]]
@@ -127,7 +116,6 @@ def test_a_partition_heals(minutes: float) -> None:
 
 
 def test_one_way_loss_is_overcome_by_relays() -> None:
-    """One node cannot reach another directly; relays can, so neither is held dead."""
     world = formed(12, 4)
     first, second = world.nodes[2], world.nodes[7]
     world.network.divide(
@@ -142,7 +130,6 @@ def test_one_way_loss_is_overcome_by_relays() -> None:
 
 
 def test_two_formed_clusters_never_merge() -> None:
-    """Not by MEET between them, and not through an unformed node that both know."""
     world = World(6)
     ids = [ClusterId(new_id(world.rng)) for _ in range(2)]
     sides = []
@@ -164,7 +151,6 @@ def test_two_formed_clusters_never_merge() -> None:
 
 
 def test_a_removed_node_does_not_come_back() -> None:
-    """It is refused by all, though it goes on trying."""
     world = formed(8, 7)
     victim = world.nodes[5]
     others = [node for node in world.nodes if node is not victim]
@@ -177,8 +163,7 @@ def test_a_removed_node_does_not_come_back() -> None:
     assert {node.status_of(again.node) for node in others} == {None}
 
 
-def test_a_sleeping_process_buries_nobody() -> None:
-    """A node that stands still for 40 s is dead to the others, and holds nobody dead itself."""
+def test_a_paused_process_declares_no_other_node_dead() -> None:
     world = formed(10, 8)
     sleeper = world.nodes[6]
     sleeper.machine.stalled_until = world.now + 40.0

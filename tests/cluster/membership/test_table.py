@@ -15,7 +15,6 @@ IDS = [NodeId(new_id(Random(i))) for i in range(40)]
 
 
 def member(number: int, status: MemberStatus = MemberStatus.ALIVE) -> Member:
-    """A member of the first life."""
     endpoint = Endpoint("10.0.0.1", 1 + number)
     return Member(
         IDS[number], endpoint, Generation(1, 0), 0, None, NodeMetadata(), status, changed_at=0.0
@@ -32,7 +31,6 @@ def table(count: int, seed: int = 1) -> MemberTable:
 
 @given(st.integers(2, 40), st.integers(0, 999))
 def test_every_member_is_probed_once_per_turn(count: int, seed: int) -> None:
-    """Two turns name everybody twice, never oneself: the time to detection is bounded."""
     made = table(count, seed)
     own = IDS[0]
     probed = [made.next_to_probe(own) for _ in range(2 * (count - 1))]
@@ -42,7 +40,6 @@ def test_every_member_is_probed_once_per_turn(count: int, seed: int) -> None:
 
 
 def test_only_live_members_are_probed() -> None:
-    """The dead are not asked, and alone there is nobody to ask."""
     made = table(3)
     for number in (1, 2):
         found = made.get(IDS[number])
@@ -54,7 +51,6 @@ def test_only_live_members_are_probed() -> None:
 
 @given(st.integers(0, 40), st.integers(0, 10), st.integers(0, 999))
 def test_picks_are_different_and_wanted(size: int, count: int, seed: int) -> None:
-    """As many as asked for, or as there are."""
     made = table(size, seed)
     wanted = set(IDS[:size:2])
     picked = [m.node for m in made.pick(count, lambda m: m.node in wanted)]
@@ -63,8 +59,7 @@ def test_picks_are_different_and_wanted(size: int, count: int, seed: int) -> Non
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.sampled_from(MemberStatus), st.booleans())))
-def test_views_stay_in_step(steps: list[tuple[int, MemberStatus, bool]]) -> None:
-    """Whatever comes and goes, ring, index and counts agree."""
+def test_probe_order_index_and_counts_agree(steps: list[tuple[int, MemberStatus, bool]]) -> None:
     made = MemberTable(Random(3))
     for number, status, is_going in steps:
         found = made.get(IDS[number])
@@ -80,7 +75,6 @@ def test_views_stay_in_step(steps: list[tuple[int, MemberStatus, bool]]) -> None
 
 
 def test_digests_tell_where_tables_differ() -> None:
-    """Equal tables, in any order of coming, have equal sums; a change shows in one bucket."""
     one, other = table(20, seed=1), MemberTable(Random(2))
     for number in reversed(range(20)):
         other.insert(member(number))
@@ -96,7 +90,6 @@ def test_digests_tell_where_tables_differ() -> None:
 
 
 def test_a_suspicion_is_no_difference() -> None:
-    """Suspicions come and go, and must not make tables look different."""
     one, other = table(3), table(3)
     found = other.get(IDS[1])
     assert found is not None
@@ -132,7 +125,6 @@ def test_old_dead_are_forgettable() -> None:
 
 
 def test_equal_changes_of_two_members_do_not_cancel() -> None:
-    """Checksums of rows are not linear: the same change twice in a bucket still shows."""
     one, other = table(0), table(0)
     twins = [NodeId(f"00000000-0000-4000-8000-00000000000{i}") for i in range(2)]
     for made, dead in ((one, twins[0]), (other, twins[1])):

@@ -69,8 +69,7 @@ TO_FOLLOWER: dict[str, tuple[Message, str]] = {
 
 
 @pytest.mark.parametrize("case", TO_FOLLOWER)
-def test_a_follower_drops_what_nobody_could_have_sent(case: str) -> None:
-    """Neither log, term, vote nor leader change, and there is no answer."""
+def test_a_follower_drops_invalid_messages(case: str) -> None:
     message, flaw = TO_FOLLOWER[case]
     member = follower()
     before = (member.group.status(), member.hard_state)
@@ -80,7 +79,6 @@ def test_a_follower_drops_what_nobody_could_have_sent(case: str) -> None:
 
 
 def test_a_leader_drops_answers_about_what_it_never_sent() -> None:
-    """An index behind its log would count as replicated."""
     member = leader()
     for message, flaw in (
         (member.accept("2", 5), "index"),
@@ -94,7 +92,6 @@ def test_a_leader_drops_answers_about_what_it_never_sent() -> None:
 
 
 def test_a_member_that_begins_with_nothing_takes_over_any_term() -> None:
-    """Its cluster may have had many elections."""
     member = LoneMember()
     assert member.group.receive(member.heartbeat(2 * TERM_STEP_MAX), member.now) == ""
     assert member.group.term == 2 * TERM_STEP_MAX

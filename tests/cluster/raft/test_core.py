@@ -1,7 +1,12 @@
+"""The interface of a Raft member."""
+
 from __future__ import annotations
 
+import typing
 from random import Random
+from typing import Any
 
+import attrs
 import pytest
 from msgspec.structs import replace
 
@@ -16,18 +21,26 @@ from cluster.raft import (
     Propose,
     RaftGroup,
     RaftOptions,
+    Ready,
     Refusal,
     Role,
     Saved,
     Snapshot,
     StableLog,
+    core,
+    events,
 )
-from cluster.raft.messages import HeartbeatReply, VoteReply
-from tests.sim.raft_member import PLAIN, LoneMember, last
+from cluster.raft.messages import (
+    AppendReply,
+    AppendRequest,
+    HeartbeatReply,
+    VoteReply,
+    VoteRequest,
+)
+from tests.sim.raft_member import PLAIN, LoneMember, last, only
 
 
 def test_an_idle_group_says_and_allocates_nothing() -> None:
-    """Without news `take` gives the one empty tuple, and a deadline in the future does nothing."""
     group = LoneMember().group
     assert group.take() is group.take() == ()
     group.on_deadline(100.5)
@@ -37,13 +50,11 @@ def test_an_idle_group_says_and_allocates_nothing() -> None:
 
 
 def test_wrong_options_are_refused_at_the_start() -> None:
-    """A group never runs with limits that do not fit together."""
     with pytest.raises(OptionError):
         LoneMember(options=RaftOptions(election_timeout_s=-1.0))
 
 
 def test_restart_finds_members_term_and_place() -> None:
-    """What was saved is all that counts: configuration entries, term, vote, applied index."""
     disk = StableLog(Snapshot(4, 1, Configuration.of("1", "2")))
     members = Configuration.of("1", "2", "3")
     disk.append([Entry(5, 2), Entry(6, 2, b"", EntryKind.CONFIGURATION, members), Entry(7, 2)])
@@ -67,7 +78,6 @@ def test_restart_finds_members_term_and_place() -> None:
 
 
 def test_messages_of_the_past_are_answered_or_dropped() -> None:
-    """Leaders and candidates of old terms learn the new one; old answers mean nothing."""
     member = LoneMember(term=5)
     reply = last(member.tell(member.heartbeat(3)), HeartbeatReply)
     assert (reply.term, reply.target) == (5, "2")
@@ -76,14 +86,12 @@ def test_messages_of_the_past_are_answered_or_dropped() -> None:
     assert member.tell(replace(member.accept("2", 9), term=2)) == []
 
 
-def test_answers_to_somebody_who_no_longer_leads_are_dropped() -> None:
-    """An acceptance of this term can only be for this term's leader."""
+def test_a_former_leader_drops_replies() -> None:
     member = LoneMember(term=5)
     assert member.tell(member.accept("2", 9), member.beat_back("3")) == []
 
 
-def test_changes_are_the_leaders_business() -> None:
-    """A follower names the leader, or says that it knows none."""
+def test_only_the_leader_changes_members() -> None:
     member = LoneMember()
     member.tell(ChangeMembership(token=1, voters=("4",)))
     member.tell(member.heartbeat(1), ChangeMembership(token=2, voters=("4",)))
@@ -95,7 +103,6 @@ def test_changes_are_the_leaders_business() -> None:
 
 
 def test_commit_rides_along_with_saves_only() -> None:
-    """A commit index alone is not worth a write; with entries it spares work after a restart."""
     member = LoneMember()
     member.tell(member.append(1, (0, 0), (1,)))
     saves = sum(ready.is_saving for ready in member.readies)
@@ -105,8 +112,7 @@ def test_commit_rides_along_with_saves_only() -> None:
     assert member.hard_state.commit == 1
 
 
-def test_leadership_is_told_when_it_changes() -> None:
-    """Term, leader and role, each time one of them is new and not otherwise."""
+def test_leadership_is_reported_only_when_it_changes() -> None:
     member = LoneMember()
     member.win()
     member.tell(member.accept("2", 1))
@@ -117,8 +123,7 @@ def test_leadership_is_told_when_it_changes() -> None:
     ]
 
 
-def test_reports_of_what_never_was_are_our_mistake() -> None:
-    """A save that was not asked for, or applying what was not handed out, is a bug outside."""
+def test_completions_without_a_request_fail_an_assertion() -> None:
     member = LoneMember()
     with pytest.raises(AssertionError):
         member.group.handle(Saved(99), member.now)
@@ -127,14 +132,12 @@ def test_reports_of_what_never_was_are_our_mistake() -> None:
 
 
 def test_time_does_not_go_back() -> None:
-    """Leases and timers rest on that."""
     member = LoneMember()
     with pytest.raises(AssertionError):
         member.group.handle(Propose(1, b""), member.now - 1)
 
 
 def test_status_shows_what_a_leader_knows() -> None:
-    """For people and metrics: indexes, members and how far each of them is."""
     member = LoneMember()
     member.win()
     member.tell(member.accept("2", 1))
@@ -146,3 +149,65 @@ def test_status_shows_what_a_leader_knows() -> None:
         1,
     )
     assert [(p.node, p.match) for p in status.progress] == [("1", 1), ("2", 1), ("3", 0)]
+
+
+def test_every_event_is_handled() -> None:
+    """No event is left out of the tables of the core: a new one cannot be forgotten."""
+    kinds = set(typing.get_args(events.Event))
+    assert kinds == set(core._LOCAL) | set(core._MESSAGES)
+
+
+def test_defaults_fit_together() -> None:
+    """A group can be started without setting anything."""
+    RaftOptions().validate()
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("election_timeout_s", 0),
+        ("heartbeat_interval_s", 0.6),
+        ("heartbeat_interval_s", 0),
+        ("append_bytes_max", 0),
+        ("inflight_messages_max", 0),
+        ("inflight_bytes_max", 0),
+        ("uncommitted_bytes_max", 0),
+        ("apply_bytes_max", 0),
+        ("snapshot_timeout_s", 0),
+    ],
+)
+def test_invalid_options_are_named(name: str, value: float) -> None:
+    wrong: dict[str, Any] = {name: value}
+    options = attrs.evolve(RaftOptions(), **wrong)
+    with pytest.raises(OptionError) as caught:
+        options.validate()
+    assert caught.value.name == name
+
+
+def test_is_saving_tells_whether_saved_is_expected() -> None:
+    assert not Ready(number=1, committed=(Entry(1, 1),)).is_saving
+    assert Ready(number=1, entries=(Entry(1, 1),)).is_saving
+    assert Ready(number=1, hard_state=HardState(1)).is_saving
+    assert Ready(number=1, snapshot=Snapshot(1, 1)).is_saving
+
+
+def test_votes_and_acknowledgements_wait_for_the_disk_but_entries_do_not() -> None:
+    voter, candidate = LoneMember(), LoneMember()
+    voter.tell(voter.vote_request("2", 1, (0, 0)), voter.append(1, (0, 0), (1,)))
+    candidate.win()
+    candidate.tell(Propose(1, b"x"))
+    readies = voter.readies + candidate.readies
+    at_once = [message for ready in readies for message in ready.messages]
+    waiting = [message for ready in readies for message in ready.messages_after_save]
+    assert not any(only(at_once, kind) for kind in (VoteReply, VoteRequest, AppendReply))
+    assert all(only(waiting, kind) for kind in (VoteReply, VoteRequest, AppendReply))
+    assert only(at_once, AppendRequest)
+    assert not only(waiting, AppendRequest)
+
+
+def test_numbers_count_up() -> None:
+    member = LoneMember()
+    member.win()
+    member.tell(Propose(1, b"x"), member.accept("2", 2))
+    numbers = [ready.number for ready in member.readies]
+    assert numbers == list(range(1, len(numbers) + 1))

@@ -27,8 +27,9 @@ def test_a_seed_replays_exactly() -> None:
     assert len(traces[0]) > 1000
 
 
-def test_checkers_bite(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With voters that do not compare logs (5.4.1), committed entries get lost and are missed."""
+def test_the_checkers_detect_voters_that_do_not_compare_logs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(RaftLog, "is_up_to_date", lambda self, index, term: True)
     with pytest.raises(AssertionError, match=r"--seed \d+"):
         for seed in range(20):

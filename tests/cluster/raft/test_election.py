@@ -1,9 +1,12 @@
+"""Elections and changes of role."""
+
 from __future__ import annotations
 
 import attrs
+import pytest
 from msgspec.structs import replace
 
-from cluster.raft import Campaign, Configuration, RaftOptions, Role
+from cluster.raft import Campaign, Configuration, Propose, RaftOptions, Role
 from cluster.raft.messages import TimeoutNow, VoteReply, VoteRequest
 from tests.sim.raft_member import PLAIN, LoneMember, only
 
@@ -11,7 +14,6 @@ PRE_VOTE = attrs.evolve(PLAIN, is_pre_vote=True)
 
 
 def test_own_vote_counts_when_it_is_durable() -> None:
-    """A candidate that crashes may forget the term; it must not have led it."""
     member = LoneMember(voters=1)
     member.is_disk_held = True
     member.tell(Campaign())
@@ -21,7 +23,6 @@ def test_own_vote_counts_when_it_is_durable() -> None:
 
 
 def test_votes_of_others_before_the_own_one() -> None:
-    """The order in which a majority comes together does not matter."""
     member = LoneMember(voters=3)
     member.is_disk_held = True
     member.tell(Campaign())
@@ -32,15 +33,13 @@ def test_votes_of_others_before_the_own_one() -> None:
 
 
 def test_a_lost_election_ends_at_once() -> None:
-    """When a majority has refused, waiting for the rest is useless."""
     member = LoneMember()
     member.wait(2.1)
     member.tell(member.vote("2", granted=False), member.vote("3", granted=False))
     assert (member.group.role, member.group.term) == (Role.FOLLOWER, 1)
 
 
-def test_a_pre_vote_is_judged_like_a_vote_and_leaves_nothing() -> None:
-    """Log and term are compared; neither term nor vote nor timer change."""
+def test_a_pre_vote_changes_no_state() -> None:
     member = LoneMember(terms=(1, 2), options=PRE_VOTE)
     before = (member.hard_state, member.group.deadline())
     asked = [((2, 2), 3, True), ((1, 1), 3, False), ((2, 1), 2, False)]
@@ -53,7 +52,6 @@ def test_a_pre_vote_is_judged_like_a_vote_and_leaves_nothing() -> None:
 
 
 def test_a_refused_pre_vote_of_a_higher_term_is_learned_from() -> None:
-    """Who asks with an old term must catch up before it can be elected."""
     member = LoneMember(term=2, options=PRE_VOTE)
     member.wait(2.1)
     reply = VoteReply(source="2", target="1", term=7, is_granted=False, is_pre=True)
@@ -62,7 +60,6 @@ def test_a_refused_pre_vote_of_a_higher_term_is_learned_from() -> None:
 
 
 def test_learners_and_strangers_do_not_campaign() -> None:
-    """Neither by time nor on request; nor do they wait for anything."""
     for configuration in (Configuration.of("2", learners=("1",)), Configuration.of("2", "3")):
         member = LoneMember()
         member.disk.install(replace(member.disk.snapshot(), configuration=configuration))
@@ -82,8 +79,41 @@ def test_learners_are_not_asked() -> None:
 
 
 def test_timeout_now_skips_the_pre_vote() -> None:
-    """Thesis 3.10: the leader itself asked for this election, so leases do not stand."""
     member = LoneMember(options=RaftOptions())
     member.tell(member.heartbeat(1))
     requests = only(member.tell(TimeoutNow(source="2", target="1", term=1)), VoteRequest)
     assert [(r.term, r.is_pre, r.is_transfer) for r in requests] == [(2, False, True)] * 2
+
+
+def test_a_learned_term_does_not_restart_a_followers_timer() -> None:
+    member = LoneMember(terms=(1, 2))
+    before = member.group.deadline()
+    member.now += 0.5
+    member.tell(member.vote_request("3", 9, (1, 1)))
+    assert (member.group.term, member.group.deadline()) == (9, before)
+
+
+def test_granting_a_vote_restarts_the_timer() -> None:
+    member = LoneMember()
+    member.now += 0.9
+    member.tell(member.vote_request("3", 9, (0, 0)))
+    deadline = member.group.deadline()
+    assert deadline is not None
+    assert deadline >= member.now + 1.0
+
+
+def test_the_end_of_a_leadership_leaves_nothing_behind() -> None:
+    member = LoneMember()
+    member.win()
+    member.tell(Propose(1, b"x"))
+    member.tell(member.append(9, (0, 0)))
+    state = member.group._state
+    assert member.group.role is Role.FOLLOWER
+    assert (state.progress, state.uncommitted_bytes) == ({}, 0)
+    state.check_invariants()
+
+
+def test_terms_never_fall() -> None:
+    member = LoneMember(term=4)
+    with pytest.raises(AssertionError):
+        member.group._state.become_follower(3, None)

@@ -12,15 +12,13 @@ from tests.sim.raft_member import LoneMember, last, only
 
 
 def test_messages_before_the_commit_index_are_answered_with_it() -> None:
-    """What is committed matches for certain; the leader may start behind it."""
     member = LoneMember()
     member.tell(member.append(1, (0, 0), (1, 1), commit=2))
     late = member.append(1, (0, 0), (1,))
     assert last(member.tell(late), AppendReply).index == 2
 
 
-def test_rejection_tells_the_last_place_that_could_match() -> None:
-    """End of 5.3: one rejection per term and not per entry."""
+def test_a_rejection_names_the_last_index_that_could_match() -> None:
     member = LoneMember(terms=(1, 1, 3, 3))
     reply = last(member.tell(member.append(5, (9, 2))), AppendReply)
     assert (reply.is_rejected, reply.index) == (True, 9)
@@ -28,7 +26,6 @@ def test_rejection_tells_the_last_place_that_could_match() -> None:
 
 
 def test_heartbeats_are_answered_at_once_when_the_term_is_durable() -> None:
-    """A busy disk does not delay reads; a term that may be forgotten is not spoken of."""
     member = LoneMember()
     member.is_disk_held = True
     assert only(member.tell(member.heartbeat(3)), HeartbeatReply) == []
@@ -39,7 +36,6 @@ def test_heartbeats_are_answered_at_once_when_the_term_is_durable() -> None:
 
 
 def test_a_second_leader_of_a_term_is_not_followed() -> None:
-    """There is one leader per term; a message of another one says nothing."""
     member = LoneMember()
     member.tell(member.heartbeat(1))
     assert member.tell(replace(member.heartbeat(1), source="3")) == []
@@ -47,7 +43,6 @@ def test_a_second_leader_of_a_term_is_not_followed() -> None:
 
 
 def test_old_snapshots_are_answered_with_what_is_there() -> None:
-    """A late copy of a snapshot takes nothing back."""
     member = LoneMember()
     member.tell(member.append(2, (0, 0), (1, 1, 2), commit=3))
     snapshot = Snapshot(2, 1, member.group.configuration)
@@ -57,7 +52,6 @@ def test_old_snapshots_are_answered_with_what_is_there() -> None:
 
 
 def test_snapshot_replaces_what_was_being_written() -> None:
-    """Entries on their way to the disk when the snapshot comes do not come back."""
     member = LoneMember()
     member.is_disk_held = True
     member.tell(member.append(1, (0, 0), (1, 1)))

@@ -32,7 +32,6 @@ def reasons(member: LoneMember) -> list[Refusal]:
 
 
 def test_own_entries_count_when_they_are_durable() -> None:
-    """A leader and one follower are a majority of three only if both have it on disk."""
     member = leader()
     member.is_disk_held = True
     member.tell(Propose(1, b"x"))
@@ -43,7 +42,6 @@ def test_own_entries_count_when_they_are_durable() -> None:
 
 
 def test_followers_are_a_majority_without_the_leaders_disk() -> None:
-    """Thesis 10.2.1: the leader writes in parallel, and may even be the last."""
     member = leader()
     member.is_disk_held = True
     member.tell(Propose(1, b"x"))
@@ -53,7 +51,6 @@ def test_followers_are_a_majority_without_the_leaders_disk() -> None:
 
 
 def test_proposals_of_one_tick_travel_together() -> None:
-    """Many requests handled before one `take` are one message per follower and one save."""
     member = leader()
     for token in range(5):
         member.group.handle(Propose(token, b"x"), member.now)
@@ -75,7 +72,6 @@ def test_uncommitted_entries_are_bounded() -> None:
 
 
 def test_changes_wait_for_each_other_and_for_an_own_commit() -> None:
-    """Two changes under way could have majorities that do not meet."""
     member = LoneMember()
     member.win()
     member.tell(ChangeMembership(token=1, voters=("4",)))
@@ -89,7 +85,6 @@ def test_changes_wait_for_each_other_and_for_an_own_commit() -> None:
 
 
 def test_transfer_waits_until_the_target_has_everything() -> None:
-    """The target must be able to win; meanwhile proposals wait outside."""
     member = leader()
     member.tell(Propose(1, b"x"))
     assert only(member.tell(TransferLeadership("2")), TimeoutNow) == []
@@ -103,8 +98,7 @@ def test_transfer_waits_until_the_target_has_everything() -> None:
     assert member.disk.last_index == 3
 
 
-def test_transfer_to_nobody_is_ignored() -> None:
-    """Itself, strangers and learners cannot be handed leadership."""
+def test_transfer_to_a_non_voter_is_ignored() -> None:
     member = leader()
     for target in ("1", "9"):
         member.tell(TransferLeadership(target))
@@ -113,7 +107,6 @@ def test_transfer_to_nobody_is_ignored() -> None:
 
 
 def test_lost_messages_lead_back_to_probing() -> None:
-    """After a hint that messages get lost, one at a time until an answer comes."""
     member = leader()
     member.tell(Unreachable("2"), Propose(1, b"x"))
     state = {progress.node: progress.state for progress in member.group.status().progress}
@@ -126,7 +119,6 @@ def test_lost_messages_lead_back_to_probing() -> None:
 
 
 def test_answers_of_strangers_and_reports_without_cause_are_ignored() -> None:
-    """Nodes that were removed may still talk."""
     member = leader()
     member.tell(member.accept("9", 1), member.beat_back("9"), Unreachable("9"))
     member.tell(SnapshotReported("9", True), SnapshotReported("2", True))

@@ -26,7 +26,6 @@ def filled(*terms: int) -> tuple[RaftLog, StableLog]:
 
 
 def test_reading_spans_saved_and_unsaved() -> None:
-    """Readers do not see where the saved part ends, but for what is replaced."""
     log, _ = filled(1, 1, 1)
     log.append(entries(3, 2, 2))
     assert [entry.term for entry in log.entries(1, ALL)] == [1, 1, 2, 2]
@@ -37,14 +36,12 @@ def test_reading_spans_saved_and_unsaved() -> None:
 
 
 def test_up_to_date_compares_terms_then_length() -> None:
-    """Section 5.4.1: the later last term wins, then the longer log."""
     log, _ = filled(1, 2)
     ends = [(1, 3), (2, 2), (3, 2), (9, 1), (1, 2)]
     assert [log.is_up_to_date(*end) for end in ends] == [True, True, True, False, False]
 
 
-def test_a_save_that_was_replaced_meanwhile_does_not_count() -> None:
-    """Written, replaced and written again: each report marks only what is still wanted."""
+def test_a_save_of_replaced_entries_does_not_count() -> None:
     log, disk = filled()
     log.append(entries(1, 1, 1, 1))
     _, first = log.take_unsaved(1)
@@ -60,7 +57,6 @@ def test_a_save_that_was_replaced_meanwhile_does_not_count() -> None:
 
 
 def test_only_saved_entries_are_applied_one_batch_at_a_time() -> None:
-    """What a crash could take back is not applied, and batches wait for each other."""
     log, disk = filled(1)
     log.append(entries(2, 1, 1))
     log.commit_to(3)
@@ -76,14 +72,12 @@ def test_only_saved_entries_are_applied_one_batch_at_a_time() -> None:
 
 
 def test_last_possible_match_skips_terms() -> None:
-    """End of section 5.3: later terms and longer tails cannot be in the other log."""
     log, _ = filled(1, 1, 4, 4, 5)
     found = [log.last_possible_match(*place) for place in [(9, 9), (9, 4), (4, 3), (1, 1), (3, 0)]]
     assert found == [(5, 5), (4, 4), (2, 1), (1, 1), (0, 0)]
 
 
 def test_committed_entries_are_never_replaced() -> None:
-    """To replace one would be to break State Machine Safety; it is our own mistake."""
     log, _ = filled(1, 1)
     log.commit_to(2)
     with pytest.raises(AssertionError):
@@ -93,7 +87,6 @@ def test_committed_entries_are_never_replaced() -> None:
 
 
 def test_a_snapshot_counts_when_it_is_durable() -> None:
-    """Until then nothing is applied and nothing before it can be read."""
     log, disk = filled(1, 1)
     log.restore(Snapshot(7, 3, Configuration.of("1")))
     log.append(entries(8, 3))

@@ -1,4 +1,8 @@
+"""Configurations and their changes."""
+
 from __future__ import annotations
+
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -24,7 +28,6 @@ def change(**wanted: tuple[str, ...]) -> ChangeMembership:
 
 
 def test_one_voter_more_or_less_takes_one_step() -> None:
-    """Majorities of neighbouring sizes meet, so no joint configuration is needed."""
     assert next_configuration(THREE, change(voters=("4",))) == Configuration.of(*"1234")
     assert next_configuration(THREE, change(removed=("3",))) == Configuration.of("1", "2")
     demoted = Configuration.of("1", "2", learners=("3",))
@@ -57,10 +60,9 @@ def test_larger_changes_are_joint() -> None:
         (Configuration(voters=frozenset("1"), outgoing=frozenset("23")), {"voters": ("4",)}),
     ],
 )
-def test_senseless_changes_are_refused(
+def test_invalid_changes_are_refused(
     current: Configuration, wanted: dict[str, tuple[str, ...]]
 ) -> None:
-    """What contradicts itself, changes nothing or leaves nobody is refused with a reason."""
     with pytest.raises(MembershipChangeError, match=r"\w+"):
         next_configuration(current, change(**wanted))
 
@@ -72,7 +74,6 @@ def test_majorities_before_and_after_always_meet(
     removed: tuple[str, ...],
     transition: Transition,
 ) -> None:
-    """No change lets a majority of the new configuration decide without one of the old."""
     wanted = ChangeMembership(
         token=1, voters=voters, learners=learners, removed=removed, transition=transition
     )
@@ -90,7 +91,6 @@ def test_majorities_before_and_after_always_meet(
 
 
 def test_history_falls_back_when_the_log_is_cut() -> None:
-    """A configuration is in force as long as its entry is in the log."""
     history = ConfigurationHistory(0, THREE)
     four, five = Configuration.of(*"1234"), Configuration.of(*"12345")
     history.append(3, four)
@@ -106,7 +106,6 @@ def test_history_falls_back_when_the_log_is_cut() -> None:
 
 
 def test_a_leaving_node_is_needed_until_its_leaving_is_committed() -> None:
-    """Its log may be the only one that is good enough (thesis 4.2.2)."""
     history = ConfigurationHistory(0, THREE)
     history.append(3, Configuration.of("1", "2"))
     assert history.may_need("3", commit=2)
@@ -114,3 +113,29 @@ def test_a_leaving_node_is_needed_until_its_leaving_is_committed() -> None:
     assert history.may_need("1", commit=3)
     history.restart(9, Configuration.of("3"))
     assert history.may_need("3", commit=9)
+
+
+def test_members_are_sorted_and_complete() -> None:
+    joint = Configuration(
+        voters=frozenset("ba"),
+        outgoing=frozenset("bc"),
+        learners=frozenset("d"),
+        learners_next=frozenset("c"),
+    )
+    assert joint.members() == ["a", "b", "c", "d"]
+    assert [joint.is_voter(node) for node in "abcd"] == [True, True, True, False]
+    assert str(joint) == "a,b & b,c learners d next c"
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"voters": frozenset("a"), "learners": frozenset("a")},
+        {"voters": frozenset("a"), "learners_next": frozenset("b")},
+        {"voters": frozenset("a"), "is_auto_leave": True},
+        {"outgoing": frozenset("a")},
+    ],
+)
+def test_contradictions_are_refused(wrong: dict[str, Any]) -> None:
+    with pytest.raises(ValueError, match="invalid configuration"):
+        Configuration(**wrong)

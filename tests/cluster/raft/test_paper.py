@@ -189,9 +189,7 @@ def test_5_2_split_vote_times_out_into_a_new_election() -> None:
 
 
 def test_5_2_timeouts_are_random() -> None:
-    """5.2: "election timeouts are chosen randomly from a fixed interval"; here [1, 2) times the
-    option, drawn anew each time.
-    """
+    """5.2: "election timeouts are chosen randomly from a fixed interval"."""
     member = LoneMember()
     seen = set()
     for _ in range(50):
@@ -244,7 +242,7 @@ def test_5_3_commit_index_travels_with_entries_and_heartbeats() -> None:
     sent = member.tell(member.accept("2", 1))
     assert last(sent, AppendRequest).commit == 1
     beats = only(member.wait(0.2), Heartbeat)
-    # Not more than the target is known to hold.
+    # At most the target's match index.
     assert {beat.target: beat.commit for beat in beats} == {"2": 1, "3": 0}
 
 
@@ -403,8 +401,7 @@ def test_5_6_acceptance_is_durable_before_it_is_sent() -> None:
     assert last(member.finish_disk(), AppendReply).index == 1
 
 
-def test_chance_is_handed_in() -> None:
-    """Two members with equal seeds behave equally: nothing random comes from elsewhere."""
+def test_equal_seeds_give_equal_behaviour() -> None:
     first, second = LoneMember(), LoneMember()
     assert Random(1).random() == Random(1).random()
     for member in (first, second):

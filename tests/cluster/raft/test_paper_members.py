@@ -141,9 +141,9 @@ def test_7_follower_installs_a_snapshot() -> None:
 
 
 def test_7_snapshot_of_a_known_prefix_keeps_what_follows() -> None:
-    """7: "If instead the follower receives a snapshot that describes a prefix of its log, then
-    log entries covered by the snapshot are deleted but entries following the snapshot are still
-    valid and must be retained." (They are deleted by whoever compacts, not by the core.)
+    """7: "If instead the follower receives a snapshot that describes a prefix of its log, then log
+    entries covered by the snapshot are deleted but entries following the snapshot are still valid
+    and must be retained." The caller deletes them, not the core.
     """
     member = LoneMember(terms=(1, 1, 2))
     snapshot = Snapshot(2, 1, Configuration.of("1", "2", "3"))

@@ -1,5 +1,9 @@
+"""Flow control for one follower."""
+
 from __future__ import annotations
 
+import pytest
+from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -12,7 +16,6 @@ def make(next_index: int = 5) -> Progress:
 
 
 def test_probe_sends_once_and_waits() -> None:
-    """In doubt one message is on its way, whatever it holds."""
     progress = make()
     assert not progress.is_paused
     progress.record_sent(2, 10, 0)
@@ -23,7 +26,6 @@ def test_probe_sends_once_and_waits() -> None:
 
 
 def test_replicate_runs_ahead_until_the_window_is_full() -> None:
-    """Messages follow each other without answers, as many as the window takes."""
     progress = make()
     progress.acknowledge(4)
     progress.become_replicate()
@@ -37,7 +39,6 @@ def test_replicate_runs_ahead_until_the_window_is_full() -> None:
 
 
 def test_rejection_of_old_messages_changes_nothing() -> None:
-    """Answers may be late and double; only the one to the last probe counts."""
     progress = make()
     assert not progress.reject(9, 1)
     assert progress.reject(4, 2)
@@ -52,7 +53,6 @@ def test_rejection_of_old_messages_changes_nothing() -> None:
 
 
 def test_snapshot_stops_everything_until_it_is_in_or_failed() -> None:
-    """During a snapshot nothing is sent; afterwards the leader goes on where that makes sense."""
     progress = make()
     progress.become_snapshot(20, 1.0)
     assert progress.is_paused
@@ -104,3 +104,42 @@ class ProgressMachine(RuleBasedStateMachine):
 
 
 TestProgressMachine = ProgressMachine.TestCase
+
+
+def test_full_by_number_and_by_bytes() -> None:
+    window = Inflights(2, 100)
+    window.add(1, 10)
+    assert not window.is_full
+    window.add(2, 10)
+    assert window.is_full
+    window.free_to(1)
+    assert not window.is_full
+    window.add(3, 500)
+    assert window.is_full
+    window.free_first()
+    assert window.is_full
+    window.free_to(3)
+    assert (len(window), window.bytes) == (0, 0)
+
+
+def test_adding_to_a_full_window_is_a_mistake() -> None:
+    window = Inflights(1, 100)
+    window.add(1, 1)
+    with pytest.raises(AssertionError):
+        window.add(2, 1)
+
+
+@given(st.lists(st.one_of(st.integers(1, 30), st.none(), st.just("clear"))))
+def test_bytes_are_those_of_the_unanswered(steps: list[int | str | None]) -> None:
+    window, index = Inflights(4, 64), 0
+    for step in steps:
+        if step is None:
+            window.free_first()
+        elif isinstance(step, str):
+            window.clear()
+        elif window.is_full:
+            window.free_to(index - 1)
+        else:
+            index += 1
+            window.add(index, step)
+        window.check_invariants()

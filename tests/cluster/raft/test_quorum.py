@@ -25,14 +25,12 @@ votes = st.dictionaries(st.sampled_from(NAMES), st.booleans())
 
 @pytest.mark.parametrize(("count", "majority"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)])
 def test_majorities(count: int, majority: int) -> None:
-    """A majority is more than half, so two of them always meet."""
     assert majority_of(count) == majority
     assert 2 * majority > count
 
 
 @given(voters, values)
 def test_reached_is_what_some_majority_has(voters: frozenset[str], value: dict[str, int]) -> None:
-    """The definition, by trying all majorities: the best of their worst members."""
     majorities = combinations(sorted(voters), majority_of(len(voters)))
     expected = max(min(value[name] for name in group) for group in majorities)
     assert reached_by_majority(voters, value.__getitem__) == expected
@@ -50,7 +48,6 @@ def test_joint_is_the_smaller(new: frozenset[str], old: frozenset[str], v: dict[
 def test_result_is_open_until_nothing_can_change_it(
     group: frozenset[str], cast: dict[str, bool]
 ) -> None:
-    """Won or lost is what no missing vote can change; open is what they can."""
     missing = [name for name in group if name not in cast]
     best = majority_result(group, cast | dict.fromkeys(missing, True))
     worst = majority_result(group, cast | dict.fromkeys(missing, False))
@@ -72,7 +69,6 @@ def test_joint_vote_needs_both(
         assert (found is VoteResult.WON) == (results == {VoteResult.WON})
 
 
-def test_nobody_holds_nobody_back() -> None:
-    """An empty set of voters agrees to everything."""
+def test_an_empty_set_of_voters_agrees_to_everything() -> None:
     assert reached_by_majority((), lambda name: 0) == UNBOUNDED
     assert majority_result((), {}) is VoteResult.WON

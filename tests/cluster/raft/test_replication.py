@@ -36,7 +36,6 @@ def rejection(member: LoneMember, index: int, hint: tuple[int, int]) -> AppendRe
 
 
 def test_the_window_is_bounded_and_opens_with_answers() -> None:
-    """At most so many messages without an answer; an answer lets the rest go."""
     member = leader(inflight_messages_max=2, append_bytes_max=1)
     before = len(member.sent)
     for token in range(5):
@@ -48,7 +47,6 @@ def test_the_window_is_bounded_and_opens_with_answers() -> None:
 
 
 def test_messages_are_bounded_in_bytes() -> None:
-    """What does not fit goes with the next message; nothing is too large to go alone."""
     member = leader(append_bytes_max=100)
     for token in range(4):
         member.group.handle(Propose(token, b"x" * 20), member.now)
@@ -60,8 +58,7 @@ def test_messages_are_bounded_in_bytes() -> None:
     assert to_two([*member.sent])[-1].entries[0].data == b"y" * 1000
 
 
-def test_commit_is_told_once_without_entries() -> None:
-    """News of a commit needs no entries, and is not repeated."""
+def test_a_new_commit_index_is_sent_once() -> None:
     member = leader()
     member.tell(Propose(1, b"x"))
     sent = only(member.tell(member.accept("2", 2)), AppendRequest)
@@ -79,7 +76,6 @@ def compacted() -> LoneMember:
 
 
 def test_entries_that_are_gone_are_replaced_by_a_snapshot() -> None:
-    """Section 7: "the leader must occasionally send snapshots to followers that lag behind"."""
     member = compacted()
     sent = member.tell(rejection(member, 3, (1, 1)))
     [request] = only(sent, SnapshotRequest)
@@ -90,7 +86,6 @@ def test_entries_that_are_gone_are_replaced_by_a_snapshot() -> None:
 
 
 def test_a_snapshot_without_answer_is_tried_again() -> None:
-    """Neither a lost report nor a lost answer may leave a follower behind for ever."""
     member = compacted()
     member.tell(rejection(member, 3, (1, 1)))
     member.wait(1.0)
@@ -99,8 +94,7 @@ def test_a_snapshot_without_answer_is_tried_again() -> None:
     assert len(only(member.tell(member.beat_back("3")), SnapshotRequest)) == 1
 
 
-def test_a_failed_snapshot_is_tried_again_after_a_sign_of_life() -> None:
-    """A report of failure does not make the leader send the data to nobody at once."""
+def test_a_failed_snapshot_is_sent_again_after_the_next_reply() -> None:
     member = compacted()
     member.tell(rejection(member, 3, (1, 1)))
     assert member.tell(SnapshotReported("3", False)) == []
@@ -108,7 +102,6 @@ def test_a_failed_snapshot_is_tried_again_after_a_sign_of_life() -> None:
 
 
 def test_silent_members_get_no_snapshot() -> None:
-    """The data is large; it is sent when somebody is there to take it."""
     member = compacted()
     member.group._state.progress["3"].start_activity_check()
     member.group._state.progress["3"].become_probe()

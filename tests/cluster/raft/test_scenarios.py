@@ -1,4 +1,4 @@
-"""Plays every story of tests/scenarios/raft."""
+"""Runs the files of tests/scenarios/raft."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ FILES = sorted((ROOT / "tests" / "scenarios" / "raft").glob("*.txt"))
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_scenario(path: Path) -> None:
-    """The story goes as it is written down."""
     runner.check(path, runner.verbs_of(RaftScenario()))
 
 

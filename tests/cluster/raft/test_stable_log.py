@@ -16,7 +16,6 @@ def filled(*terms: int) -> StableLog:
 
 
 def test_appending_replaces_from_the_first_index_on() -> None:
-    """A leader's entries take the place of what stood there and of all behind it."""
     log = filled(1, 1, 2, 2)
     log.append([Entry(3, 3)])
     assert [log.term_at(index) for index in range(5)] == [0, 1, 1, 3, None]
@@ -26,7 +25,6 @@ def test_appending_replaces_from_the_first_index_on() -> None:
 
 
 def test_compaction_keeps_the_term_before_the_first_entry() -> None:
-    """The consistency check of the first entry left needs it."""
     log: StableLog
     log = memory = filled(1, 1, 2, 2)
     memory.set_snapshot(Snapshot(3, 2, Configuration.of("1")))
@@ -42,7 +40,6 @@ def test_compaction_keeps_the_term_before_the_first_entry() -> None:
 
 
 def test_a_received_snapshot_replaces_everything() -> None:
-    """After installing, the log is empty and continues behind the snapshot."""
     log = filled(1, 1)
     log.install(Snapshot(9, 4, Configuration.of("2")))
     assert (log.first_index, log.last_index, log.term_at(9)) == (10, 9, 4)
@@ -51,7 +48,6 @@ def test_a_received_snapshot_replaces_everything() -> None:
 
 
 def test_reading_is_limited_by_bytes_but_never_to_nothing() -> None:
-    """One entry larger than the limit still travels, alone."""
     entries = filled(1, 1, 1).entries(1, 4, 1 << 20)
     size = entries[0].size_bytes
     assert [len(limited(entries, n)) for n in (1, size, 2 * size - 1, 2 * size)] == [1, 1, 1, 2]
@@ -59,7 +55,6 @@ def test_reading_is_limited_by_bytes_but_never_to_nothing() -> None:
 
 
 def test_configurations_are_found_after_a_restart() -> None:
-    """The members in force are part of the log."""
     log = filled(1)
     members = Configuration.of("1", "2")
     log.append([Entry(2, 1, b"", EntryKind.CONFIGURATION, members), Entry(3, 1)])

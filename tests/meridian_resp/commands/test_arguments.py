@@ -77,7 +77,6 @@ def test_databases() -> None:
      (b"9223372036854775", 1000, 807, 2**63 - 1)],
 )  # fmt: skip
 def test_expiries(text: bytes, unit_ms: int, base_ms: int, at_ms: int) -> None:
-    """A number of units after the base, up to the end of 64 bits."""
     assert expiry_argument(text, unit_ms=unit_ms, base_ms=base_ms, name="set") == at_ms
 
 
@@ -94,7 +93,6 @@ def test_impossible_expiries(text: bytes, unit_ms: int, base_ms: int) -> None:
 
 
 def test_one_of_two_words_in_any_case() -> None:
-    """Any third word is a syntax error."""
     assert switch_argument(b"on", b"ON", b"OFF")
     assert not switch_argument(b"Off", b"ON", b"OFF")
     with pytest.raises(CommandError, match="syntax error"):

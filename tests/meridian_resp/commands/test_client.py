@@ -21,7 +21,6 @@ def test_id_and_info() -> None:
 
 
 def test_a_name_is_set_and_taken_away() -> None:
-    """The empty name is no name; one that would break CLIENT LIST is refused."""
     runner = ServerRunner()
     assert runner.run("client getname") == b"$-1\r\n"
     assert runner.run("client setname joe") == b"+OK\r\n"
@@ -45,7 +44,7 @@ def test_libraries_introduce_themselves() -> None:
 
 
 def test_reply_modes() -> None:
-    """SKIP is forgotten under OFF; each change has the session's gates derived anew."""
+    """SKIP has no effect while replies are off."""
     runner = ServerRunner()
     runner.run("client reply skip")
     assert runner.session.reply_mode is ReplyMode.SKIP_NEXT
@@ -68,8 +67,7 @@ def test_no_evict() -> None:
     assert not runner.session.is_no_evict
 
 
-def test_tracking_is_refused_and_its_state_is_told() -> None:
-    """Nothing answers OK to what is not done: only OFF, which holds already."""
+def test_tracking_is_refused_and_reported_as_off() -> None:
     runner = ServerRunner()
     assert runner.run("client tracking on").startswith(b"-ERR client tracking is not supported")
     assert runner.run("client tracking off") == b"+OK\r\n"
@@ -85,7 +83,6 @@ def test_tracking_is_refused_and_its_state_is_told() -> None:
 
 @pytest.mark.parametrize("name", ["client", "command", "config", "slowlog", "latency", "memory"])
 def test_help_lists_the_sub_commands_that_exist(name: str) -> None:
-    """Every sub-command has a line in HELP, whose heading is Redis'."""
     runner = ServerRunner()
     reply = runner.run(f"{name} help").decode()
     heading = f"+{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n"
@@ -97,7 +94,6 @@ def test_help_lists_the_sub_commands_that_exist(name: str) -> None:
 
 
 def test_an_unknown_sub_command_is_named() -> None:
-    """The error says how to learn the known ones."""
     reply = ServerRunner().run("client foo")
     assert reply == b"-ERR unknown subcommand 'foo'. Try CLIENT HELP.\r\n"
 
@@ -108,7 +104,6 @@ def fields_of(line: str) -> dict[str, str]:
 
 
 def test_the_fields_are_those_of_redis_in_order() -> None:
-    """Redis 7.0's, then the two of 7.2 about the library."""
     runner = ServerRunner()
     names = list(fields_of(client_line(runner.session, 100.0)))
     expected = """
@@ -119,7 +114,6 @@ def test_the_fields_are_those_of_redis_in_order() -> None:
 
 
 def test_a_client_that_never_asked_anything() -> None:
-    """Its command is NULL, its age runs from the connection."""
     fields = fields_of(client_line(ServerRunner().session, 47.9))
     assert fields["cmd"] == "NULL"
     assert fields["age"] == fields["idle"] == "7"
@@ -127,8 +121,7 @@ def test_a_client_that_never_asked_anything() -> None:
     assert fields["tot-mem"] == str(SESSION_BYTES)
 
 
-def test_what_waits_is_counted() -> None:
-    """Bytes of queued commands, of commands not yet run, and of replies not yet sent."""
+def test_queued_commands_and_unsent_replies_are_counted() -> None:
     runner = ServerRunner()
     session = runner.session
     spec = runner.commands.find(b"get")

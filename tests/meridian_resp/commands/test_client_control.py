@@ -24,7 +24,6 @@ def listed(runner: ServerRunner, command: str) -> list[str]:
 
 
 def test_list_shows_all_some_or_none() -> None:
-    """By type all are normal; by id those that exist, in the order asked for."""
     runner = three_clients()
     assert listed(runner, "client list") == ["id=1", "id=2", "id=3"]
     assert listed(runner, "client list type normal") == ["id=1", "id=2", "id=3"]
@@ -35,7 +34,6 @@ def test_list_shows_all_some_or_none() -> None:
 
 
 def test_many_clients_are_listed_in_slices() -> None:
-    """The list gives way to other clients, and is whole at the end."""
     runner = ServerRunner()
     for _ in range(250):
         runner.new_session()
@@ -76,7 +74,6 @@ def test_many_clients_are_listed_in_slices() -> None:
     ],
 )
 def test_refusals_have_the_texts_of_redis(command: str, text: str) -> None:
-    """And nobody is closed, nothing paused."""
     runner = three_clients()
     assert runner.run(command) == f"-ERR {text}\r\n".encode()
     assert runner.fake.closed == []
@@ -106,14 +103,12 @@ def test_kill_by_filters(filters: str, closed: list[int]) -> None:
 
 
 def test_kill_by_address_alone_includes_the_caller() -> None:
-    """The old form answers OK and may close the caller."""
     runner = three_clients()
     assert runner.run("client kill 127.0.0.1:5001") == b"+OK\r\n"
     assert runner.fake.closed == [runner.session]
 
 
 def test_pause_is_absolute_and_ends() -> None:
-    """Milliseconds from now; an endless one does not overflow; UNPAUSE ends it."""
     runner = ServerRunner()
     assert runner.run("client pause 100") == b"+OK\r\n"
     assert runner.run("client pause 50 WRITE") == b"+OK\r\n"
@@ -127,5 +122,4 @@ def test_pause_is_absolute_and_ends() -> None:
 
 
 def test_clients_that_do_not_wait_cannot_be_unblocked() -> None:
-    """There is no blocking command yet."""
     assert ServerRunner().run("client unblock 1 error") == b":0\r\n"

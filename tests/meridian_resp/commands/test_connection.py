@@ -38,7 +38,6 @@ def test_ping_and_echo() -> None:
 
 
 def test_auth_without_a_password_set() -> None:
-    """The old form is refused with an explanation, the form with a user name accepts any."""
     runner = ServerRunner()
     assert runner.run("auth x").startswith(
         b"-ERR AUTH <password> called without any password configured for the default user."
@@ -62,7 +61,6 @@ def test_auth_with_a_password() -> None:
 
 
 def test_hello_reports_and_switches_the_protocol() -> None:
-    """Without a version it only reports; with one its own answer is in that version."""
     runner = ServerRunner()
     assert runner.run("hello") == HELLO2
     assert runner.run("hello 3").startswith(b"%7\r\n$6\r\nserver\r\n")
@@ -101,14 +99,12 @@ def test_hello_authenticates_and_names() -> None:
 
 
 def test_hello_refuses_a_name_that_would_break_client_list() -> None:
-    """No part of such a HELLO takes effect."""
     runner = ServerRunner()
     assert runner.run(b"hello", b"3", b"setname", b"a b").startswith(b"-ERR Client names cannot")
     assert runner.session.protocol == 2
 
 
 def test_select_moves_the_session_and_the_running_turn() -> None:
-    """The commands behind it in the same turn work on the new database."""
     runner = ServerRunner()
     assert runner.run("select 3") == b"+OK\r\n"
     assert runner.session.database is runner.database is runner.keyspace.databases[3]
@@ -119,14 +115,12 @@ def test_select_moves_the_session_and_the_running_turn() -> None:
 
 
 def test_quit_answers_before_it_closes() -> None:
-    """The server closes the session after its output."""
     runner = ServerRunner()
     assert runner.run("quit") == b"+OK\r\n"
     assert runner.fake.closed == [runner.session]
 
 
 def test_reset_makes_a_connection_new() -> None:
-    """Transaction, name, database, protocol, monitor, consistency and reply mode go back."""
     runner = with_password()
     session = runner.session
     session.is_authenticated = True
@@ -150,7 +144,6 @@ def test_reset_makes_a_connection_new() -> None:
 
 
 def test_reset_forgets_what_is_watched() -> None:
-    """A change of a key watched before RESET does not abort the next transaction."""
     runner = ServerRunner()
     runner.run("watch k")
     runner.run("reset")
@@ -158,16 +151,14 @@ def test_reset_forgets_what_is_watched() -> None:
     assert not runner.session.watch_dirty
 
 
-def test_without_a_password_the_default_user_is_anybody() -> None:
-    """Any password fits; other users do not exist."""
+def test_without_requirepass_any_password_is_accepted() -> None:
     runner = ServerRunner()
     assert authenticate(runner, b"default", b"anything")
     assert not authenticate(runner, b"Default", b"anything")
     assert not authenticate(runner, b"", b"")
 
 
-def test_only_the_very_password_fits() -> None:
-    """Not a prefix, not another case, and a failure leaves the client as it was."""
+def test_only_the_exact_password_is_accepted() -> None:
     runner = ServerRunner()
     runner.settings.requirepass = b"secret"
     runner.session.is_authenticated = False
@@ -178,8 +169,7 @@ def test_only_the_very_password_fits() -> None:
     assert runner.session.user == "default"
 
 
-def test_a_forgotten_user_is_a_stranger_only_where_there_is_a_password() -> None:
-    """That is what a new connection is."""
+def test_reset_requires_authentication_only_if_there_is_a_password() -> None:
     runner = ServerRunner()
     forget_user(runner.session, runner.settings)
     assert runner.session.is_authenticated
@@ -190,7 +180,6 @@ def test_a_forgotten_user_is_a_stranger_only_where_there_is_a_password() -> None
 
 
 def test_every_printable_character_but_the_blank_is_allowed() -> None:
-    """From ! to ~, and nothing else."""
     check_client_attribute(bytes(range(0x21, 0x7F)), NAME_REFUSED)
     for byte in (*range(0x21), *range(0x7F, 0x100)):
         with pytest.raises(CommandError, match="special characters"):

@@ -31,7 +31,6 @@ def test_the_five_levels() -> None:
 
 @pytest.mark.parametrize("form", ["CONSISTENCY", "CONSISTENCY GET", "consistency get"])
 def test_the_level_of_a_new_connection(form: str) -> None:
-    """It is the option's."""
     assert CommandRunner().run(form) == bulk("QUORUM")
     settings = Settings()
     settings.consistency_default = ConsistencyLevel.ALL
@@ -40,8 +39,7 @@ def test_the_level_of_a_new_connection(form: str) -> None:
 
 @pytest.mark.parametrize("form", ["CONSISTENCY SET {}", "CONSISTENCY {}", "consistency set {}"])
 @pytest.mark.parametrize("level", LEVELS)
-def test_setting_the_level(runner: CommandRunner, form: str, level: str) -> None:
-    """Holds for this connection only, and its gates are derived anew."""
+def test_the_level_applies_to_one_connection(runner: CommandRunner, form: str, level: str) -> None:
     assert runner.run(form.format(level.lower())) == b"+OK\r\n"
     assert runner.session.consistency == level
     assert runner.recorder.changed == [runner.session]
@@ -58,7 +56,6 @@ def test_unknown_levels(runner: CommandRunner, call: str) -> None:
     assert runner.session.consistency == ""
 
 
-def test_too_many_words(runner: CommandRunner) -> None:
-    """A level has no further words here: dispatch takes those that run a command."""
+def test_extra_arguments_are_refused(runner: CommandRunner) -> None:
     expected = b"-ERR wrong number of arguments for 'consistency' command\r\n"
     assert runner.run("CONSISTENCY SET ONE GET k") == expected

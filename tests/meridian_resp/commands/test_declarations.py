@@ -15,13 +15,11 @@ def test_words_stand_for_themselves() -> None:
 
 
 def test_integers_may_follow_a_word() -> None:
-    """With and without a token."""
     assert (integer("count").type, integer("count").token) == ("integer", None)
     assert integer("count", "COUNT", optional=True).token == "COUNT"
 
 
 def test_key_specifications_say_one_kind_of_access() -> None:
-    """Each begins with exactly one of Redis' four access flags."""
     specs = [value for value in vars(declarations).values() if isinstance(value, Keys)]
     assert len(specs) >= 8
     for spec in specs:

@@ -44,7 +44,6 @@ def test_setting(runner: CommandRunner, name: str, unit_ms: int, is_absolute: bo
 def test_times_that_are_over_delete(
     runner: CommandRunner, name: str, unit_ms: int, is_absolute: bool, number: int
 ) -> None:
-    """Not positive: the key is deleted, which is no expiry in the counters."""
     assert runner.run(name, "k", number) == ONE
     assert runner.run("EXISTS k") == ZERO
     assert runner.keyspace.counters.expired_keys == 0

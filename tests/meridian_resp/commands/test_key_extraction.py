@@ -48,13 +48,11 @@ def made(*keys: Keys, **changes: Any) -> CommandSpec:
 def test_keys_are_where_the_specifications_say(
     keys: tuple[Keys, ...], call: str, expected: str
 ) -> None:
-    """At fixed places, in ranges, after a number of keys, after a word; none if it is muddled."""
     arguments = [word.encode() for word in call.split()]
     assert keys_of(made(*keys), arguments) == [word.encode() for word in expected.split()]
 
 
-def test_a_command_without_keys_is_told_from_a_call_without() -> None:
-    """A muddled call is refused, unless the command may be called without keys."""
+def test_invalid_key_positions_are_refused_unless_keys_are_optional() -> None:
     with pytest.raises(CommandError, match="The command has no key arguments"):
         keys_with_flags(made(), [b"x"])
     counted = Keys(READ, count_at=0)
@@ -65,7 +63,6 @@ def test_a_command_without_keys_is_told_from_a_call_without() -> None:
 
 
 def test_flags_that_depend_on_options() -> None:
-    """Only SET has them; notes about the specification itself are no flags of a key."""
     varying = Keys(("RW", "access", "update", "variable_flags"))
     spec = made(varying, name="set")
     assert flags_in_use(spec, varying, [b"set", b"get", b"get"]) == ("OW", "update")

@@ -119,8 +119,9 @@ def test_copy_between_databases(runner: CommandRunner) -> None:
         ("MOVE a -2147483649", NOT_INT32),
     ],
 )
-def test_refusals(runner: CommandRunner, call: str, refusal: bytes) -> None:
-    """Nothing is copied or moved onto itself, or to where no database is."""
+def test_copy_and_move_refuse_the_same_key_and_invalid_databases(
+    runner: CommandRunner, call: str, refusal: bytes
+) -> None:
     before = contents(runner, 0)
     assert runner.run(call) == refusal
     assert contents(runner, 0) == before

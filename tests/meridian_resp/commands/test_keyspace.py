@@ -63,27 +63,23 @@ def test_scan_filters(runner: CommandRunner) -> None:
 @pytest.mark.parametrize(
     "cursor", [b"x", b"1x", b" 1", b"18446744073709551616", b"9" * 6000, b"--1"]
 )
-def test_cursors_that_are_none(runner: CommandRunner, cursor: bytes) -> None:
-    """A cursor is an unsigned 64-bit number."""
+def test_invalid_cursors_are_refused(runner: CommandRunner, cursor: bytes) -> None:
     assert runner.run(b"SCAN", cursor) == INVALID_CURSOR
 
 
 @pytest.mark.parametrize("cursor", [b"", b"+0", b"-0", b"0" * 6000])
 def test_cursors_as_strtoul_reads_them(runner: CommandRunner, cursor: bytes) -> None:
-    """Signs and nothing at all are fine: these mean 0."""
     first = parsed(runner.run("SCAN 0"))
     assert parsed(runner.run(b"SCAN", cursor)) == first
 
 
 def test_the_end_of_all_cursors(runner: CommandRunner) -> None:
-    """Cursors beyond all keys end the walk."""
     for cursor in ("18446744073709551615", "-1"):
         assert runner.run(f"SCAN {cursor}") == b"*2\r\n$1\r\n0\r\n*0\r\n"
 
 
 @pytest.mark.parametrize("options", ["COUNT", "COUNT 0", "COUNT -1", "MATCH", "FOO 1", "TYPE"])
 def test_scan_options_that_are_wrong(runner: CommandRunner, options: str) -> None:
-    """Missing values, unknown words and counts below 1."""
     assert runner.run(f"SCAN 0 {options}") == SYNTAX
     not_integer = b"-ERR value is not an integer or out of range\r\n"
     assert runner.run("SCAN 0 COUNT x") == not_integer
@@ -102,7 +98,6 @@ def test_keys(runner: CommandRunner) -> None:
 
 
 def test_a_long_reply_of_keys_is_whole(runner: CommandRunner) -> None:
-    """More keys than one slice walks, and than one piece holds, make one right array."""
     names = [b"%05d" % number + b"k" * 95 for number in range(4500)]
     for name in names:
         runner.run(f"SET {name.decode()} v")
@@ -150,8 +145,7 @@ def test_flushing_nothing_writes_nothing() -> None:
 
 
 @pytest.mark.parametrize("call", ["FLUSHDB x", "FLUSHALL x", "FLUSHALL ASYNC SYNC"])
-def test_flush_modes_that_are_none(runner: CommandRunner, call: str) -> None:
-    """Anything but one of the two words is a syntax error and flushes nothing."""
+def test_invalid_flush_modes_are_refused(runner: CommandRunner, call: str) -> None:
     assert runner.run(call) == SYNTAX
     assert runner.run("DBSIZE") == b":30\r\n"
 

@@ -39,7 +39,6 @@ def test_refcount(runner: CommandRunner, value: bytes, count: int) -> None:
 
 
 def test_idletime_counts_from_the_last_write(runner: CommandRunner) -> None:
-    """Whole seconds; a write starts anew, also one that is not committed yet."""
     runner.run("SET k v")
     assert runner.run("OBJECT IDLETIME k") == b":0\r\n"
     runner.pass_ms(3999)

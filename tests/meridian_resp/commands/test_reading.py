@@ -31,7 +31,6 @@ def test_reads_are_counted(runner: CommandRunner) -> None:
 
 
 def test_looking_before_writing_is_not_counted(runner: CommandRunner) -> None:
-    """Commands that change a string in place get its value and expiry."""
     database = runner.database
     assert string_with_expiry(database, b"plain") == (b"v", 0)
     assert string_with_expiry(database, b"expiring") == (b"w", START_MS + 9)

@@ -35,20 +35,17 @@ def test_replies_come_in_order(runner: CommandRunner) -> None:
 
 
 def test_a_transaction_is_one_batch(runner: CommandRunner) -> None:
-    """Everything EXEC wrote is logged by one append: all of it or nothing after a crash."""
     before = len(runner.store.batches)
     transact(runner, "SET a 1", "SET b 2", "INCR a", "FLUSHDB", "SET c 3")
     assert len(runner.store.batches) == before + 1
 
 
 def test_each_command_sees_the_ones_before(runner: CommandRunner) -> None:
-    """Effects are applied between the commands of a transaction."""
     reply = transact(runner, "DEL k", "EXISTS k", "SETNX k 9", "GET k")
     assert reply == b"*4\r\n:1\r\n:0\r\n:1\r\n$1\r\n9\r\n"
 
 
-def test_states_that_do_not_fit(runner: CommandRunner) -> None:
-    """Each command says where it does not belong; MULTI goes on after such errors."""
+def test_transaction_commands_in_the_wrong_state_are_refused(runner: CommandRunner) -> None:
     assert runner.run("EXEC") == b"-ERR EXEC without MULTI\r\n"
     assert runner.run("DISCARD") == b"-ERR DISCARD without MULTI\r\n"
     runner.run("MULTI")
@@ -69,7 +66,6 @@ def test_discard_forgets(runner: CommandRunner) -> None:
 
 
 def test_an_error_while_queueing_dooms_the_transaction(runner: CommandRunner) -> None:
-    """EXEC runs nothing and the client is out of the transaction."""
     runner.run("MULTI")
     runner.run("SET k 2")
     runner.run("GET")
@@ -83,8 +79,7 @@ def test_an_error_while_queueing_dooms_the_transaction(runner: CommandRunner) ->
     "change", ["SET k 2", "INCR k", "DEL k", "EXPIRE k 100", "FLUSHDB", "FLUSHALL", "SWAPDB 0 1",
                "MOVE k 1", "RENAME k l", "SET l 1", "COPY k l", "SET k 1"],
 )  # fmt: skip
-def test_watched_keys_that_change(runner: CommandRunner, change: str) -> None:
-    """Any write to a watched key, by anybody, makes EXEC answer null and run nothing."""
+def test_any_write_to_a_watched_key_aborts_exec(runner: CommandRunner, change: str) -> None:
     other = runner.new_session()
     mine = runner.session
     assert runner.run("WATCH l k") == OK
@@ -107,7 +102,6 @@ def test_watched_keys_that_stay(runner: CommandRunner, change: str) -> None:
 
 
 def test_own_writes_count_before_multi_only(runner: CommandRunner) -> None:
-    """A client's own write after WATCH breaks it; those in the transaction do not."""
     runner.run("WATCH k")
     assert transact(runner, "INCR k", "INCR k") == b"*2\r\n:2\r\n:3\r\n"
     runner.run("WATCH k")
@@ -124,8 +118,7 @@ def test_unwatch(runner: CommandRunner) -> None:
     assert runner.keyspace.observers is None
 
 
-def test_watching_more_after_a_change(runner: CommandRunner) -> None:
-    """What has happened stays happened until EXEC, DISCARD or UNWATCH."""
+def test_another_watch_does_not_clear_a_change(runner: CommandRunner) -> None:
     runner.run("WATCH k")
     runner.run("SET k 2")
     assert runner.run("WATCH other") == OK
@@ -133,7 +126,6 @@ def test_watching_more_after_a_change(runner: CommandRunner) -> None:
 
 
 def test_a_watched_key_that_expires(runner: CommandRunner) -> None:
-    """Its time being over is a change, read by somebody or not."""
     runner.run("PEXPIRE k 10")
     runner.run("WATCH k")
     runner.pass_ms(10)
@@ -141,7 +133,6 @@ def test_a_watched_key_that_expires(runner: CommandRunner) -> None:
 
 
 def test_a_key_expired_before_it_was_watched(runner: CommandRunner) -> None:
-    """It is gone already: its deletion later is no change."""
     runner.run("PEXPIRE k 10")
     runner.pass_ms(10)
     runner.run("WATCH k")
@@ -150,7 +141,6 @@ def test_a_key_expired_before_it_was_watched(runner: CommandRunner) -> None:
 
 
 def test_watches_belong_to_a_database(runner: CommandRunner) -> None:
-    """The same key elsewhere is another key."""
     runner.run("WATCH k")
     other = runner.new_session()
     mine = runner.session
@@ -160,8 +150,7 @@ def test_watches_belong_to_a_database(runner: CommandRunner) -> None:
     assert transact(runner, "GET k") == b"*1\r\n$1\r\n1\r\n"
 
 
-def test_gates_are_updated(runner: CommandRunner) -> None:
-    """Entering and leaving a transaction tells the server that the session's state changed."""
+def test_multi_and_exec_update_the_dispatch_path(runner: CommandRunner) -> None:
     session = runner.session
     runner.run("MULTI")
     runner.run("DISCARD")
@@ -171,7 +160,6 @@ def test_gates_are_updated(runner: CommandRunner) -> None:
 
 
 def test_giving_up(runner: CommandRunner) -> None:
-    """Queue, errors and watches are gone; it may be done outside of a transaction too."""
     runner.run("WATCH k")
     runner.run("MULTI")
     runner.run("GET")

@@ -51,13 +51,11 @@ def options(*arguments: str) -> list[tuple[str, ...]]:
 def test_words_are_assigned_to_options(
     arguments: list[str], expected: list[tuple[str, ...]]
 ) -> None:
-    """A name takes the words up to the next one, or has its value in the same word."""
     assert options(*arguments) == expected
 
 
 @given(st.text())
 def test_an_equals_sign_gives_one_value(value: str) -> None:
-    """Any text can follow it."""
     assert options(f"--requirepass={value}", "--port", "1") == [
         ("requirepass", value),
         ("port", "1"),
@@ -79,7 +77,6 @@ def test_an_equals_sign_gives_one_value(value: str) -> None:
 def test_files_are_given_first_or_by_name(
     arguments: list[str], file: str, reads_standard_input: bool
 ) -> None:
-    """A file is the first word or the value of --config. Standard input is an edge word."""
     line = parse_command_line(arguments)
     assert (line.file, line.reads_standard_input) == (file, reads_standard_input)
 
@@ -114,7 +111,6 @@ def test_other_words_are_refused(arguments: list[str], text: str) -> None:
     ],
 )
 def test_help_and_version_need_no_other_options(arguments: list[str], action: Action) -> None:
-    """Help is shown despite mistakes in other options."""
     assert parse_command_line(arguments).action is action
 
 
@@ -126,7 +122,6 @@ def test_similar_names_are_suggested() -> None:
 
 
 def test_the_short_help_fits_a_screen() -> None:
-    """It has examples, common options, and the way to all others."""
     text = help_text()
     assert text.startswith("usage: meridian")
     assert "--help-all" in text
@@ -134,7 +129,6 @@ def test_the_short_help_fits_a_screen() -> None:
 
 
 def test_the_full_help_has_all_sections() -> None:
-    """Except the one whose options have no effect."""
     text = full_help_text()
     titles = [section.value for section in Section if section is not Section.ENCODINGS]
     positions = [text.index(f"\n{title}:\n") for title in titles]
@@ -148,7 +142,6 @@ def test_help_fits_a_terminal() -> None:
 
 
 def test_examples_of_the_help_are_valid() -> None:
-    """Every example that starts the server can be parsed."""
     lines = [line for line in help_text().splitlines() if line.startswith("  meridian")]
     assert len(lines) >= 3
     for line in lines:
@@ -156,5 +149,4 @@ def test_examples_of_the_help_are_valid() -> None:
 
 
 def test_the_version_is_that_of_the_package() -> None:
-    """A line with name and version."""
     assert version_text() == f"meridian {meridian_resp.__version__}\n"

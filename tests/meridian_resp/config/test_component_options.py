@@ -28,15 +28,13 @@ from meridian_resp.config.values import IntegerType, MemoryType
 from storage.options import CompactionStrategy, FsyncPolicy, StorageOptions
 
 
-def test_a_node_listens_where_clients_do_and_says_so() -> None:
-    """Without options it is reached at the first address of bind and the gossip port."""
+def test_a_node_announces_its_first_bind_address() -> None:
     settings = Settings(bind=("10.0.0.1", "127.0.0.1"))
     assert listening_endpoint(settings) == Endpoint("10.0.0.1", 7400)
     assert cluster_options(settings).announced == Endpoint("10.0.0.1", 7400)
 
 
-def test_a_node_behind_a_translation_says_where_it_is_reached() -> None:
-    """It listens on all addresses and tells others the one that leads to it."""
+def test_a_node_behind_nat_announces_the_configured_address() -> None:
     settings = Settings(
         bind=("*",),
         cluster_announce_ip="192.0.2.1",
@@ -49,14 +47,12 @@ def test_a_node_behind_a_translation_says_where_it_is_reached() -> None:
 
 
 def test_a_name_to_listen_at_is_looked_up() -> None:
-    """A socket is bound to a numeric address, and that is what others are told."""
     options = cluster_options(Settings(bind=("localhost",)))
     assert options.listening.host in ("127.0.0.1", "::1")
     assert options.announced == options.listening
 
 
 def test_identity_and_protection_reach_the_node() -> None:
-    """Directory, name, secret and certificates; no file stands for no TLS."""
     settings = Settings(
         dir="d",
         cluster_name="c",
@@ -72,7 +68,6 @@ def test_identity_and_protection_reach_the_node() -> None:
 
 
 def test_a_seed_without_a_port_is_at_our_own() -> None:
-    """All nodes of a cluster usually have the same gossip port."""
     settings = Settings(gossip_port=9000, seeds=("a", "b:1", "[::1]", "::2"))
     assert cluster_options(settings).control.seeds == (
         Endpoint("a", 9000),
@@ -83,13 +78,11 @@ def test_a_seed_without_a_port_is_at_our_own() -> None:
 
 
 def test_a_machine_is_called_like_its_host() -> None:
-    """So that two nodes of one machine know it; a name that is given outweighs it."""
     assert cluster_options(Settings()).metadata.machine == socket.gethostname()[:64]
     assert cluster_options(Settings(machine="m1")).metadata.machine == "m1"
 
 
-def test_facts_are_those_of_the_settings() -> None:
-    """Each of them reaches the node."""
+def test_node_metadata_comes_from_the_settings() -> None:
     settings = Settings(
         port=7, datacenter="d", rack="r", capacity_weight=2.5, roles=Role.STORAGE, machine="m"
     )
@@ -104,7 +97,6 @@ def test_facts_are_those_of_the_settings() -> None:
 
 
 def test_every_choice_reaches_the_control_plane() -> None:
-    """Thresholds, seeds, what a new cluster keeps, and whether it moves partitions by itself."""
     options = cluster_options(
         Settings(
             phi_suspect=2.0,
@@ -123,12 +115,10 @@ def test_every_choice_reaches_the_control_plane() -> None:
 
 
 def test_defaults_are_those_of_the_control_plane() -> None:
-    """Without options a node has the control plane's own defaults."""
     assert cluster_options(Settings()).control == ControlOptions()
 
 
-def test_the_transport_takes_all_that_the_table_takes() -> None:
-    """The least queue of the table holds a whole message."""
+def test_the_transport_accepts_all_valid_settings() -> None:
     parameter = find("peer-queue-max")
     assert parameter is not None
     assert isinstance(parameter.type, MemoryType)
@@ -148,19 +138,16 @@ def test_the_transport_takes_all_that_the_table_takes() -> None:
     ],
 )
 def test_gossip_listens_where_clients_do(bind: tuple[str, ...], own: str, host: str) -> None:
-    """On the first address of bind, unless gossip-bind names another."""
     assert gossip_host(Settings(bind=bind, gossip_bind=own, protected_mode=False)) == host
 
 
 def test_the_gossip_port_can_follow_the_client_port() -> None:
-    """As in Redis, which is the default with a redis.conf."""
     options = cluster_options(Settings(port=7000, gossip_port=0, seeds=("10.0.0.1",)))
     assert options.announced.port == 17000
     assert options.control.seeds == (Endpoint("10.0.0.1", 17000),)
 
 
 def test_a_node_on_all_addresses_begins_with_the_one_towards_its_seeds() -> None:
-    """It never announces a wildcard."""
     settings = Settings(bind=("*",), protected_mode=False, seeds=("db1", "127.0.0.9"))
     options = cluster_options(settings)
     assert options.listening.host == "0.0.0.0"
@@ -170,7 +157,6 @@ def test_a_node_on_all_addresses_begins_with_the_one_towards_its_seeds() -> None
 
 
 def test_defaults_are_those_of_the_engine() -> None:
-    """Without options the engine runs with its own defaults, but for what the user may bound."""
     ours = storage_options(Settings(dir="somewhere"))
     own = StorageOptions("somewhere")
     names = [field.name for field in attrs.fields(StorageOptions)]
@@ -179,7 +165,6 @@ def test_defaults_are_those_of_the_engine() -> None:
 
 
 def test_every_choice_reaches_the_engine() -> None:
-    """Words of options become the engine's policies."""
     for word in AppendFsync:
         assert storage_options(Settings(appendfsync=word)).fsync is FsyncPolicy(word.value)
     for style in CompactionStyle:
@@ -188,7 +173,6 @@ def test_every_choice_reaches_the_engine() -> None:
 
 
 def test_a_level_of_compression_holds_only_with_compression() -> None:
-    """Without it the level is 0."""
     settings = Settings(compression_level=9)
     assert storage_options(settings).compression_level == 0
     settings.compression = Compression.ZSTD
@@ -212,8 +196,7 @@ NUMBERS = {
 
 
 @pytest.mark.parametrize("name", NUMBERS)
-def test_the_engine_takes_all_that_the_table_takes(name: str) -> None:
-    """Both bounds of the table are within the engine's, and reach the right option."""
+def test_the_engine_accepts_all_valid_settings(name: str) -> None:
     parameter = find(name)
     assert parameter is not None
     assert isinstance(parameter.type, IntegerType)
@@ -238,12 +221,10 @@ SETS = [
 
 @pytest.mark.parametrize("words", SETS, ids=lambda words: str(words.__name__))
 def test_words_are_found_in_any_case(words: type[enum.StrEnum]) -> None:
-    """No two words of a set differ in their case only."""
     assert len({str(word).lower() for word in words}) == len(words)
 
 
 def test_words_of_storage_are_known_here() -> None:
-    """Every policy of the engine can be asked for by an option."""
     assert {str(word) for word in choices.AppendFsync} == {it.value for it in FsyncPolicy}
     styles = {str(word) for word in choices.CompactionStyle}
     assert styles == {it.value for it in CompactionStrategy}

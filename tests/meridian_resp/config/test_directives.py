@@ -44,7 +44,6 @@ loadmodule user
 
 @pytest.mark.parametrize("name", REDIS_NAMES.split())
 def test_every_directive_of_redis_is_known(name: str) -> None:
-    """Each is an option, or there is a reason why it is ignored or refused."""
     assert find(name) is not None or reason_ignored(name)
 
 
@@ -69,7 +68,6 @@ def test_case_does_not_matter() -> None:
 def test_protection_that_is_not_supported_is_refused(
     name: str, arguments: tuple[str, ...]
 ) -> None:
-    """Otherwise the data would be less protected than the file says."""
     assert reason_refused(name, arguments)
 
 
@@ -87,7 +85,6 @@ def test_protection_that_is_not_supported_is_refused(
 def test_directives_that_ask_for_nothing_are_accepted(
     name: str, arguments: tuple[str, ...]
 ) -> None:
-    """Redis writes these values for "no protection"."""
     assert reason_refused(name, arguments) is None
 
 
@@ -126,5 +123,4 @@ max-new-connections-per-cycle rdma-port search-threads server-threads vm-enabled
 
 @pytest.mark.parametrize("name", OTHER_NAMES.split())
 def test_other_unknown_names_resemble_nothing(name: str) -> None:
-    """Directives of other versions, and other misspelt names."""
     assert resembled_directive(name) is None

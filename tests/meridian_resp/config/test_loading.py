@@ -44,7 +44,6 @@ def conf(tmp_path: Path) -> Path:
 
 
 def test_without_anything_the_defaults_hold() -> None:
-    """No file, no warnings, the specification's port and limits."""
     settings = load([])
     assert (settings.port, settings.value_size_max_bytes) == (7401, 1 << 20)
     assert settings.config_file is None
@@ -53,7 +52,6 @@ def test_without_anything_the_defaults_hold() -> None:
 
 
 def test_options_outweigh_the_file_which_outweighs_defaults(conf: Path) -> None:
-    """Each value knows where it came from."""
     settings = load([str(conf), "--port", "7001"])
     assert (settings.port, settings.hz, settings.maxclients) == (7001, 20, 10_000)
     assert str(settings.origin("port")) == "command line (--port)"
@@ -61,7 +59,6 @@ def test_options_outweigh_the_file_which_outweighs_defaults(conf: Path) -> None:
 
 
 def test_a_redis_conf_brings_redis_limits(conf: Path) -> None:
-    """Values may be as large as in Redis, unless the command line says otherwise."""
     assert load([str(conf)]).value_size_max_bytes == 512 << 20
     assert load([str(conf), "--value-size-max-bytes", "2mb"]).value_size_max_bytes == 2 << 20
     conf.write_text("hz 1\n")
@@ -69,7 +66,6 @@ def test_a_redis_conf_brings_redis_limits(conf: Path) -> None:
 
 
 def test_unknown_directives_are_named_in_one_warning(conf: Path) -> None:
-    """One warning has all unknown ones with their lines, another the known ones with reasons."""
     unknown, not_taken = load([str(conf)]).start_warnings
     assert unknown == (
         f"{conf}: unknown directives are ignored: no-such-thing (line 6), nor-this (line 7)"
@@ -97,7 +93,6 @@ def test_unknown_keys_are_refused(tmp_path: Path) -> None:
 
 
 def test_a_toml_file_keeps_the_specified_limits(tmp_path: Path) -> None:
-    """Only a redis.conf brings Redis' limits."""
     file = tmp_path / "meridian.toml"
     file.write_text("compaction_throughput_mb = 50\n")
     settings = load([str(file)])
@@ -106,7 +101,6 @@ def test_a_toml_file_keeps_the_specified_limits(tmp_path: Path) -> None:
 
 
 def test_toml_values_of_another_type_are_refused(tmp_path: Path) -> None:
-    """A switch is no number, a number no text, a fraction no whole number."""
     file = tmp_path / "meridian.toml"
     file.write_text("port = true\nhz = 1.5\nappendfsync = 1\nprotected_mode = 1\n")
     with pytest.raises(StartError) as refused:
@@ -115,7 +109,6 @@ def test_toml_values_of_another_type_are_refused(tmp_path: Path) -> None:
 
 
 def test_standard_input_is_a_redis_conf(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`-` reads it; there is no file to rewrite then."""
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"port 7003\n")))
     settings = load(["-"])
     assert settings.port == 7003
@@ -130,7 +123,6 @@ def test_relations_are_checked() -> None:
 
 
 def test_the_file_redis_comes_with_starts_meridian() -> None:
-    """The packaged redis.conf is taken without a mistake and without unknown directives."""
     packaged = Path("/etc/redis/redis.conf")
     try:
         text = packaged.read_text()
@@ -147,7 +139,6 @@ def applied_text(text: str, target: Parameters) -> Applied:
 
 
 def test_values_and_their_origin_are_set() -> None:
-    """Each line sets its attribute; the place of the last one is kept."""
     target = Parameters()
     applied = applied_text("port 7000\nhz 5\nHZ 6\n", target)
     assert (target.port, target.hz) == (7000, 6)
@@ -158,7 +149,6 @@ def test_values_and_their_origin_are_set() -> None:
 
 
 def test_lines_that_add_up_replace_the_earlier_source() -> None:
-    """The first `save` of a source replaces what was set before, the others add to it."""
     target = Parameters(save=(SavePoint(1, 1),))
     applied_text("save 900 1\nsave 300 10\n", target)
     assert list(target.save) == [SavePoint(900, 1), SavePoint(300, 10)]
@@ -167,7 +157,6 @@ def test_lines_that_add_up_replace_the_earlier_source() -> None:
 
 
 def test_problems_name_parameter_bounds_and_value() -> None:
-    """Every invalid line is reported with its number. The other lines are applied."""
     target = Parameters()
     applied = applied_text("hz abc\nport 70000\nappendfsync x\nmaxclients 5\ntimeout\n", target)
     assert applied.problems == [
@@ -180,7 +169,6 @@ def test_problems_name_parameter_bounds_and_value() -> None:
 
 
 def test_problems_of_the_command_line_name_the_option() -> None:
-    """There is no place besides the option itself."""
     assignment = Assignment("port", ("x",), Provenance(Origin.ARGUMENT, "--port"))
     problems = apply([assignment], Parameters()).problems
     assert problems == ["--port must be a whole number from 0 to 65535, not x"]
@@ -193,8 +181,7 @@ def test_passwords_are_not_shown() -> None:
     assert "secret" not in problem
 
 
-def test_values_that_are_not_taken_are_remarked() -> None:
-    """`appendonly no` is explained and not taken; `yes` needs no words."""
+def test_ignored_values_cause_a_warning() -> None:
     target = Parameters()
     (remark,) = applied_text("appendonly no\n", target).remarks
     assert target.appendonly
@@ -202,8 +189,7 @@ def test_values_that_are_not_taken_are_remarked() -> None:
     assert applied_text("appendonly yes\n", target).remarks == []
 
 
-def test_parameters_without_effect_are_remarked_when_they_ask_for_something() -> None:
-    """Another value than the default is taken and explained, the default is not worth a word."""
+def test_options_without_effect_warn_unless_at_their_default() -> None:
     target = Parameters()
     (remark,) = applied_text("maxmemory-samples 10\nlfu-log-factor 10\n", target).remarks
     assert target.maxmemory_samples == 10
@@ -233,7 +219,6 @@ def test_the_defaults_hold_together() -> None:
 
 
 def test_a_server_may_listen_on_a_unix_socket_only() -> None:
-    """Port 0 is fine beside a Unix socket; several ports may be 0."""
     parameters = Parameters(port=0, http_port=0, unixsocket="meridian.sock", bind=())
     assert broken_relations(parameters) == []
 
@@ -256,13 +241,11 @@ def test_broken_relations_are_named(parameters: Parameters, words: list[str]) ->
         assert word in problem
 
 
-def test_a_node_of_this_machine_needs_nothing_but_to_be_one() -> None:
-    """cluster-enabled alone is enough where only this machine can connect."""
+def test_cluster_enabled_alone_is_enough_on_loopback() -> None:
     assert broken_relations(member()) == []
 
 
 def test_a_node_can_listen_on_all_addresses() -> None:
-    """It learns its own address. Protected-mode limits it to this machine, with a warning."""
     anywhere = member(bind=("*",))
     assert gossip_host(anywhere) == "127.0.0.1"
     assert broken_relations(anywhere) == []
@@ -274,11 +257,8 @@ def test_a_node_can_listen_on_all_addresses() -> None:
     assert "only clients and nodes on this machine can connect" in warning
 
 
-def test_a_gossip_port_that_others_reach_needs_a_secret() -> None:
-    """Whoever reaches it could read everything, so protected-mode does not let it stand open.
-
-    Certificates are not enough: datagrams are sealed with the secret.
-    """
+def test_a_public_gossip_port_needs_a_secret() -> None:
+    """Certificates are not enough, because datagrams are authenticated with the secret."""
     (problem,) = broken_relations(member(bind=("10.0.0.1",)))
     assert "set cluster-secret" in problem
     certificates = dict.fromkeys(TLS, "x.pem")
@@ -292,8 +272,7 @@ def test_a_gossip_port_that_others_reach_needs_a_secret() -> None:
         assert broken_relations(closed) == []
 
 
-def test_a_password_was_gone_round_by_the_gossip_port() -> None:
-    """Without protected-mode and a secret anybody was a node, and nodes need no password."""
+def test_an_open_gossip_port_cannot_bypass_requirepass() -> None:
     protected = member(bind=("10.0.0.1",), protected_mode=False, requirepass=b"x")
     (problem,) = broken_relations(protected)
     assert "set cluster-secret" in problem and "protected-mode" not in problem
@@ -316,7 +295,6 @@ TLS = ("cluster_tls_cert_file", "cluster_tls_key_file", "cluster_tls_ca_cert_fil
     ],
 )
 def test_broken_relations_of_a_cluster_are_named(parameters: Parameters, words: list[str]) -> None:
-    """Each mistake is one sentence with what to set."""
     (problem,) = broken_relations(parameters)
     for word in words:
         assert word in problem
@@ -334,7 +312,6 @@ def test_broken_relations_of_a_cluster_are_named(parameters: Parameters, words: 
     ],
 )
 def test_a_server_does_not_start_without_its_protection(line: str, reason: str) -> None:
-    """The message has the line and the mistake, but not the password."""
     (problem,) = applied_text(f"port 1\n{line}\n", Parameters()).problems
     assert problem.startswith("x line 2")
     assert re.search(reason, problem)
@@ -342,13 +319,11 @@ def test_a_server_does_not_start_without_its_protection(line: str, reason: str) 
 
 
 def test_a_password_without_an_effect_is_refused() -> None:
-    """Redis starts without a password in this case."""
     (problem,) = broken_relations(Parameters(requirepass=b"x", user=DefaultUser()))
     assert "requirepass has no effect" in problem
 
 
 def test_other_passwords_in_the_rules_are_named() -> None:
-    """As in Redis, they replace requirepass."""
     user = ["--user", "default", "on", ">b", "~*", "&*", "+@all"]
     (warning,) = load(["--requirepass", "a", *user]).start_warnings
     assert "contain other passwords" in warning
@@ -356,7 +331,6 @@ def test_other_passwords_in_the_rules_are_named() -> None:
 
 
 def test_the_command_line_adds_to_renamed_commands(tmp_path: Path) -> None:
-    """A command that the file disables stays disabled."""
     conf = tmp_path / "redis.conf"
     conf.write_text('rename-command FLUSHALL ""\nsave 900 1\n')
     settings = load([str(conf), "--rename-command", "KEYS", "", "--save", "60 1"])
@@ -365,7 +339,6 @@ def test_the_command_line_adds_to_renamed_commands(tmp_path: Path) -> None:
 
 
 def test_a_server_starts_again_after_its_file_was_rewritten(tmp_path: Path) -> None:
-    """With the same command line, whose values the file contains then."""
     conf = tmp_path / "redis.conf"
     conf.write_text('rename-command FLUSHALL ""\n')
     user = ["--user", "default", "on", ">a", "~*", "&*", "+@all"]
@@ -377,7 +350,6 @@ def test_a_server_starts_again_after_its_file_was_rewritten(tmp_path: Path) -> N
 
 
 def test_files_can_be_included_from_the_command_line(tmp_path: Path) -> None:
-    """They are read like other files: unknown names of another version are ignored."""
     conf = tmp_path / "redis.conf"
     conf.write_text("hz 20\nno-such-thing 1\n")
     settings = load(["--include", str(conf), "--timeout", "5"])

@@ -21,7 +21,7 @@ from meridian_resp.config.sources import words_of_value
 from meridian_resp.config.values import IntegerType, MemoryType
 
 PACKAGE = Path(meridian_resp.__file__).parent
-# Who only reports a value, as INFO does, does not act on it.
+# Modules that only report a value, such as INFO, do not count as its users.
 READERS = "".join(
     path.read_text()
     for path in sorted(PACKAGE.rglob("*.py"))
@@ -33,14 +33,12 @@ EACH = pytest.mark.parametrize("parameter", PARAMETERS, ids=lambda parameter: pa
 
 
 def test_every_attribute_is_a_row() -> None:
-    """The table has a row for each attribute, in the order of the attributes."""
     attributes = [field.name for field in attrs.fields(Parameters)]
     assert [parameter.attribute for parameter in PARAMETERS] == attributes
 
 
 @EACH
 def test_defaults_are_values_of_their_type(parameter: Parameter) -> None:
-    """Both defaults can be written and read back from a file of each kind."""
     for default in (parameter.default, parameter.redis_default):
         value = default
         for line in parameter.type.overriding_lines(default):
@@ -64,7 +62,6 @@ def test_descriptions_are_readable(parameter: Parameter) -> None:
 
 @EACH
 def test_attributes_end_with_their_unit(parameter: Parameter) -> None:
-    """Who reads a number in code sees its unit in the attribute's name."""
     suffixes = {"s": "_s", "ms": "_ms", "us": "_us", "MB": "_mb", "MB/s": "_mb",
                 "days": "_days", "minutes": "_minutes", "1/s": "hz", "": ""}  # fmt: skip
     assert parameter.attribute.endswith(suffixes[parameter.unit])
@@ -74,14 +71,12 @@ def test_attributes_end_with_their_unit(parameter: Parameter) -> None:
 
 @EACH
 def test_rows_without_effect_need_no_hook(parameter: Parameter) -> None:
-    """A row that does nothing cannot wait for a component to take it over."""
     if parameter.no_effect:
         assert parameter.change is not Change.HOOK
 
 
 @EACH
 def test_every_option_is_in_the_full_help(parameter: Parameter) -> None:
-    """Options with an effect are listed with their placeholder."""
     shown = "" if parameter.no_effect else f" {parameter.type.placeholder()}"
     assert f" --{parameter.name}{shown}" in full_help_text()
 
@@ -92,7 +87,6 @@ def test_every_section_has_rows() -> None:
 
 
 def test_names_find_their_row_in_any_case() -> None:
-    """Names and aliases lead to the same row, others to none."""
     assert find("HASH-MAX-ZIPLIST-ENTRIES") is find("hash-max-listpack-entries")
     assert find("hash-max-listpack-entries") is not None
     assert find("no-such-option") is None
@@ -100,12 +94,10 @@ def test_names_find_their_row_in_any_case() -> None:
 
 
 def test_a_name_is_not_also_a_directive_that_is_ignored() -> None:
-    """An exact directive of the ignored ones never hides a row."""
     assert [name for name in names() if reason_ignored(name)] == []
 
 
 def test_whole_numbers_hold_their_clamp_within_bounds() -> None:
-    """What a number is pulled into lies within what is accepted."""
     clamped = [it.type for it in PARAMETERS if isinstance(it.type, IntegerType) and it.type.clamp]
     assert clamped
     for value_type in clamped:
@@ -115,8 +107,7 @@ def test_whole_numbers_hold_their_clamp_within_bounds() -> None:
 
 
 @EACH
-def test_a_row_acts_or_says_that_it_does_not(parameter: Parameter) -> None:
-    """Somebody reads every attribute from the settings, or the row says why nobody does."""
+def test_every_option_is_used_or_marked_as_having_no_effect(parameter: Parameter) -> None:
     is_read = re.search(rf"(settings|self)\.{parameter.attribute}\b", READERS) is not None
     is_about_encodings = parameter.section is Section.ENCODINGS
     assert is_read != bool(parameter.no_effect) or (is_read and is_about_encodings)
@@ -125,14 +116,12 @@ def test_a_row_acts_or_says_that_it_does_not(parameter: Parameter) -> None:
 @pytest.mark.parametrize(
     "name", [parameter.name for parameter in PARAMETERS if parameter.change is Change.HOOK]
 )
-def test_a_row_that_is_taken_over_has_a_component_that_does(name: str) -> None:
-    """A parameter that changes through a hook is named where the hook is registered."""
+def test_every_option_with_a_hook_has_it_registered(name: str) -> None:
     assert f'"{name}"' in READERS
     assert "settings.on_change(" in READERS
 
 
 def test_defaults_are_those_of_the_specification() -> None:
-    """Ports, limits, levels, Bloom filters, replicas and thresholds."""
     default = Parameters()
     assert (default.port, default.http_port, default.gossip_port) == (7401, 7402, 7400)
     assert (default.key_size_max_bytes, default.value_size_max_bytes) == (512, 1024 * 1024)
@@ -145,14 +134,12 @@ def test_defaults_are_those_of_the_specification() -> None:
 
 
 def test_by_default_only_this_machine_can_connect() -> None:
-    """Nothing listens on another address, and protected-mode is on."""
     default = Parameters()
     assert default.bind == default.http_bind == ("127.0.0.1",)
     assert default.protected_mode
 
 
 def test_a_redis_conf_brings_the_limits_of_redis() -> None:
-    """Keys and values can be as large as in Redis, on its port."""
     defaults = {it.attribute: it.redis_default for it in PARAMETERS}
     assert defaults["key_size_max_bytes"] == defaults["value_size_max_bytes"] == 512 << 20
     assert defaults["port"] == 6379
@@ -160,7 +147,6 @@ def test_a_redis_conf_brings_the_limits_of_redis() -> None:
 
 @pytest.mark.parametrize("kind", ["hash", "zset"])
 def test_old_names_of_redis_are_aliases(kind: str) -> None:
-    """Redis renamed ziplists to listpacks."""
     for subject in ("entries", "value"):
         parameter = find(f"{kind}-max-ziplist-{subject}")
         assert parameter is not None
@@ -168,14 +154,12 @@ def test_old_names_of_redis_are_aliases(kind: str) -> None:
 
 
 def test_seeds_are_given_with_commas_or_blanks() -> None:
-    """Both forms of the command line mean the same list."""
     seeds = ("a:7400", "10.0.0.2", "[::1]:7500")
     assert load(["--seeds", "a:7400,10.0.0.2,[::1]:7500"]).seeds == seeds
     assert load(["--seeds", *seeds]).seeds == seeds
 
 
 def test_the_cluster_secret_is_hidden() -> None:
-    """CONFIG GET does not return it, and CONFIG SET refuses its name."""
     settings = Settings(cluster_secret=b"s3cret")
     assert settings.shown(b"cluster-secret") is None
     with pytest.raises(ChangeError):
@@ -191,7 +175,6 @@ def test_the_cluster_secret_is_hidden() -> None:
     ],
 )
 def test_how_a_node_answers_can_change_at_run_time(name: str, value: str) -> None:
-    """CONFIG SET takes it."""
     settings = Settings()
     settings.change([(name.encode(), value.encode())])
     parameter = find(name)

@@ -128,18 +128,15 @@ def check_rewritten(text: str, file: Path, changes: dict[str, object]) -> None:
 def test_a_redis_conf_is_brought_up_to_date(
     lines: str, last: str, changes: dict[str, object]
 ) -> None:
-    """Any file with any changes starts a server with these values afterwards."""
     check_rewritten(lines + last, REDIS_FILE, changes)
 
 
 @given(st.lists(st.sampled_from(TOML_LINES), unique=True).map("".join), CHANGES)
 def test_a_toml_file_is_brought_up_to_date(text: str, changes: dict[str, object]) -> None:
-    """The same for TOML."""
     check_rewritten(text, TOML_FILE, changes)
 
 
 def test_only_lines_that_are_wrong_now_are_touched() -> None:
-    """Order, units, spelling, unknown lines and comments stay; new lines come below a heading."""
     current = read_back(CONF, REDIS_FILE)
     current.hz = 30
     current.save = (SavePoint(60, 5),)
@@ -154,7 +151,6 @@ def test_only_lines_that_are_wrong_now_are_touched() -> None:
 
 
 def test_the_heading_is_written_once() -> None:
-    """A second rewrite with another change adds below the heading that is there."""
     current = read_back(CONF, REDIS_FILE)
     current.timeout_s = 7
     once = rewritten(CONF, REDIS_FILE, current)
@@ -163,7 +159,6 @@ def test_the_heading_is_written_once() -> None:
 
 
 def test_comments_at_the_end_of_toml_lines_stay() -> None:
-    """A statement of several lines becomes one; the others are not touched."""
     current = read_back(TOML, TOML_FILE)
     current.port = 7001
     current.bind = ("*",)
@@ -175,7 +170,6 @@ def test_comments_at_the_end_of_toml_lines_stay() -> None:
 
 
 def test_included_files_are_outweighed_not_changed(tmp_path: Path) -> None:
-    """What an included file sets after the replaced line is set again at the end."""
     included = tmp_path / "included.conf"
     included.write_text("hz 20\nsave 900 1\n")
     path = tmp_path / "redis.conf"
@@ -201,7 +195,6 @@ user default on sanitize-payload #{hashlib.sha256(b"secret word").hexdigest()} ~
 
 
 def test_a_file_that_redis_has_rewritten_stays_valid(tmp_path: Path) -> None:
-    """It is unchanged until the password changes, which removes the old rules."""
     path = tmp_path / "redis.conf"
     path.write_text(REWRITTEN_BY_REDIS)
     settings = load([str(path)])
@@ -214,7 +207,6 @@ def test_a_file_that_redis_has_rewritten_stays_valid(tmp_path: Path) -> None:
 
 
 def test_a_file_keeps_its_mode_and_link(tmp_path: Path) -> None:
-    """Permissions are the same; a link still points to the file, which has the new text."""
     path = tmp_path / "redis.conf"
     path.write_text("hz 10\n")
     path.chmod(0o640)
@@ -228,7 +220,6 @@ def test_a_file_keeps_its_mode_and_link(tmp_path: Path) -> None:
 
 
 def test_values_that_toml_cannot_hold_are_refused(tmp_path: Path) -> None:
-    """A password that is no UTF-8 leaves the file as it was."""
     path = tmp_path / "meridian.toml"
     path.write_text("hz = 10\n")
     file = path
@@ -238,7 +229,6 @@ def test_values_that_toml_cannot_hold_are_refused(tmp_path: Path) -> None:
 
 
 def test_renames_that_the_file_makes_cannot_be_taken_back(tmp_path: Path) -> None:
-    """A value that the file cannot express is refused and named; the file stays."""
     included = tmp_path / "included.conf"
     included.write_text("rename-command DEBUG X\n")
     path = tmp_path / "redis.conf"
@@ -251,7 +241,6 @@ def test_renames_that_the_file_makes_cannot_be_taken_back(tmp_path: Path) -> Non
 
 
 def test_a_missing_file_is_an_error(tmp_path: Path) -> None:
-    """The error contains the reason of the system."""
     file = tmp_path / "gone.conf"
     with pytest.raises(RewriteError, match="Rewriting config file: cannot read"):
         rewrite(Settings(config_file=file))
@@ -260,7 +249,6 @@ def test_a_missing_file_is_an_error(tmp_path: Path) -> None:
 def test_a_write_that_fails_leaves_the_file_as_it_was(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The old text is there, nothing is left beside it, and the reason is told."""
     path = tmp_path / "redis.conf"
     path.write_text("hz 10\n")
 
@@ -277,7 +265,6 @@ def test_a_write_that_fails_leaves_the_file_as_it_was(
 def test_a_file_that_is_current_is_not_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without a difference nothing touches the disk."""
     path = tmp_path / "redis.conf"
     path.write_text("hz 10\n")
     monkeypatch.delattr("meridian_resp.config.rewrite.os.replace")
@@ -305,18 +292,15 @@ TEXTS = st.text(st.characters(blacklist_categories=["Cs"]))
 
 @given(st.lists(ANY_LINES), st.sampled_from(["", "hz 1", "# end"]))
 def test_pieces_of_a_redis_conf_are_the_file(lines: list[str], last: str) -> None:
-    """Joined again they give the text, with or without a last line end."""
     text = "".join(lines) + last
     assert "".join(it.text for it in split_redis_conf(text)) == text
 
 
 def test_statements_of_a_redis_conf_know_their_name() -> None:
-    """Comments and blank lines set nothing."""
     assert [it.name for it in split_redis_conf("# x\n\n  HZ 5\n")] == ["", "", "HZ"]
 
 
 def test_statements_of_a_toml_file_may_have_several_lines() -> None:
-    """Names and comments are found; a # in a text is none."""
     statements = split_toml(STATEMENTS)
     assert "".join(it.text for it in statements) == STATEMENTS
     assert [(it.name, it.comment) for it in statements if it.name] == [
@@ -328,21 +312,18 @@ def test_statements_of_a_toml_file_may_have_several_lines() -> None:
 
 @given(st.one_of(st.booleans(), st.integers(), TEXTS, st.lists(TEXTS), st.lists(st.integers())))
 def test_toml_lines_hold_any_value(value: TomlValue) -> None:
-    """What is written is read back, whatever characters it holds."""
     line = toml_line("key", value).replace("\n", " # comment\n")
     assert tomllib.loads(line) == {"key": value}
     assert split_toml(line)[0].comment == " # comment"
 
 
 def test_toml_cannot_hold_other_bytes() -> None:
-    """Bytes that are not UTF-8 are refused, not changed."""
     with pytest.raises(ValueRefusedError):
         toml_line("requirepass", "\udcff")
 
 
 @given(st.lists(TEXTS, min_size=1))
 def test_redis_conf_lines_hold_any_words(words: list[str]) -> None:
-    """What is written is read back, and is one line."""
     line = redis_conf_line("requirepass", words)
     assert line.count("\n") == 1
     assert split_words(line) == ["requirepass", *words]

@@ -36,7 +36,6 @@ def snapshot(settings: Settings) -> dict[str, object]:
 
 
 def test_values_are_shown_by_name_and_alias() -> None:
-    """In any case. Renames are hidden, as in Redis, and the secret of the cluster."""
     settings = Settings()
     assert settings.shown(b"PORT") == b"7401"
     assert settings.shown(b"hash-max-ziplist-entries") == b"512"
@@ -47,7 +46,6 @@ def test_values_are_shown_by_name_and_alias() -> None:
 
 
 def test_several_values_are_set_at_once() -> None:
-    """All of them, and where they came from is noted."""
     settings = Settings()
     settings.change([(b"hz", b"20"), (b"MAXCLIENTS", b"5"), (b"save", b"900 1")])
     assert (settings.hz, settings.maxclients) == (20, 5)
@@ -99,7 +97,6 @@ def test_several_values_are_set_at_once() -> None:
     ],
 )
 def test_wrong_changes_are_refused_whole(words: tuple[bytes, ...], text: str) -> None:
-    """The error is Redis', and no value is another than before."""
     settings = Settings()
     before = snapshot(settings)
     assert error_of(settings, *words) == text
@@ -108,7 +105,6 @@ def test_wrong_changes_are_refused_whole(words: tuple[bytes, ...], text: str) ->
 
 
 def test_an_alias_beside_its_name_is_no_duplicate() -> None:
-    """Redis takes both; the later one holds."""
     settings = Settings()
     settings.change([(b"list-max-ziplist-size", b"5"), (b"list-max-listpack-size", b"6")])
     assert settings.list_max_listpack_size == 6
@@ -122,7 +118,6 @@ VALUES = st.one_of(
 
 @given(st.lists(st.tuples(st.sampled_from([name.encode() for name in names()]), VALUES)))
 def test_changes_are_all_or_nothing(pairs: list[tuple[bytes, bytes]]) -> None:
-    """Whatever is asked for: either every value is taken, or none is changed."""
     settings = Settings()
     before = snapshot(settings)
     try:
@@ -143,7 +138,6 @@ def test_changes_are_all_or_nothing(pairs: list[tuple[bytes, bytes]]) -> None:
 
 @pytest.mark.parametrize("name", [it.name for it in PARAMETERS if it.change is Change.HOOK])
 def test_options_without_a_hook_cannot_change(name: str) -> None:
-    """Until its component has registered, a parameter is as good as immutable."""
     settings = Settings()
     value = settings.shown(name.encode())
     assert value is not None
@@ -153,7 +147,6 @@ def test_options_without_a_hook_cannot_change(name: str) -> None:
 
 
 def test_hooks_are_called_after_the_change_and_once() -> None:
-    """A hook sees the new values; it is called once, and not when nothing changes."""
     settings = Settings()
     seen: list[tuple[AppendFsync, int]] = []
 
@@ -168,7 +161,6 @@ def test_hooks_are_called_after_the_change_and_once() -> None:
 
 
 def test_a_hook_that_refuses_undoes_all() -> None:
-    """All values are restored, and the hooks are called again."""
     settings = Settings()
     levels: list[LogLevel] = []
     settings.on_change("loglevel", lambda: levels.append(settings.loglevel))
@@ -186,7 +178,6 @@ def test_a_hook_that_refuses_undoes_all() -> None:
 
 
 def test_unknown_names_are_mistakes_of_the_program() -> None:
-    """Hooks and origins are asked for by names of the table."""
     with pytest.raises(KeyError):
         Settings().on_change("no-such-option", lambda: None)
     with pytest.raises(KeyError):
@@ -195,7 +186,6 @@ def test_unknown_names_are_mistakes_of_the_program() -> None:
 
 
 def test_a_new_password_replaces_the_rules_of_the_user() -> None:
-    """As in Redis. If the change is refused, the rules stay."""
     user = DefaultUser(needs_password=True, password_hashes=("0" * 64,))
     settings = Settings(user=user)
     assert not settings.default_user.accepts(b"new")
@@ -210,7 +200,6 @@ def test_a_new_password_replaces_the_rules_of_the_user() -> None:
 
 
 def test_paths_of_a_redis_conf_are_relative_to_its_directory(tmp_path: Path) -> None:
-    """Absolute paths stay, and so do the paths of other servers."""
     conf = tmp_path / "redis.conf"
     conf.write_text("dir /var/lib/redis\nlogfile redis.log\n")
     settings = load([str(conf)])
@@ -221,10 +210,9 @@ def test_paths_of_a_redis_conf_are_relative_to_its_directory(tmp_path: Path) -> 
 
 
 def test_options_of_redis_that_do_not_exist_here() -> None:
-    """CONFIG SET says why, where a redis.conf would give a warning."""
     settings = Settings()
     with pytest.raises(RefusedChangeError, match="replicas"):
         settings.change([(b"repl-backlog-size", b"1mb")])
     with pytest.raises(UnknownParameterError):
         settings.change([(b"no-such-option", b"1")])
-    settings.change([(b"stop-writes-on-bgsave-error", b"no")])  # what frightened users do first
+    settings.change([(b"stop-writes-on-bgsave-error", b"no")])

@@ -107,7 +107,6 @@ def answer_of_settings(settings: Settings, pairs: list[tuple[str, str]]) -> str:
 def test_changes_are_answered_as_by_redis(
     reference: Reference, pairs: list[tuple[str, str]]
 ) -> None:
-    """The same answer to any change, and the same values afterwards."""
     redis = reference.client
     settings = Settings()
     asked = sorted({name for name, _ in pairs})
@@ -125,7 +124,6 @@ def ours(settings: Settings, name: str) -> dict[str, str]:
 
 
 def test_defaults_are_those_of_redis(reference: Reference) -> None:
-    """A parameter that Redis has too has the same default, with few exceptions on purpose."""
     theirs = reference.defaults
     different = {
         name

@@ -25,20 +25,17 @@ WORDS = st.binary().map(lambda octets: octets.decode("utf-8", "surrogateescape")
 
 @given(st.lists(WORDS))
 def test_quoted_words_are_split_again(words: list[str]) -> None:
-    """Any words, of any bytes, survive being written in a line."""
     assert split_words(" ".join(map(quote, words))) == words
 
 
 @given(WORDS)
 def test_quoted_words_stay_in_one_line(word: str) -> None:
-    """A quoted word is printable ASCII, so that no editor breaks it."""
     assert quote(word).isascii()
     assert quote(word).isprintable()
 
 
 @pytest.mark.parametrize("word", ["127.0.0.1", "-2", "*", "$2a", "64mb", "a=b"])
 def test_plain_words_are_not_quoted(word: str) -> None:
-    """Words that need no quotes get none."""
     assert quote(word) == word
 
 
@@ -56,7 +53,6 @@ def test_plain_words_are_not_quoted(word: str) -> None:
     ],
 )
 def test_lines_are_split_as_by_redis(line: str, words: list[str]) -> None:
-    """Escapes hold in double quotes; single quotes know only their own."""
     assert split_words(line) == words
 
 
@@ -69,7 +65,6 @@ def test_unbalanced_quotes_are_refused(line: str) -> None:
 
 @given(st.text())
 def test_any_line_is_split_or_refused(line: str) -> None:
-    """No text makes the splitter fail in another way."""
     try:
         words = split_words(line)
     except UnbalancedQuotesError:
@@ -87,8 +82,7 @@ requirepass "a # b"
 """
 
 
-def test_lines_become_assignments_with_their_place() -> None:
-    """Comments and blank lines are nothing; every other line is a name with words."""
+def test_assignments_have_file_and_line() -> None:
     found = parse_redis_conf(TEXT, "redis.conf")
     assert [(it.name, it.arguments, it.provenance.place) for it in found] == [
         ("port", ("7000",), "redis.conf line 2"),
@@ -100,7 +94,6 @@ def test_lines_become_assignments_with_their_place() -> None:
 
 
 def test_included_files_are_read_where_they_stand(tmp_path: Path) -> None:
-    """`include` puts the other file's lines in its place; a pattern takes files in order."""
     (tmp_path / "b.conf").write_text("hz 2\n")
     (tmp_path / "a.conf").write_text("hz 1\n")
     main = tmp_path / "main.conf"
@@ -109,7 +102,6 @@ def test_included_files_are_read_where_they_stand(tmp_path: Path) -> None:
 
 
 def test_files_that_include_themselves_are_refused(tmp_path: Path) -> None:
-    """A circle of files ends with a message."""
     main = tmp_path / "main.conf"
     main.write_text(f"include {main}\n")
     with pytest.raises(StartError, match="include each other"):
@@ -127,14 +119,12 @@ def test_missing_files_are_named(tmp_path: Path) -> None:
 
 
 def test_unbalanced_quotes_are_named_with_their_line() -> None:
-    """The value is not shown, since it could be a password."""
     with pytest.raises(StartError) as refused:
         parse_redis_conf('port 1\nrequirepass "secret\n', "x")
     assert str(refused.value) == "x line 2: unbalanced quotes in the value of requirepass"
 
 
 def test_a_byte_order_mark_is_skipped(tmp_path: Path) -> None:
-    """Some editors write it before the first directive."""
     file = tmp_path / "redis.conf"
     file.write_text("requirepass secret\n", encoding="utf-8-sig")
     assert read_redis_conf(file)[0].name == "requirepass"
@@ -160,7 +150,6 @@ def test_other_encodings_are_refused(tmp_path: Path, content: bytes, reason: str
 
 
 def test_comments_can_have_any_encoding(tmp_path: Path) -> None:
-    """Passwords can have any bytes too, as escapes."""
     file = tmp_path / "redis.conf"
     file.write_bytes(b'# caf\xe9\nrequirepass "caf\\xe9"\n')
     assert read_redis_conf(file)[0].arguments == ("caf\udce9",)
@@ -194,7 +183,6 @@ def test_keys_become_assignments() -> None:
     "text", ["[section]\nport = 1\n", "port = 2026-01-01\n", "bind = [[1]]\n", 'bind = ["\\""]']
 )
 def test_values_without_meaning_are_refused(text: str) -> None:
-    """Tables, dates, lists of lists and open quotes are no values of an option."""
     with pytest.raises(StartError, match="must be a number, a text, true, false or a list"):
         parse_toml(text, "x")
 
@@ -207,5 +195,4 @@ def test_other_texts_are_refused(text: str) -> None:
 
 
 def test_empty_lists_and_texts_are_an_empty_word() -> None:
-    """Nothing in a list is what an empty text is in redis.conf."""
     assert words_of_value([]) == words_of_value("") == words_of_value([""]) == ("",)

@@ -79,7 +79,6 @@ def test_integers_are_read_strictly(text: str) -> None:
 
 
 def test_integers_beyond_64_bits_are_not_numbers() -> None:
-    """Redis' parser has 64 bits; what does not fit is no number."""
     assert parse_integer(str(INT64_MAX)) == INT64_MAX
     with pytest.raises(ValueRefusedError, match="couldn't be parsed"):
         parse_integer(str(INT64_MAX + 1))
@@ -94,7 +93,6 @@ def test_bounds_are_named() -> None:
 
 @given(st.integers(0, 10**6))
 def test_clamped_integers_are_pulled_into_their_range(number: int) -> None:
-    """A clamped type takes any number of its bounds and gives one of the narrower range."""
     clamped = IntegerType(0, 10**6, clamp=(1, 500)).parse([str(number)], 10)
     assert clamped == min(max(number, 1), 500)
 
@@ -113,7 +111,6 @@ def test_clamped_integers_are_pulled_into_their_range(number: int) -> None:
 def test_single_values_take_one_word(
     value_type: ValueType[Any], current: Any, arguments: list[str]
 ) -> None:
-    """None or two words for a single value are refused."""
     with pytest.raises(ValueRefusedError, match="wrong number of arguments"):
         value_type.parse(arguments, current)
 
@@ -146,7 +143,6 @@ def test_sizes_have_redis_units(text: str, size_bytes: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "b", "-5", "1zb", "1.5mb", "10%", "1 mb", "9" * 30])
 def test_sizes_of_another_form_are_refused(text: str) -> None:
-    """Signs, fractions, spaces, unknown units and what 64 bits do not hold are refused."""
     with pytest.raises(ValueRefusedError) as refused:
         parse_memory(text)
     assert str(refused.value) == "argument must be a memory value"
@@ -173,7 +169,6 @@ def test_switches_round_trip(value: bool) -> None:
 
 
 def test_switches_take_two_words_in_any_case() -> None:
-    """Only yes and no are words of a switch."""
     assert SwitchType().parse(["YES"], False) is True
     with pytest.raises(ValueRefusedError, match="argument must be 'yes' or 'no'"):
         SwitchType().parse(["1"], False)
@@ -242,12 +237,10 @@ def test_addresses_are_bounded() -> None:
 
 @given(st.lists(st.integers(0, 64), min_size=1, max_size=16).map(tuple))
 def test_lists_of_integers_round_trip(numbers: tuple[int, ...]) -> None:
-    """One number per level, within its bounds."""
     check_round_trip(IntegersType(0, 64, count_max=16), numbers)
 
 
 def test_lists_of_integers_are_bounded() -> None:
-    """No number, too many, or one out of bounds are refused."""
     bits = IntegersType(0, 64, count_max=3)
     for arguments in ([], ["1"] * 4):
         with pytest.raises(ValueRefusedError, match="wrong number of arguments"):
@@ -281,20 +274,17 @@ def test_endpoints_round_trip(seeds: tuple[str, ...]) -> None:
 
 
 def test_lines_of_a_file_add_up_without_repeats() -> None:
-    """A second line names more nodes; one that is named already is not named again."""
     endpoints = EndpointsType()
     assert endpoints.combine(("a", "b"), ("b", "c")) == ("a", "b", "c")
 
 
 @pytest.mark.parametrize("word", ["a:0", "a:65536", "a:x", ":7400", "[::1", "[::1]7400"])
-def test_what_is_no_endpoint_is_refused(word: str) -> None:
-    """The reason names what was wrong with it."""
+def test_invalid_endpoints_are_refused(word: str) -> None:
     with pytest.raises(ValueRefusedError):
         EndpointsType().parse(["good:1", word], ())
 
 
 def test_the_number_of_seeds_is_bounded() -> None:
-    """One more than the bound is refused."""
     words = [f"node{number}" for number in range(SEEDS_MAX + 1)]
     assert len(EndpointsType().parse(words[1:], ())) == SEEDS_MAX
     with pytest.raises(ValueRefusedError):
@@ -314,7 +304,6 @@ def test_roles_round_trip(members: set[Role]) -> None:
 
 @pytest.mark.parametrize("words", [["leader"], [""], [","], ["storage", "x"]])
 def test_a_node_has_at_least_one_known_role(words: list[str]) -> None:
-    """Unknown roles and none at all are refused."""
     with pytest.raises(ValueRefusedError):
         RolesType().parse(words, ALL_ROLES)
 
@@ -338,7 +327,6 @@ def test_wrong_decimals_are_refused(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["a b", "a\tb", "é", "x" * 65, "a\0"])
 def test_names_are_short_and_plain(text: str) -> None:
-    """They travel in every rumour, so they are short and printable."""
     assert NameType("NAME").parse(["x" * 64], "") == "x" * 64
     with pytest.raises(ValueRefusedError):
         NameType("NAME").parse([text], "")
@@ -346,13 +334,11 @@ def test_names_are_short_and_plain(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["", "10.0.0.1", "::1", "db1.example.org"])
 def test_addresses_are_taken_as_they_are(text: str) -> None:
-    """Both kinds of IP addresses, host names, and none."""
     assert AddressType("ADDRESS").parse([text], "") == text
 
 
 @pytest.mark.parametrize("text", ["10.0.0.1:7400", "[::1]", "a b", "é"])
 def test_an_address_has_no_port(text: str) -> None:
-    """Ports are options of their own."""
     with pytest.raises(ValueRefusedError):
         AddressType("ADDRESS").parse([text], "")
 
@@ -378,7 +364,6 @@ def test_save_points_round_trip(points: tuple[SavePoint, ...]) -> None:
 
 
 def test_an_empty_save_line_clears_the_earlier_ones() -> None:
-    """`save ""` takes back what stood before it."""
     save = SavePointsType()
     earlier = (SavePoint(900, 1),)
     assert save.combine(earlier, save.parse([""], ())) == ()
@@ -391,7 +376,6 @@ def test_an_empty_save_line_clears_the_earlier_ones() -> None:
 
 @pytest.mark.parametrize("text", ["900", "900 1 300", "0 1", "900 a", "900 -1", "900  1", "a"])
 def test_wrong_save_points_are_refused(text: str) -> None:
-    """Half pairs, no seconds, negative changes and double spaces are refused as by Redis."""
     with pytest.raises(ValueRefusedError) as refused:
         SavePointsType().parse(text.split(" "), ())
     assert str(refused.value) == "Invalid save parameters"
@@ -413,7 +397,6 @@ def test_buffer_limits_round_trip(limits: BufferLimits, other: BufferLimits) -> 
 
 
 def test_buffer_limits_of_other_classes_stay() -> None:
-    """A class that is not named keeps its limits; slave is replica, in the answer too."""
     buffer = BufferLimitsType()
     words = ["normal", "1mb", "2k", "3", "slave", "1", "1", "1"]
     changed = buffer.parse(words, DEFAULT_LIMITS)
@@ -438,7 +421,6 @@ def test_buffer_limits_of_other_classes_stay() -> None:
     ],
 )
 def test_wrong_buffer_limits_are_refused(text: str, reason: str) -> None:
-    """Each mistake has the text Redis has for it."""
     with pytest.raises(ValueRefusedError) as refused:
         BufferLimitsType().parse(text.split(" "), DEFAULT_LIMITS)
     assert str(refused.value) == reason
@@ -446,7 +428,6 @@ def test_wrong_buffer_limits_are_refused(text: str, reason: str) -> None:
 
 @given(st.integers(0, 2**15 - 1).map(lambda bits: KeyspaceEvents(bits & ~(1 << 12))))
 def test_keyspace_events_round_trip_in_files(events: KeyspaceEvents) -> None:
-    """Any set of classes is written to a file and read back."""
     event_type = KeyspaceEventsType()
     assert event_type.parse(event_type.lines(events)[0], KeyspaceEvents(0)) == events
     assert event_type.parse([str(event_type.toml(events))], KeyspaceEvents(0)) == events
@@ -467,13 +448,11 @@ def test_keyspace_events_round_trip_in_files(events: KeyspaceEvents) -> None:
     ],
 )
 def test_keyspace_events_are_answered_as_by_redis(text: str, answer: str) -> None:
-    """CONFIG GET sorts the letters and folds all classes to A."""
     event_type = KeyspaceEventsType()
     assert event_type.format(event_type.parse([text], KeyspaceEvents(0))) == answer
 
 
 def test_unknown_event_letters_are_refused() -> None:
-    """A letter that is no class is refused with the ones that are."""
     with pytest.raises(ValueRefusedError) as refused:
         KeyspaceEventsType().parse(["xyz"], KeyspaceEvents(0))
     expected = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
@@ -522,7 +501,6 @@ ALL = "~* &* +@all"
     ],
 )
 def test_rules_of_the_default_user_are_those_of_redis(rules: str, user: DefaultUser) -> None:
-    """Rules apply in order, to a user without any permission."""
     user_type = DefaultUserType()
     assert user_type.parse(["default", *rules.split()], None) == user
     check_round_trip(user_type, user)
@@ -542,7 +520,6 @@ def test_rules_of_the_default_user_are_those_of_redis(rules: str, user: DefaultU
     ],
 )
 def test_restricted_and_other_users_are_refused(rules: str, reason: str) -> None:
-    """The reason names the rule, but never a password."""
     with pytest.raises(ValueRefusedError) as refused:
         DefaultUserType().parse(rules.split(), None)
     assert reason in str(refused.value)
@@ -550,7 +527,6 @@ def test_restricted_and_other_users_are_refused(rules: str, reason: str) -> None
 
 
 def test_a_user_accepts_each_of_its_passwords() -> None:
-    """A disabled user accepts none, and one with nopass accepts any."""
     user = DefaultUser(True, True, (A_HASH, B_HASH))
     assert [user.accepts(password) for password in (b"a", b"b", b"c", b"")] == [1, 1, 0, 0]
     assert DefaultUser().accepts(b"anything")

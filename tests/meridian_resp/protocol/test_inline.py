@@ -71,7 +71,6 @@ def test_quoted_arguments_come_back(pairs: list[tuple[bytes, str]], blank: bytes
 
 @given(st.lists(st.sampled_from(list(b"\\\"'xn4 \t\va")), max_size=30).map(bytes))
 def test_any_line_is_split_or_refused(line: bytes) -> None:
-    """No line of quotes and backslashes raises; a bare line without them splits at blanks."""
     arguments = split_inline(line)
     if not set(line) & set(b"\\\"'\v"):
         assert arguments == line.split()

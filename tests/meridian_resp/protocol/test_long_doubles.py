@@ -54,7 +54,6 @@ def added(first: bytes, second: bytes) -> bytes:
     ],
 )
 def test_sums_print_as_in_redis(first: bytes, second: bytes, total: bytes) -> None:
-    """64 bits of precision and 17 decimals without zeros at the end."""
     assert total == added(first, second)
 
 
@@ -63,8 +62,7 @@ def test_sums_print_as_in_redis(first: bytes, second: bytes, total: bytes) -> No
     [b"", b" 1", b"1 ", b".", b"-", b"1e", b"0x", b"0x1p", b"nan", b"1_0", b"1e4933", b"1e-4967",
      b"1e99999999999999999999", b"0" * TEXT_BYTES_MAX + b"1"],
 )  # fmt: skip
-def test_what_is_no_number(text: bytes) -> None:
-    """Blanks, rests, NaN, numbers out of range and overlong text are refused."""
+def test_invalid_numbers_are_refused(text: bytes) -> None:
     assert LongDouble.parse(text) is None
 
 
@@ -72,7 +70,6 @@ def test_what_is_no_number(text: bytes) -> None:
     "text", [b"0e99999999999999999999", b"1e4932", b"1e-4950", b"inf", b"-INFINITY", b"1" * 4900]
 )
 def test_the_edges_of_the_range(text: bytes) -> None:
-    """Zero with any exponent, the greatest and smallest magnitudes, and infinities are numbers."""
     assert LongDouble.parse(text) is not None
 
 
@@ -103,7 +100,6 @@ def test_very_long_numbers_print() -> None:
 
 @given(finite_texts)
 def test_reading_rounds_to_the_nearest_of_64_bits(text: bytes) -> None:
-    """No value of 64 bits is nearer to the text than the one read, and ties go to even."""
     value = parsed(text)
     assert value.mantissa.bit_length() <= 64
     distance = abs(exact(value) - Fraction(text.decode()))
@@ -115,7 +111,6 @@ def test_reading_rounds_to_the_nearest_of_64_bits(text: bytes) -> None:
 
 @given(finite_texts, finite_texts)
 def test_sums_are_exact_and_rounded_once(first: bytes, second: bytes) -> None:
-    """A sum is commutative and within half a step of the exact one."""
     left, right = parsed(first), parsed(second)
     total = left + right
     assert total is not None
@@ -126,7 +121,6 @@ def test_sums_are_exact_and_rounded_once(first: bytes, second: bytes) -> None:
 
 @given(finite_texts)
 def test_printing_rounds_to_17_decimals(text: bytes) -> None:
-    """What is printed is within half of the last decimal, without zeros at the end."""
     value = parsed(text)
     printed = value.format()
     assert abs(Fraction(printed.decode()) - exact(value)) <= Fraction(1, 2 * 10**17)

@@ -19,7 +19,6 @@ from meridian_resp.protocol.numbers import (
 
 @given(st.integers(INT64_MIN, INT64_MAX))
 def test_every_64_bit_integer_reads_back(value: int) -> None:
-    """The canonical form of any signed 64-bit integer means that integer."""
     assert value == parse_int64(b"%d" % value)
 
 
@@ -29,20 +28,17 @@ def test_every_64_bit_integer_reads_back(value: int) -> None:
      b"9223372036854775808", b"-9223372036854775809", b"1" * 5000, "١".encode(), b"1\n", b"1\0"],
 )  # fmt: skip
 def test_only_the_canonical_form_is_an_integer(text: bytes) -> None:
-    """Signs, blanks, leading zeros and numbers beyond 64 bits are no integers."""
     assert parse_int64(text) is None
 
 
 @given(st.binary(max_size=25))
 def test_bytes_that_read_as_an_integer_are_its_canonical_form(text: bytes) -> None:
-    """Whatever is accepted prints as exactly the same bytes."""
     value = parse_int64(text)
     assert value is None or text == b"%d" % value
 
 
 @given(st.floats(allow_nan=False))
 def test_a_double_survives_printing_and_reading(value: float) -> None:
-    """17 significant digits are enough to tell any two doubles apart."""
     again = parse_double(format_double(value))
     assert again is not None
     assert (value, math.copysign(1, value)) == (again, math.copysign(1, again))
@@ -64,8 +60,7 @@ def test_forms_of_strtod(text: bytes, value: float) -> None:
     [b"", b".", b"nan", b" 1", b"1 ", b"1e", b"0x", b"1_0", b"1e400", b"-1e400", b"1e-400",
      b"0x1p5000", b"0xep-5000", b"infinit", b"1,5"],
 )  # fmt: skip
-def test_what_is_no_double(text: bytes) -> None:
-    """NaN, blanks, rests, and finite numbers that no double can hold are refused."""
+def test_invalid_doubles_are_refused(text: bytes) -> None:
     assert parse_double(text) is None
 
 

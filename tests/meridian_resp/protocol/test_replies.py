@@ -72,7 +72,6 @@ def test_ready_forms() -> None:
 
 
 def test_errors_stay_on_one_line() -> None:
-    """A line break inside an error text can't end the reply early."""
     assert error("ERR a\r\nb\nc") == b"-ERR a  b c\r\n"
 
 
@@ -103,7 +102,6 @@ nested = st.recursive(
 
 @given(nested, st.sampled_from([2, 3]))
 def test_any_reply_parses_as_one_reply(reply: Reply, protocol: int) -> None:
-    """A client's parser finds exactly one reply in the bytes and nothing behind it."""
     reader = hiredis.Reader()
     reader.feed(encode(reply, protocol) + b"+END\r\n")
     reader.gets()
@@ -113,7 +111,6 @@ def test_any_reply_parses_as_one_reply(reply: Reply, protocol: int) -> None:
 
 @pytest.mark.parametrize("items", [{}, {b"a": b"1", b"": b"\r\n"}])
 def test_a_map_of_bulk_strings_is_a_map(items: dict[bytes, bytes]) -> None:
-    """It has the same bytes as `Map` in both versions."""
     general = Map([(bulk(key), bulk(value)) for key, value in items.items()])
     for protocol in (2, 3):
         assert encode(BulkMap(items), protocol) == encode(general, protocol)
@@ -121,7 +118,6 @@ def test_a_map_of_bulk_strings_is_a_map(items: dict[bytes, bytes]) -> None:
 
 @pytest.mark.parametrize("members", [{}, {b"a": None, b"": None}, [b"\r\n"]])
 def test_a_set_of_bulk_strings_is_a_set(members: Collection[bytes]) -> None:
-    """It has the same bytes as `SetReply` in both versions."""
     general = SetReply([bulk(member) for member in members])
     for protocol in (2, 3):
         assert encode(BulkSet(members), protocol) == encode(general, protocol)

@@ -1,4 +1,4 @@
-"""The fast parser is the strict one, only faster: the same verdict on any bytes, however cut."""
+"""The fast parser agrees with the strict one on any bytes, in any chunks."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def cut(data: bytes, places: list[int]) -> list[bytes]:
     return [data[start:end] for start, end in pairwise(ends)]
 
 
-# What hiredis reads other than Redis, what looks like a command inside a value, and their parts.
+# Input that hiredis parses differently from Redis, and commands inside values.
 TOKENS = [
     *(b"*%d\r\n" % count for count in (-1, 0, 1, 2, 3, 12, 9999, 10_000, 400_000_000)),
     *(b"$%d\r\n" % length for length in (-1, 0, 1, 2, 3, 10, 20_000, 9_999_999_999)),
@@ -66,14 +66,12 @@ streams = st.lists(st.one_of(garbage, commands.map(encode), commands.map(encode)
 
 @given(st.lists(commands, max_size=20), places)
 def test_commands_come_back_however_cut(wanted: list[list[bytes]], cut_places: list[int]) -> None:
-    """Any argument lists, in any chunks, are parsed to the same lists and nothing is left."""
     data = b"".join(map(encode, wanted))
     assert feed_all(RequestParser(RequestLimits()), cut(data, cut_places)) == (wanted, 0)
 
 
 @given(st.lists(commands, min_size=1, max_size=3))
 def test_commands_come_back_byte_by_byte(wanted: list[list[bytes]]) -> None:
-    """The slowest client is understood."""
     data = b"".join(map(encode, wanted))
     assert feed_all(RequestParser(RequestLimits()), cut(data, list(range(len(data))))) == (
         wanted,
@@ -128,7 +126,7 @@ def test_garbage_allocates_little(data: bytes, cut_places: list[int]) -> None:
     assert peak <= 1_500_000 + 100 * len(data)
 
 
-# Attacks on a reply parser, and what each is told.
+# Attacks on a reply parser, with the expected errors.
 HOSTILE = [
     (b"*400000000\r\n:1\r\n", "expected '$', got ':'"),
     (b"*1\r\n*400000000\r\n", "expected '$', got '*'"),
@@ -157,7 +155,6 @@ def test_hostile_bytes(before: bytes, data: bytes, reason: str) -> None:
 
 
 def test_announced_memory_is_not_reserved() -> None:
-    """A count of 400 million and a length of 500 million wait for what they announce."""
     for data in (b"*400000000\r\n", b"*1\r\n$500000000\r\n"):
         parser = RequestParser(RequestLimits())
         tracemalloc.start()
@@ -171,7 +168,6 @@ def test_announced_memory_is_not_reserved() -> None:
 
 
 def test_value_of_many_chunks_is_copied_once() -> None:
-    """A value of 1 MB in 16 chunks needs the chunks and the value, not a copy per chunk."""
     value = bytes(1_000_000)
     data = encode([b"SET", b"key", value])
     chunks = [data[start : start + 65_536] for start in range(0, len(data), 65_536)]
@@ -187,7 +183,6 @@ def test_value_of_many_chunks_is_copied_once() -> None:
 
 
 def test_open_command_is_finished_and_the_rest_goes_on() -> None:
-    """A long pipeline cut anywhere keeps its order, and `buffered` shows the open command."""
     data = encode([b"SET", b"key", b"(a+b)=c"]) * 3000
     parser = RequestParser(RequestLimits())
     found = []

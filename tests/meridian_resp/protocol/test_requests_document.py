@@ -23,7 +23,6 @@ def block(kind: str) -> str:
 
 
 def test_example_is_parsed_as_written() -> None:
-    """The bytes of the example are the commands beside it, and the stated number is held."""
     parser = RequestParser(RequestLimits())
     commands = parser.feed(bytes.fromhex(block("hex requests")))
     wanted = [[word.encode() for word in words] for words in json.loads(block("json requests"))]
@@ -36,8 +35,7 @@ def test_replies_of_the_example() -> None:
     assert bytes.fromhex(block("hex replies")) == OK + bulk(b"hi!")
 
 
-def test_odd_case_is_as_told() -> None:
-    """Bytes in place of line ends are skipped unseen."""
+def test_line_ends_are_skipped_as_documented() -> None:
     (example,) = re.findall(r"So `(\S+)` is PING", TEXT)
     data = example.replace("\\r", "\r").encode()
     assert RequestParser(RequestLimits()).feed(data) == [[b"PING"]]

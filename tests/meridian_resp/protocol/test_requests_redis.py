@@ -73,12 +73,12 @@ def ask_redis(path: str, data: bytes) -> list[bytes]:
             client.sendall(data)
             client.shutdown(socket.SHUT_WR)
         except OSError:
-            pass  # refused before all was read: the answer is in the socket
+            pass  # the server closed early; its reply is in the socket
         try:
             while chunk := client.recv(1 << 16):
                 received += chunk
         except ConnectionResetError:
-            pass  # closed with bytes of ours unread, after the answer
+            pass  # the server closed with unread input, after its reply
     return received.splitlines(keepends=True)
 
 
@@ -115,7 +115,6 @@ BIG = b"x" * 200_000
     ids=lambda data: repr(data[:24]),
 )
 def test_refusals_are_those_of_redis(redis_path: str, data: bytes) -> None:
-    """Every refusal has the same text, after the same commands."""
     assert agree(redis_path, data) is not None
 
 
@@ -128,7 +127,6 @@ def test_refusals_are_those_of_redis(redis_path: str, data: bytes) -> None:
     ids=["arguments", "length"],
 )
 def test_unauthenticated_refusals_are_those_of_redis(locked_redis_path: str, data: bytes) -> None:
-    """The narrow limits before authentication are the same, and so is just within them."""
     assert "unauthenticated" in (agree(locked_redis_path, data, authenticated=False) or "")
     ten = b"*10\r\n" + b"$1\r\nx\r\n" * 9 + b"$16384\r\n" + b"x" * 16_384 + b"\r\n"
     assert agree(locked_redis_path, ten, authenticated=False) is None
@@ -144,5 +142,4 @@ TOKENS = [
 
 @given(st.lists(st.sampled_from(TOKENS), max_size=20).map(b"".join))
 def test_garbage_means_what_it_means_to_redis(redis_path: str, data: bytes) -> None:
-    """Random pieces of requests and of replies: the same commands and the same end."""
     agree(redis_path, data)

@@ -18,7 +18,7 @@ def parse(data: bytes, **limits: int) -> list[list[bytes]]:
 
 
 def refusal(data: bytes, *, authenticated: bool = True) -> str:
-    """What a client that sends `data` is told, and nothing before it."""
+    """The error for `data`, which must contain no valid command."""
     parser = StrictRequestParser(RequestLimits(), authenticated=authenticated)
     with pytest.raises(ProtocolError) as caught:
         parser.feed(data)
@@ -60,8 +60,7 @@ def test_lengths(text: bytes, value: int) -> None:
         b"9" * 5000,
     ],
 )
-def test_lengths_in_another_form_are_none(text: bytes) -> None:
-    """What `string2ll` of Redis refuses is refused."""
+def test_lengths_in_other_forms_are_refused(text: bytes) -> None:
     assert parse_length(text) is None
 
 
@@ -125,7 +124,6 @@ def test_big_count_reserves_nothing() -> None:
 
 
 def test_bulk_limit_is_read_when_the_length_is() -> None:
-    """A change of proto-max-bulk-len holds for the next argument."""
     limits = RequestLimits(bulk_bytes_max=2048)
     parser = StrictRequestParser(limits)
     assert parser.feed(b"*2\r\n$2048\r\n" + b"x" * 2050) == []
@@ -142,7 +140,6 @@ def test_line_limit_is_exact() -> None:
 
 
 def test_commands_before_an_error_are_returned() -> None:
-    """They are executed and answered before the error is; afterwards nothing is read."""
     parser = StrictRequestParser(RequestLimits())
     with pytest.raises(ProtocolError, match="invalid multibulk length") as caught:
         parser.feed(PING + b"inline\r\n*x\r\n" + PING)
@@ -174,7 +171,6 @@ def test_unauthenticated_limits_are_inclusive() -> None:
 
 @pytest.mark.parametrize("rest", [b"*11\r\n" + b"$1\r\na\r\n" * 11, b"*1\r\n$16385\r\n"])
 def test_authentication_in_the_same_chunk_counts(rest: bytes) -> None:
-    """What follows AUTH in one chunk is judged after AUTH was executed."""
     parser = StrictRequestParser(RequestLimits(), authenticated=False)
     assert parser.feed(PING + rest) == [[b"PING"]]
     assert parser.stalled
@@ -184,7 +180,6 @@ def test_authentication_in_the_same_chunk_counts(rest: bytes) -> None:
 
 
 def test_stalled_client_that_stays_unauthenticated_is_refused() -> None:
-    """The verdict comes with the second call, without commands of its own."""
     parser = StrictRequestParser(RequestLimits(), authenticated=False)
     assert parser.feed(PING + b"*11\r\n") == [[b"PING"]]
     with pytest.raises(ProtocolError, match="unauthenticated multibulk length") as caught:
@@ -193,7 +188,6 @@ def test_stalled_client_that_stays_unauthenticated_is_refused() -> None:
 
 
 def test_reading_stops_at_the_first_boundary_when_asked() -> None:
-    """`to_boundary` finishes the open command and counts what it left."""
     parser = StrictRequestParser(RequestLimits())
     for cut in range(1, len(PING)):
         assert parser.feed(PING[:cut]) == []
@@ -208,7 +202,6 @@ def test_reading_stops_at_the_first_boundary_when_asked() -> None:
 def test_every_byte_of_an_open_command_is_counted(
     step: int, value: bytes, data: st.DataObject
 ) -> None:
-    """`buffered` is the length of what was sent since the last complete command."""
     command = b"*2\r\n$3\r\nset\r\n$%d\r\n%b\r\n" % (len(value), value)
     parser = StrictRequestParser(RequestLimits())
     sent = 0
@@ -223,7 +216,6 @@ def test_every_byte_of_an_open_command_is_counted(
 
 
 def test_small_chunks_of_a_big_value_are_put_together() -> None:
-    """A value that comes in 2-byte chunks is held in pieces of 16 KB, not of 2 bytes."""
     parser = StrictRequestParser(RequestLimits())
     parser.feed(b"*1\r\n$100000\r\n")
     for _ in range(50_000):

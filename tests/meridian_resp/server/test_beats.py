@@ -18,7 +18,6 @@ PERIOD_S = 0.1
 @example(131072.625, 0.002).via("the next beat of a beat was itself, by rounding")
 @given(st.floats(0, 1e6), st.sampled_from((0.002, 0.1, 0.5, 1.0)))
 def test_the_next_beat_is_less_than_a_period_away(now: float, period_s: float) -> None:
-    """Always later than now, and a multiple of the period."""
     beat = next_beat(now, period_s)
     assert 0 < beat - now <= period_s * 1.002
     assert math.isclose(beat / period_s, round(beat / period_s), rel_tol=1e-9)
@@ -33,7 +32,6 @@ def recorded(calls: list[float], period_s: float = PERIOD_S) -> Beats:
 async def test_the_task_does_the_work_of_a_server_at_rest(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Once a beat, at the latest a little after it."""
     calls: list[float] = []
     async with trio.open_nursery() as nursery:
         nursery.start_soon(recorded(calls).run)
@@ -44,10 +42,9 @@ async def test_the_task_does_the_work_of_a_server_at_rest(
     assert max(late) < 0.02
 
 
-async def test_the_task_stopped_a_busy_reactor_at_every_beat(
+async def test_the_task_sleeps_while_a_busy_reactor_does_the_periodic_work(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """While somebody else does the work in time the task sleeps on; then it takes over."""
     calls: list[float] = []
     beats = recorded(calls)
     by_others: list[float] = []
@@ -79,7 +76,6 @@ async def test_the_task_stopped_a_busy_reactor_at_every_beat(
 async def test_beats_that_were_missed_are_left_out(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Nobody makes up for a time in which nothing ran."""
     calls: list[float] = []
     now_s = 5.03
     beats = Beats(calls.append, lambda: PERIOD_S, lambda: now_s)
@@ -92,7 +88,6 @@ async def test_beats_that_were_missed_are_left_out(
 
 
 async def test_a_busy_reactor_beats_by_itself(autojump_clock: trio.testing.MockClock) -> None:
-    """Between two turns, as soon as it is due: the task would come later."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask("PING")
@@ -111,7 +106,6 @@ async def test_a_busy_reactor_beats_by_itself(autojump_clock: trio.testing.MockC
 async def test_a_server_at_rest_beats_once_a_second(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Until a client sends something: then there is a beat per period again."""
     calls: list[float] = []
     is_idle = True
     beats = Beats(calls.append, lambda: PERIOD_S, trio.current_time, lambda: is_idle)

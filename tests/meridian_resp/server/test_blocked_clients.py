@@ -12,8 +12,9 @@ from tests.harness.simulated_server import LiveClient, SimulatedServer, serving
 POPPED = b"*2\r\n$1\r\nk\r\n$1\r\na\r\n"
 
 
-async def test_an_element_that_a_failed_tick_gives_back(autojump_clock: object) -> None:
-    """One client takes it, another begins to wait. Then the log fails, and the element is back."""
+async def test_an_element_restored_by_a_failed_tick_goes_to_a_blocked_client(
+    autojump_clock: object,
+) -> None:
     async with serving() as server:
         first, second, other = [LiveClient(server.io.connect()) for _ in range(3)]
         await other.ask("RPUSH k a")
@@ -50,7 +51,6 @@ def test_unblock_does_not_end_a_pause() -> None:
 
 
 def test_what_a_closing_client_waited_for_goes_to_the_next() -> None:
-    """CLIENT KILL and RPUSH in one tick."""
     server = SimulatedServer().open()
     first, second, other = server.connect(), server.connect(), server.connect()
     server.ask(first, "BLPOP k 0")
@@ -61,7 +61,6 @@ def test_what_a_closing_client_waited_for_goes_to_the_next() -> None:
 
 
 def test_a_worker_that_waits_several_times_in_a_millisecond() -> None:
-    """Its deadlines are equal."""
     server = SimulatedServer().open()
     worker, other = server.connect(), server.connect()
     for _ in range(5):
@@ -71,7 +70,6 @@ def test_a_worker_that_waits_several_times_in_a_millisecond() -> None:
 
 
 def test_linearizable_pops_wait_for_the_log() -> None:
-    """An element that comes later is as durable as one that is there."""
     server = SimulatedServer().open()
     waiting, other = server.connect(), server.connect()
     server.ask(waiting, "CONSISTENCY LINEARIZABLE BLPOP k 0")

@@ -12,7 +12,6 @@ from tests.harness.simulated_server import SimulatedServer, line
 
 
 def test_every_figure_comes_from_the_part_that_counts() -> None:
-    """After known traffic each field has its known value."""
     server = SimulatedServer().open()
     client, other = server.connect(), server.connect()
     server.connect().end()
@@ -41,7 +40,6 @@ def test_every_figure_comes_from_the_part_that_counts() -> None:
 
 
 def test_commands_that_were_called_or_refused() -> None:
-    """Only those; calls at a chosen level are told apart from those at the default one."""
     server = SimulatedServer().open()
     client = server.connect()
     client.send(line("GET a") + line("CONSISTENCY QUORUM GET a") + line("APPEND"))
@@ -57,7 +55,6 @@ def test_commands_that_were_called_or_refused() -> None:
 
 
 def test_memory_is_zero_where_the_system_does_not_tell(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without /proc nothing fails."""
 
     def refuse(*arguments: object, **keywords: object) -> object:
         raise FileNotFoundError

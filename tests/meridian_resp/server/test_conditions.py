@@ -12,8 +12,7 @@ from tests.harness.simulated_server import LiveClient, SimulatedServer, serving
 PONG = b"+PONG\r\n"
 
 
-def test_a_plain_session_has_the_table_others_have_none() -> None:
-    """Each state that needs a gate empties the session's table; leaving it fills it again."""
+def test_only_sessions_in_the_default_state_use_the_fast_path() -> None:
     server = SimulatedServer().open()
     client = server.connect()
     session = server.session(client)
@@ -36,8 +35,7 @@ def test_a_plain_session_has_the_table_others_have_none() -> None:
     assert table_after("is_monitor", True, False) == 0
 
 
-def test_what_is_out_of_the_ordinary_ends_the_plain_path() -> None:
-    """A refusal, a monitor, a pause or fine timing: each alone, and back."""
+def test_refusals_monitors_pauses_and_timing_disable_the_fast_path() -> None:
     server = SimulatedServer().open()
     session = server.session(server.connect())
     conditions = server.node.conditions
@@ -69,7 +67,6 @@ def test_what_is_out_of_the_ordinary_ends_the_plain_path() -> None:
 
 
 async def test_a_pause_holds_all_commands(autojump_clock: object) -> None:
-    """Pipelined commands of other clients wait, stay in order, and run when the time is over."""
     async with serving() as server:
         pausing, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         assert await other.ask("SET a 1") == b"+OK\r\n"
@@ -83,7 +80,6 @@ async def test_a_pause_holds_all_commands(autojump_clock: object) -> None:
 
 
 async def test_a_pause_of_writes_lets_reads_through(autojump_clock: object) -> None:
-    """Reads are answered until the client's first write; EXEC waits if it would write."""
     async with serving() as server:
         pausing, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         await other.ask("SET a 1")
@@ -98,7 +94,6 @@ async def test_a_pause_of_writes_lets_reads_through(autojump_clock: object) -> N
 
 
 async def test_a_second_pause_only_lengthens(autojump_clock: object) -> None:
-    """A shorter or weaker pause changes nothing of the one in force."""
     async with serving() as server:
         pausing, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         await pausing.ask("CLIENT PAUSE 5000 ALL", "CLIENT PAUSE 100 WRITE")
@@ -111,7 +106,6 @@ async def test_a_second_pause_only_lengthens(autojump_clock: object) -> None:
 
 @pytest.mark.parametrize("way", ["end", "reset"])
 async def test_a_client_that_vanishes_while_paused(way: str, autojump_clock: object) -> None:
-    """Its connection is closed at once, and its commands are not executed after the pause."""
     async with serving() as server:
         pausing, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         await pausing.ask("CLIENT PAUSE 60000 WRITE")
@@ -124,7 +118,6 @@ async def test_a_client_that_vanishes_while_paused(way: str, autojump_clock: obj
 
 
 async def test_a_client_that_ends_its_input_after_a_pause(autojump_clock: object) -> None:
-    """Its commands are executed, and the reactor rests while a long one of them runs."""
     async with serving() as server:
         pausing, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         await pausing.ask("CLIENT PAUSE 60000 WRITE")
@@ -138,8 +131,7 @@ async def test_a_client_that_ends_its_input_after_a_pause(autojump_clock: object
 
 
 @pytest.mark.parametrize("command", ["CONFIG SET slowlog-log-slower-than 0", "MONITOR"])
-def test_gates_hold_for_commands_behind_in_the_pipeline(command: str) -> None:
-    """What changes the condition of the node holds from the next command on."""
+def test_a_change_of_conditions_applies_to_the_rest_of_the_pipeline(command: str) -> None:
     server = SimulatedServer().open()
     client = server.connect()
     assert server.ask(client, "GET a", command).endswith(b"+OK\r\n")
@@ -147,8 +139,9 @@ def test_gates_hold_for_commands_behind_in_the_pipeline(command: str) -> None:
     assert server.ask(client, "GET a").endswith(b"$-1\r\n")
 
 
-async def test_keys_were_deleted_for_their_age_during_a_pause(autojump_clock: object) -> None:
-    """To readers they are gone, but nothing changes: neither by reads nor by the active cycle."""
+async def test_expired_keys_are_hidden_but_not_deleted_during_a_pause(
+    autojump_clock: object,
+) -> None:
     async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask("SET k v PX 100", "SET l v PX 100", "CLIENT PAUSE 60000 WRITE")
@@ -161,10 +154,9 @@ async def test_keys_were_deleted_for_their_age_during_a_pause(autojump_clock: ob
         assert keyspace.counters.expired_keys == 2 and keyspace.databases[0].count == 0
 
 
-async def test_a_client_that_a_pause_holds_up_was_not_counted_as_blocked(
+async def test_info_counts_paused_clients_as_blocked(
     autojump_clock: object,
 ) -> None:
-    """INFO counts it, as Redis does, until the pause is over."""
     async with serving() as server:
         client, writer = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         await client.ask("CLIENT PAUSE 60000 WRITE")

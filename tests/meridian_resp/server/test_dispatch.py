@@ -110,7 +110,6 @@ BREAKING: tuple[CommandSpec, ...] = tuple(
 
 @pytest.mark.parametrize("is_plain", [True, False])
 def test_any_command_may_go_on_between_ticks(is_plain: bool) -> None:
-    """Others are served meanwhile, and the client's own commands keep their order."""
     server, client = server_and_client(extra=LONG_OR_LOADING)
     if not is_plain:
         server.ask(server.connect(), "MONITOR")
@@ -127,7 +126,6 @@ def test_any_command_may_go_on_between_ticks(is_plain: bool) -> None:
 @pytest.mark.parametrize("is_plain", [True, False])
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_command_runs_again_after_loading(is_plain: bool, count: int) -> None:
-    """It changes nothing until its elements are in memory, and later commands wait for it."""
     SHELF.is_loaded, SHELF.loads = False, 0
     server, client = server_and_client(extra=LONG_OR_LOADING)
     if not is_plain:
@@ -145,7 +143,6 @@ def test_a_command_runs_again_after_loading(is_plain: bool, count: int) -> None:
 
 
 def test_a_transaction_loads_at_once() -> None:
-    """Nothing may run between its commands."""
     SHELF.is_loaded, SHELF.loads = False, 0
     server, client = server_and_client(extra=LONG_OR_LOADING)
     client.send(line("MULTI") + line("APPENDSHELF a") * 2 + line("EXEC"))
@@ -156,7 +153,6 @@ def test_a_transaction_loads_at_once() -> None:
 
 @pytest.mark.parametrize("is_plain", [True, False])
 def test_a_fault_in_a_handler_is_an_error_reply(is_plain: bool) -> None:
-    """Its effects are dropped, the commands around it are executed, on both paths."""
     server, client = server_and_client(extra=BREAKING)
     if not is_plain:
         server.ask(server.connect(), "MONITOR")
@@ -168,7 +164,6 @@ def test_a_fault_in_a_handler_is_an_error_reply(is_plain: bool) -> None:
 def test_a_fault_in_a_transaction_spoils_only_its_command(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The commands around it in the queue take effect, as in Redis."""
     server, client = server_and_client(extra=BREAKING)
     reply = server.ask(client, "MULTI", "SET a 1", "BREAK", "SET b 2", "EXEC", "EXISTS a b broken")
     assert reply.endswith(
@@ -179,7 +174,6 @@ def test_a_fault_in_a_transaction_spoils_only_its_command(
 
 
 def test_a_fault_in_a_slice_is_an_error_reply(caplog: pytest.LogCaptureFixture) -> None:
-    """The server serves on, and so does the client's connection."""
     server, client = server_and_client(extra=BREAKING)
     reply = server.ask(client, "BREAKLATER", "PING")
     assert reply == b"-ERR internal error (ZeroDivisionError)\r\n" + PONG
@@ -187,7 +181,6 @@ def test_a_fault_in_a_slice_is_an_error_reply(caplog: pytest.LogCaptureFixture) 
 
 
 def test_errors_are_counted_by_code() -> None:
-    """What INFO errorstats shows."""
     server, client = server_and_client()
     server.ask(client, "SET a x", "INCR a", "NOSUCH", "GET", "EXEC")
     assert server.node.dispatcher.errors_by_code == {"ERR": 4}
@@ -196,7 +189,7 @@ def test_errors_are_counted_by_code() -> None:
     assert server.node.runnables.by_full_name["get"].rejected == 1
 
 
-# --- the gates ---
+# --- checks before execution ---
 
 
 @pytest.mark.parametrize(
@@ -216,7 +209,6 @@ def test_refusals_before_execution(sent: str, expected: bytes) -> None:
 
 
 def test_unauthenticated_clients_may_only_authenticate() -> None:
-    """NOAUTH for all but the commands that are for that; AUTH in the pipeline opens the rest."""
     server, client = server_and_client(requirepass=b"secret")
     no_auth = b"-NOAUTH Authentication required.\r\n"
     expected = no_auth * 2 + b"+OK\r\n$-1\r\n"
@@ -257,7 +249,6 @@ def test_transactions_across_ticks() -> None:
 
 
 def test_a_transaction_is_one_batch() -> None:
-    """EXEC's effects reach the log in one append, and the queue may hold long commands."""
     server, client = server_and_client()
     server.ask(client, "SET a 1", "MULTI", "SET b 2", "KEYS a", "DEL a")
     appends: list[str] = []
@@ -267,14 +258,12 @@ def test_a_transaction_is_one_batch() -> None:
 
 
 def test_an_error_while_queueing_aborts() -> None:
-    """EXEC of a queue with a refused command answers EXECABORT and runs nothing."""
     server, client = server_and_client()
     reply = server.ask(client, "MULTI", "SET a 1", "GET", "EXEC", "GET a")
     assert b"-EXECABORT Transaction discarded because of previous errors.\r\n$-1\r\n" in reply
 
 
 def test_commands_that_wait_are_refused_in_transactions() -> None:
-    """SAVE would have to wait; in MULTI it is an error and dooms the transaction."""
     server, client = server_and_client()
     reply = server.ask(client, "MULTI", "SAVE", "EXEC").split(b"\r\n")
     assert reply[1].startswith(b"-ERR")
@@ -282,7 +271,6 @@ def test_commands_that_wait_are_refused_in_transactions() -> None:
 
 
 def test_a_watched_key_changed_by_another_client() -> None:
-    """EXEC answers null and runs nothing; without a change it runs."""
     server, client = server_and_client()
     other = server.connect()
     server.ask(client, "WATCH a", "MULTI", "SET b 1")
@@ -296,7 +284,6 @@ def test_a_watched_key_changed_by_another_client() -> None:
 
 
 def test_client_reply_off_and_on() -> None:
-    """OFF silences itself and all that follows, slices too; ON answers again."""
     server, client = server_and_client()
     sent = ["PING", "CLIENT REPLY OFF", "SET a 1", "KEYS *", "NOSUCH", "CLIENT REPLY ON", "GET a"]
     assert server.ask(client, *sent) == PONG + b"+OK\r\n$1\r\n1\r\n"
@@ -321,7 +308,6 @@ def test_quit_without_replies_closes() -> None:
 
 
 def test_quit_in_the_middle_of_a_pipeline() -> None:
-    """What comes before is answered, what follows is not executed."""
     server, client = server_and_client()
     assert server.ask(client, "SET a 1", "QUIT", "SET a 2") == b"+OK\r\n+OK\r\n"
     assert client.is_closed
@@ -352,7 +338,6 @@ def test_a_client_kills_others() -> None:
 
 
 def test_a_killed_client_is_not_listed_in_the_same_tick() -> None:
-    """CLIENT KILL and CLIENT LIST in one pipeline agree."""
     server, client = server_and_client()
     victim = server.connect()
     identifier = server.session(victim).identifier
@@ -384,7 +369,6 @@ def test_monitor_sees_all_paths() -> None:
 
 
 def test_linearizable_waits_for_the_log() -> None:
-    """Under everysec only the reply of the command that asked for it waits, order kept."""
     server, client = server_and_client()
     other = server.connect()
     client.send(line("CONSISTENCY LINEARIZABLE SET a 1") + line("PING"))
@@ -399,7 +383,6 @@ def test_linearizable_waits_for_the_log() -> None:
 
 
 def test_the_level_of_a_connection_holds_until_changed() -> None:
-    """Set once, every command of the connection waits; with another level it does not."""
     server, client = server_and_client()
     client.send(line("CONSISTENCY LINEARIZABLE"))
     server.step()
@@ -418,7 +401,6 @@ def test_the_level_of_a_connection_holds_until_changed() -> None:
 
 
 def test_the_default_level_can_be_linearizable() -> None:
-    """With consistency-default LINEARIZABLE every reply waits for the log, slices too."""
     server, client = server_and_client(consistency_default=ConsistencyLevel.LINEARIZABLE)
     for words in ("SET a 1", "GET a", "KEYS *"):
         client.send(line(words))
@@ -432,7 +414,6 @@ def test_the_default_level_can_be_linearizable() -> None:
 
 
 def test_calls_are_counted_on_both_paths() -> None:
-    """The plain path counts by tick, the gated path by call."""
     server, client = server_and_client()
     server.ask(client, "GET a", "GET a", "get a", "Get a", "CONFIG GET port")
     runnables = server.node.runnables.by_full_name
@@ -443,7 +424,6 @@ def test_calls_are_counted_on_both_paths() -> None:
 
 
 def test_a_command_in_slices_is_timed_as_a_whole() -> None:
-    """KEYS enters SLOWLOG and its statistics once, when its last slice is done."""
     server = SimulatedServer().open()
     client = server.connect()
     server.ask(client, "SET a b")
@@ -457,15 +437,13 @@ def test_a_command_in_slices_is_timed_as_a_whole() -> None:
 
 
 def test_a_slow_log_threshold_times_each_command() -> None:
-    """With a threshold of 0 every command is logged with its arguments."""
     server, client = server_and_client(slowlog_log_slower_than_us=0)
     server.ask(client, "SET a 1", "GET a")
     assert server.node.slow_log.total == 2
 
 
 @pytest.mark.parametrize("is_plain", [True, False])
-def test_a_pipeline_of_appends_to_a_long_value_filled_the_memory(is_plain: bool) -> None:
-    """Each made a copy of the value within one tick; now a turn ends after 16 MB of them."""
+def test_a_turn_ends_after_16_mb_of_appends(is_plain: bool) -> None:
     server = SimulatedServer().open()
     client = server.connect()
     if not is_plain:

@@ -31,7 +31,6 @@ def keys_left(server: SimulatedServer) -> int:
 
 
 async def test_keys_go_without_being_asked_for(autojump_clock: object) -> None:
-    """Soon after its time a key is deleted by a logged tombstone, others stay."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask("SET a 1 PX 500", "SET b 1 PX 60000", "SET c 1")
@@ -49,7 +48,6 @@ async def test_keys_go_without_being_asked_for(autojump_clock: object) -> None:
 
 
 async def test_the_sweep_finds_what_the_calendar_does_not_know(autojump_clock: object) -> None:
-    """After a restart, keys expire actively without being read."""
     files = CrashableFileSystem()
     async with serving(files=files) as server:
         client = LiveClient(server.io.connect())
@@ -62,8 +60,9 @@ async def test_the_sweep_finds_what_the_calendar_does_not_know(autojump_clock: o
         assert keys_left(server) == 1
 
 
-async def test_a_calendar_that_had_to_forget(autojump_clock: object) -> None:
-    """Keys beyond its bound are found by another sweep once there is room."""
+async def test_keys_dropped_from_a_full_calendar_are_found_by_a_sweep(
+    autojump_clock: object,
+) -> None:
     async with serving() as server:
         server.node.keyspace.expiry_index._items_max = 10
         client = LiveClient(server.io.connect())
@@ -74,8 +73,7 @@ async def test_a_calendar_that_had_to_forget(autojump_clock: object) -> None:
         assert keys_left(server) == 0
 
 
-async def test_it_rests_when_told(autojump_clock: object) -> None:
-    """DEBUG SET-ACTIVE-EXPIRE 0 stops it, 1 lets it go on."""
+async def test_debug_can_switch_active_expiry_off(autojump_clock: object) -> None:
     async with serving() as server:
         client = LiveClient(server.io.connect())
         server.node.set_active_expiry(False)
@@ -88,7 +86,6 @@ async def test_it_rests_when_told(autojump_clock: object) -> None:
 
 
 async def test_it_goes_on_after_a_full_disk(autojump_clock: object) -> None:
-    """Deletions that could not be logged are undone and done when writes are possible again."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask(*[f"SET key:{n} v PX 500" for n in range(20)])
@@ -102,10 +99,9 @@ async def test_it_goes_on_after_a_full_disk(autojump_clock: object) -> None:
         assert keys_left(server) == 0
 
 
-async def test_keys_above_a_limit_that_was_lowered_ended_the_server(
+async def test_keys_above_a_lowered_size_limit_can_still_be_deleted(
     autojump_clock: object,
 ) -> None:
-    """They can be deleted, by their time and by a client, but not written."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         long, other = "k" * 400, "o" * 400
@@ -118,7 +114,6 @@ async def test_keys_above_a_limit_that_was_lowered_ended_the_server(
 
 
 def test_a_cycle_is_bounded_in_time() -> None:
-    """Many keys that expire at once are deleted over several cycles."""
     server = SimulatedServer().open()
     fill(server, 2000, 100)
     server.pass_s(1)
@@ -133,7 +128,6 @@ def test_a_cycle_is_bounded_in_time() -> None:
 
 
 def test_more_effort_means_longer_cycles() -> None:
-    """At effort 10 a cycle may take two and a half times as long."""
     deleted = []
     for effort in (1, 10):
         server = SimulatedServer(active_expire_effort=effort).open()
@@ -159,7 +153,6 @@ async def test_cycles_follow_hz(autojump_clock: object) -> None:
 
 
 def test_what_compaction_reports_is_looked_at() -> None:
-    """A reported key is deleted if it is expired, and left alone if it was written again."""
     server = SimulatedServer().open()
     client = server.connect()
     server.ask(client, "SET a 1 PX 100", "SET b 1")
@@ -175,7 +168,6 @@ def test_what_compaction_reports_is_looked_at() -> None:
 
 
 def test_keys_of_flushed_databases_are_passed_over() -> None:
-    """The calendar's entries of a keyspace that is gone do no harm."""
     server = SimulatedServer().open()
     client = server.connect()
     client.send(line("SET a 1 PX 100") + line("FLUSHALL") + line("SET a 1"))
@@ -188,7 +180,6 @@ def test_keys_of_flushed_databases_are_passed_over() -> None:
 async def test_a_damaged_key_does_not_keep_others(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
-    """Keys that expired at the same time are deleted."""
 
     def get(_key: bytes) -> bytes:
         raise StorageError("damaged")

@@ -44,7 +44,7 @@ chunks = st.lists(st.one_of(garbage, calls), min_size=1, max_size=8)
 
 
 def exchange(server: SimulatedServer, client: MemoryClient, data: bytes) -> None:
-    """Send if the connection still stands; take whatever comes."""
+    """Sends if the connection is open, and reads all replies."""
     if not client.is_closed:
         client.send(data)
     server.step()
@@ -102,7 +102,6 @@ def test_before_authentication(streams: list[bytes], size: int) -> None:
 
 @given(st.lists(st.tuples(chunks, st.sampled_from(["end", "reset", "stay"])), max_size=4))
 def test_clients_that_vanish_at_any_time(visits: list[tuple[list[bytes], str]]) -> None:
-    """With commands left over, output unsent, or a command half sent."""
     server = SimulatedServer(turn_commands_max=2).open()
     for streams, leave in visits:
         client = server.connect(buffer_bytes=500)
@@ -151,7 +150,6 @@ def test_known_attacks(data: bytes) -> None:
 
 @pytest.mark.parametrize("size", [1, 7, 16_384])
 def test_a_command_that_never_ends(size: int) -> None:
-    """A huge command that arrives slowly does not delay other clients."""
     server = SimulatedServer().open()
     client, other = server.connect(), server.connect()
     client.send(b"*2\r\n$4\r\nECHO\r\n$1000000\r\n")

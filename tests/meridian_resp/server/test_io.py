@@ -46,7 +46,6 @@ async def test_readiness_is_level_triggered() -> None:
 
 
 async def test_wake_ends_a_wait_once() -> None:
-    """A wake during or before a wait ends it; several count as one; a poll takes it away."""
     io = SystemIo()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(io.wait)
@@ -107,7 +106,6 @@ def test_tcp_connections(host: str) -> None:
 
 
 def test_a_long_keepalive_is_shortened_to_what_the_kernel_takes() -> None:
-    """No connection is lost because an option allows more than Linux does."""
     listener = listen_tcp("127.0.0.1", 0, backlog=16, keepalive_s=lambda: 2**31 - 1)
     with socket.socket() as client, socket.socket(fileno=os.dup(listener.fileno())) as same:
         client.connect(same.getsockname())
@@ -117,7 +115,6 @@ def test_a_long_keepalive_is_shortened_to_what_the_kernel_takes() -> None:
 
 
 def test_a_port_in_use_is_an_error() -> None:
-    """It can't be listened on twice."""
     first = listen_tcp("127.0.0.1", 0, backlog=1, keepalive_s=lambda: 0)
     with socket.socket(fileno=os.dup(first.fileno())) as same:
         port = same.getsockname()[1]
@@ -142,7 +139,6 @@ def test_unix_sockets(tmp_path: Path) -> None:
 
 
 def test_a_path_that_cannot_be_listened_on(tmp_path: Path) -> None:
-    """An error, and no socket is left open."""
     with pytest.raises(OSError):
         listen_unix(str(tmp_path / "none" / "meridian.sock"), mode=0, backlog=4)
 

@@ -27,7 +27,6 @@ def test_accept_errors_are_survived(caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_a_tick_accepts_a_bounded_number_of_connections() -> None:
-    """A rush of clients does not hold up those who are connected; the rest is reported again."""
     server = SimulatedServer().open()
     for _ in range(ACCEPTS_PER_TICK + 1):
         server.io.connect()
@@ -38,7 +37,6 @@ def test_a_tick_accepts_a_bounded_number_of_connections() -> None:
 
 
 def test_an_unknown_socket_is_ignored() -> None:
-    """It may have been closed since it was reported."""
     server = SimulatedServer().open()
     server.node.listeners.accept(12345, 0.0)
     assert not server.node.registry.by_number

@@ -31,14 +31,12 @@ def _restored_logging() -> Iterator[None]:
 
 
 def test_lines_go_to_standard_output(capsys: pytest.CaptureFixture[str]) -> None:
-    """One line per event: process, time to the millisecond, level, who, what."""
     set_up_logging(Settings())
     logging.getLogger("meridian").info("hello")
     assert LINE.fullmatch(capsys.readouterr().out)
 
 
 def test_lines_go_to_the_file_that_is_named(tmp_path: Path) -> None:
-    """And are added to what it holds."""
     path = tmp_path / "meridian.log"
     path.write_text("old\n")
     set_up_logging(Settings(logfile=str(path)))
@@ -49,7 +47,6 @@ def test_lines_go_to_the_file_that_is_named(tmp_path: Path) -> None:
 
 
 def test_a_file_that_was_moved_away(tmp_path: Path) -> None:
-    """logrotate moves the file: the next line is in a new one, without a signal."""
     path = tmp_path / "meridian.log"
     set_up_logging(Settings(logfile=str(path)))
     logger = logging.getLogger("meridian")
@@ -61,7 +58,6 @@ def test_a_file_that_was_moved_away(tmp_path: Path) -> None:
 
 
 def test_a_log_that_can_not_be_opened_again(tmp_path: Path) -> None:
-    """Nothing is lost: lines go on to the file that is open."""
     folder = tmp_path / "logs"
     folder.mkdir()
     log = set_up_logging(Settings(logfile=str(folder / "meridian.log")))
@@ -75,7 +71,6 @@ def test_a_log_that_can_not_be_opened_again(tmp_path: Path) -> None:
 def test_a_log_that_cannot_be_written(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A full disk loses lines but prints no traceback for each of them."""
     with open("/dev/full", "w") as full:
         monkeypatch.setattr("sys.stdout", full)
         set_up_logging(Settings())
@@ -88,7 +83,6 @@ def test_a_log_that_cannot_be_written(
 
 
 def test_a_file_that_cannot_be_opened(tmp_path: Path) -> None:
-    """The start fails and says so."""
     with pytest.raises(OSError):
         set_up_logging(Settings(logfile=str(tmp_path / "none" / "meridian.log")))
 
@@ -112,7 +106,6 @@ def test_levels(level: LogLevel, shown: list[str], capsys: pytest.CaptureFixture
 
 
 def test_the_level_follows_config_set(capsys: pytest.CaptureFixture[str]) -> None:
-    """From the next event on."""
     settings = Settings()
     set_up_logging(settings)
     settings.change([(b"loglevel", b"warning")])

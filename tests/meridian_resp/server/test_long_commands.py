@@ -32,7 +32,6 @@ async def test_replies_keep_their_order(autojump_clock: object) -> None:
 
 
 async def test_a_busy_client_is_read_within_bounds(autojump_clock: object) -> None:
-    """Of a client that waits, one turn is read ahead and no more."""
     async with serving() as server:
         waiting = LiveClient(server.io.connect())
         await waiting.ask("WAIT 1 2000")
@@ -49,7 +48,6 @@ async def test_a_busy_client_is_read_within_bounds(autojump_clock: object) -> No
 
 
 async def test_the_task_ends_with_the_client(autojump_clock: object) -> None:
-    """A client that waits without a timeout and disconnects leaves no task behind."""
     async with serving() as server:
         for leave in ("end", "reset"):
             waiting = LiveClient(server.io.connect())
@@ -62,7 +60,6 @@ async def test_the_task_ends_with_the_client(autojump_clock: object) -> None:
 
 
 async def test_a_client_killed_while_it_waits(autojump_clock: object) -> None:
-    """CLIENT KILL ends the wait; what was behind it is not executed."""
     async with serving() as server:
         waiting, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         await waiting.ask("WAIT 1 0", "SET a 1")
@@ -81,7 +78,6 @@ async def test_silenced_waits(autojump_clock: object) -> None:
 
 
 async def test_a_stop_cancels_what_waits(autojump_clock: object) -> None:
-    """A server with clients that wait without a timeout still stops."""
     async with serving() as server:
         await LiveClient(server.io.connect()).ask("WAIT 1 0")
 
@@ -119,7 +115,6 @@ async def test_failures_become_replies(
 
 
 def test_effects_of_a_failed_slice_are_dropped() -> None:
-    """Those of slices before it were applied and stay."""
     server = SimulatedServer().open()
     client = server.connect()
     session = server.session(client)
@@ -139,7 +134,6 @@ def test_effects_of_a_failed_slice_are_dropped() -> None:
 
 
 def test_a_slice_whose_effects_cannot_be_logged() -> None:
-    """The tick is undone; the command's end is an error like every reply of the tick."""
     server = SimulatedServer().open()
     client = server.connect()
     session = server.session(client)

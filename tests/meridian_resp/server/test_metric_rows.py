@@ -8,7 +8,6 @@ from storage import StorageStatistics
 
 
 def test_names_are_unique_and_say_their_kind() -> None:
-    """Counters end in `_total`, gauges do not, and no name is given twice."""
     rows = [(row.name, row.kind, row.documentation) for row in SERVER_ROWS]
     rows += [(row.name, row.kind, row.documentation) for row in STORAGE_ROWS]
     assert len({name for name, _, _ in rows}) == len(rows)
@@ -19,7 +18,6 @@ def test_names_are_unique_and_say_their_kind() -> None:
 
 
 def test_each_row_reads_a_number() -> None:
-    """Every row can be read from the statistics of a server that did nothing."""
     server = ServerStatistics(version="1")
     storage = StorageStatistics(appended_offset=7, synced_offset=5, refusal="disk full")
     values = {row.name: row.read(server) for row in SERVER_ROWS}

@@ -30,7 +30,6 @@ async def test_idle_clients_are_closed(autojump_clock: object) -> None:
 
 
 async def test_clients_above_the_soft_limit_are_closed(autojump_clock: object) -> None:
-    """Each second it is seen how long the limit is exceeded."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         server.node.settings.change([(b"client-output-buffer-limit", b"normal 0 100000 3")])
@@ -43,7 +42,6 @@ async def test_clients_above_the_soft_limit_are_closed(autojump_clock: object) -
 
 
 async def test_a_refusal_of_the_engine_reaches_dispatch_and_goes(autojump_clock: object) -> None:
-    """Disk full: writes are refused with MISCONF, reads go on; with space writes return."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask("SET a 1")
@@ -60,8 +58,7 @@ async def test_a_refusal_of_the_engine_reaches_dispatch_and_goes(autojump_clock:
         assert await client.ask("SET a 5", "GET a") == b"+OK\r\n$1\r\n5\r\n"
 
 
-async def test_replies_wait_for_the_syncs_of_the_engine(autojump_clock: object) -> None:
-    """Under `always` a reply comes as soon as the engine has synced; under everysec at once."""
+async def test_replies_wait_for_fsync_only_under_always(autojump_clock: object) -> None:
     async with serving(appendfsync=AppendFsync.ALWAYS) as server:
         client = LiveClient(server.io.connect())
         server.files.on_call = fault = FailWhile(errno.EIO, lambda name, _: name == "sync")
@@ -84,7 +81,6 @@ async def test_linearizable_syncs_at_once(autojump_clock: object) -> None:
 
 
 async def test_replies_that_wait_survive_a_change_of_policy(autojump_clock: object) -> None:
-    """From `always` to `no` while a reply waits for a sync: it is sent."""
     async with serving(appendfsync=AppendFsync.ALWAYS) as server:
         client, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         await client.ask("PING")
@@ -99,7 +95,6 @@ async def test_replies_that_wait_survive_a_change_of_policy(autojump_clock: obje
 
 
 def test_settings_that_parts_take_over() -> None:
-    """CONFIG SET reaches the part that acts on it."""
     server = SimulatedServer().open()
     client = server.connect()
     node = server.node
@@ -122,7 +117,6 @@ def test_settings_that_parts_take_over() -> None:
 
 
 async def test_shutdown_is_reported_to_the_caller(autojump_clock: object) -> None:
-    """SHUTDOWN wakes the task that ends the process."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         for command in ("SHUTDOWN", "SHUTDOWN SAVE"):
@@ -131,7 +125,6 @@ async def test_shutdown_is_reported_to_the_caller(autojump_clock: object) -> Non
 
 
 async def test_long_work_is_done_beside_the_reactor() -> None:
-    """In a thread of its own, so that clients go on being served."""
     server = SimulatedServer().open()
     threads: list[int] = []
 
@@ -188,7 +181,6 @@ async def test_draining(autojump_clock: object) -> None:
 
 
 async def test_draining_ends_with_clients_that_vanish(autojump_clock: object) -> None:
-    """A client that is gone is not waited for; one that never reads is until the deadline."""
     server = SimulatedServer().open()
     gone, stuck = server.connect(buffer_bytes=10), server.connect(buffer_bytes=10)
     for client in (gone, stuck):

@@ -35,7 +35,6 @@ def drain(server: SimulatedServer, client: MemoryClient) -> bytes:
 
 
 def test_what_the_kernel_does_not_take_follows_in_order() -> None:
-    """Parts of a reply and the replies behind it arrive complete and in order."""
     server, client = with_big_value()
     client.send(line("GET big") + line("PING"))
     server.step()
@@ -50,7 +49,6 @@ def test_what_the_kernel_does_not_take_follows_in_order() -> None:
 
 
 def test_reading_stops_at_unsent_output_and_resumes() -> None:
-    """Beyond 1 MB unsent nothing is read or executed; it goes on when the client reads."""
     server, client = with_big_value()
     client.send(line("GET big") * 50)
     server.step()
@@ -79,8 +77,7 @@ def with_many_keys(**options: Any) -> SimulatedServer:
     return server
 
 
-def test_a_long_reply_was_copied_in_one_tick() -> None:
-    """KEYS of two million took 117 ms at its end; its pieces now wait for sending as they are."""
+def test_a_long_reply_is_queued_in_pieces_without_copying() -> None:
     server = with_many_keys()
     client = server.connect()
     client.send(line("KEYS *") + line("PING"))
@@ -95,7 +92,6 @@ def test_a_long_reply_was_copied_in_one_tick() -> None:
 
 
 def test_a_long_reply_waits_for_the_log_as_others_do() -> None:
-    """What KEYS saw may not be durable yet."""
     server = with_many_keys()
     client = server.connect()
     server.reactor.waits_for_sync = True
@@ -105,11 +101,10 @@ def test_a_long_reply_waits_for_the_log_as_others_do() -> None:
     assert session.replies.size > 70_000 and client.take() == b""
 
 
-def test_replies_behind_a_long_one_were_missing_after_a_failed_tick() -> None:
-    """What comes behind KEYS can be executed in its last tick; each command gets an error."""
+def test_commands_after_a_long_reply_get_errors_when_the_tick_fails() -> None:
     server = with_many_keys(requirepass=b"p")
     client = server.connect()
-    # A command beyond the narrow limits of strangers is judged after those before it.
+    # A command above the limits for unauthenticated clients is parsed after those before it.
     client.send(
         line("AUTH p") + line("KEYS *") + request("SET", "big", b"x" * 40_000) + line("PING")
     )
@@ -120,8 +115,7 @@ def test_replies_behind_a_long_one_were_missing_after_a_failed_tick() -> None:
     assert received.count(b"-MISCONF") == 3
 
 
-def test_lines_of_monitor_became_errors_after_a_failed_tick() -> None:
-    """They are no replies, and say what was asked for."""
+def test_monitor_lines_survive_a_failed_tick() -> None:
     server = SimulatedServer().open()
     monitor, client = server.connect(), server.connect()
     assert server.ask(monitor, "MONITOR") == b"+OK\r\n"
@@ -131,7 +125,6 @@ def test_lines_of_monitor_became_errors_after_a_failed_tick() -> None:
 
 
 def test_long_replies_stand_in_order_among_others() -> None:
-    """Two of them in one tick, with others before, between and behind."""
     server = SimulatedServer().open()
     client = server.connect()
     session = server.session(client)
@@ -146,7 +139,6 @@ def test_long_replies_stand_in_order_among_others() -> None:
 
 
 def test_the_gated_path_stops_too() -> None:
-    """The output of a turn is also limited while a client uses MONITOR."""
     server, client = with_big_value()
     server.ask(server.connect(), "MONITOR")
     client.send(line("GET big") * 100)
@@ -155,7 +147,6 @@ def test_the_gated_path_stops_too() -> None:
 
 
 def test_other_clients_do_not_notice_a_slow_reader() -> None:
-    """A client is served at once while another one is stuck."""
     server, client = with_big_value()
     client.send(line("GET big") * 100)
     server.step()
@@ -180,7 +171,6 @@ def test_the_hard_limit_closes() -> None:
 
 
 def test_the_soft_limit_closes_after_its_time() -> None:
-    """Above the soft limit for so long: closed; shorter, or below in between: not."""
     server, client = with_big_value(client_output_buffer_limit=limits(0, 50_000, 10))
     output = server.node.output
     client.send(line("GET big") * 2)
@@ -217,7 +207,6 @@ def test_a_failed_write_closes() -> None:
 
 
 def test_a_failed_write_of_left_over_output_closes() -> None:
-    """The same when only the rest of a reply can't be sent."""
     server, client = with_big_value()
     client.send(line("GET big"))
     server.step()
@@ -228,7 +217,6 @@ def test_a_failed_write_of_left_over_output_closes() -> None:
 
 
 def test_closing_waits_for_the_output() -> None:
-    """QUIT behind a big reply: all of it arrives before the connection ends."""
     server, client = with_big_value()
     client.send(line("GET big") + line("QUIT"))
     server.step()
@@ -239,7 +227,6 @@ def test_closing_waits_for_the_output() -> None:
 
 @pytest.mark.parametrize("size", [1 << 20, 900_001])
 def test_a_value_of_a_megabyte_in_and_out(size: int) -> None:
-    """Large values pass through small buffers whole."""
     server = SimulatedServer().open()
     client = server.connect()
     value = bytes(range(256)) * (size // 256) + b"x" * (size % 256)
@@ -249,8 +236,7 @@ def test_a_value_of_a_megabyte_in_and_out(size: int) -> None:
     assert drain(server, client) == b"$%d\r\n%b\r\n" % (size, value)
 
 
-def test_one_client_was_sent_megabytes_while_others_waited() -> None:
-    """However much a kernel would take, a client's turn sends a quarter of a megabyte."""
+def test_a_turn_sends_at_most_256_kb() -> None:
     server = SimulatedServer().open()
     session = server.session(server.connect())
     taken: list[int] = []

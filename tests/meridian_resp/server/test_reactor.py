@@ -37,7 +37,6 @@ def log_failure(server: SimulatedServer) -> FailWhile:
 
 
 def test_a_turn_is_limited_to_its_number_of_commands() -> None:
-    """500 commands in one tick, the others in the ticks that follow, replies in order."""
     server = SimulatedServer().open()
     client = server.connect()
     commands, replies = numbered(1200)
@@ -55,7 +54,6 @@ def test_a_turn_is_limited_to_its_number_of_commands() -> None:
 
 
 def test_a_turn_reads_at_most_its_number_of_bytes() -> None:
-    """One read per tick after a first guess, and none while commands are left over."""
     server = SimulatedServer(turn_bytes_max=4096).open()
     client = server.connect()
     client.send(PING * 2000)
@@ -67,7 +65,6 @@ def test_a_turn_reads_at_most_its_number_of_bytes() -> None:
 
 
 def test_left_over_commands_run_before_new_ones_and_beside_other_clients() -> None:
-    """A long pipeline gets one turn per tick; another client is served in each of them."""
     server = SimulatedServer(turn_commands_max=10).open()
     hog, other = server.connect(), server.connect()
     hog.send(PING * 100)
@@ -81,7 +78,6 @@ def test_left_over_commands_run_before_new_ones_and_beside_other_clients() -> No
 
 
 def test_a_tick_is_limited_in_time_and_all_clients_are_served() -> None:
-    """After its time a tick ends; those it did not get to come first in the next one."""
     server = SimulatedServer(tick_time_max_us=1000).open()
     clients = [server.connect() for _ in range(4)]
     server.io.reading_s = 0.0006
@@ -122,7 +118,6 @@ def test_commands_in_pieces(size: int) -> None:
 
 
 def test_one_send_per_client_and_tick() -> None:
-    """All replies of a tick leave together."""
     server = SimulatedServer().open()
     client = server.connect()
     client.send(PING * 100)
@@ -132,7 +127,6 @@ def test_one_send_per_client_and_tick() -> None:
 
 
 def test_the_log_is_written_once_a_tick() -> None:
-    """Commands of all clients of a tick are one batch."""
     server = SimulatedServer().open()
     clients = [server.connect() for _ in range(3)]
     appends: list[str] = []
@@ -148,7 +142,6 @@ def test_the_log_is_written_once_a_tick() -> None:
 
 
 def test_slices_keep_order_and_let_others_run() -> None:
-    """KEYS takes several ticks: later commands of its client wait, those of others do not."""
     server = SimulatedServer().open()
     slow, other = server.connect(buffer_bytes=1 << 20), server.connect()
     for start in range(0, 20_000, 500):
@@ -174,7 +167,6 @@ def test_slices_keep_order_and_let_others_run() -> None:
 
 
 def test_disconnect_in_the_middle_of_slices() -> None:
-    """The slices end with the client; the server serves on."""
     server = SimulatedServer().open()
     slow, other = server.connect(), server.connect()
     server.ask(slow, b"".join([request("SET", f"key:{n}", "v") for n in range(5000)]))
@@ -188,8 +180,7 @@ def test_disconnect_in_the_middle_of_slices() -> None:
     assert server.ask(other, "PING") == PONG
 
 
-def test_a_number_is_free_only_after_the_tick() -> None:
-    """A connection accepted in the tick in which another closes gets another number."""
+def test_a_descriptor_is_reused_only_after_the_tick() -> None:
     server = SimulatedServer().open()
     first = server.connect()
     second = server.connect()
@@ -208,7 +199,6 @@ def test_a_number_is_free_only_after_the_tick() -> None:
 
 
 def test_a_protocol_error_answers_what_came_before_it() -> None:
-    """Valid commands are executed and answered, then the error is, then the connection ends."""
     server = SimulatedServer().open()
     client = server.connect()
     assert server.ask(client, "SET a 1", GARBAGE, "SET a 2") == b"+OK\r\n" + PROTOCOL_ERROR
@@ -217,7 +207,6 @@ def test_a_protocol_error_answers_what_came_before_it() -> None:
 
 
 def test_a_protocol_error_waits_for_all_turns_before_it() -> None:
-    """More commands than a turn takes are all answered before the error that follows them."""
     server = SimulatedServer().open()
     client = server.connect()
     commands, replies = numbered(1700)
@@ -226,7 +215,6 @@ def test_a_protocol_error_waits_for_all_turns_before_it() -> None:
 
 
 def test_a_protocol_error_waits_for_a_long_command() -> None:
-    """The error comes after the reply of slices that were running when it was read."""
     server = SimulatedServer().open()
     client = server.connect()
     server.ask(client, "SET a 1")
@@ -256,7 +244,6 @@ def test_query_buffer_limit() -> None:
 
 
 def test_limits_before_authentication_end_with_it() -> None:
-    """A big command behind AUTH in the same chunk is judged after AUTH was executed."""
     big = request("SET", "k", b"v" * 40_000)
     server = SimulatedServer(requirepass=b"secret").open()
     client = server.connect()
@@ -279,7 +266,6 @@ def test_limits_before_authentication_hold() -> None:
 
 
 def test_stalled_input_goes_on_after_a_long_command() -> None:
-    """AUTH, then slices, then a big command in one chunk: all are answered without more input."""
     big = request("SET", "k", b"v" * 20_000)
     server = SimulatedServer(requirepass=b"secret").open()
     client = server.connect()
@@ -291,7 +277,6 @@ def test_stalled_input_goes_on_after_a_long_command() -> None:
 
 
 def test_a_failed_append_undoes_the_tick() -> None:
-    """Every reply of the tick is an error, nothing is changed, and reads go on."""
     server = SimulatedServer().open()
     writer, reader = server.connect(), server.connect()
     assert server.ask(writer, "SET a old") == b"+OK\r\n"
@@ -307,7 +292,6 @@ def test_a_failed_append_undoes_the_tick() -> None:
 
 
 def test_a_transaction_is_over_when_the_log_fails_under_it() -> None:
-    """Who was told that MULTI failed must not get QUEUED afterwards: the connection ends."""
     server = SimulatedServer().open()
     writer, other = server.connect(), server.connect()
     log_failure(server)
@@ -320,7 +304,6 @@ def test_a_transaction_is_over_when_the_log_fails_under_it() -> None:
 
 
 def test_nothing_of_a_failed_exec_is_left() -> None:
-    """EXEC whose batch can't be logged answers an error and changes nothing."""
     server = SimulatedServer().open()
     client = server.connect()
     assert server.ask(client, "MULTI", "SET a 1", "SET b 2") == b"+OK\r\n+QUEUED\r\n+QUEUED\r\n"
@@ -338,7 +321,6 @@ def always() -> SimulatedServer:
 
 
 def test_replies_wait_for_the_log() -> None:
-    """Under `always` a write's reply, and those of reads of its tick, leave after the sync."""
     server = always()
     writer, reader = server.connect(), server.connect()
     writer.send(line("SET a 1"))
@@ -352,7 +334,6 @@ def test_replies_wait_for_the_log() -> None:
 
 
 def test_one_sync_covers_several_ticks_in_order() -> None:
-    """Replies of later ticks keep their place behind those that wait."""
     server = always()
     client = server.connect()
     for number in range(5):
@@ -366,7 +347,6 @@ def test_one_sync_covers_several_ticks_in_order() -> None:
 
 
 def test_quit_behind_a_write_that_waits() -> None:
-    """Both replies leave after the sync, then the connection ends."""
     server = always()
     client = server.connect()
     client.send(line("SET a 1") + line("QUIT"))
@@ -378,7 +358,6 @@ def test_quit_behind_a_write_that_waits() -> None:
 
 
 def test_quit_in_a_tick_in_which_others_write() -> None:
-    """QUIT's own reply is not lost because it has to wait."""
     server = always()
     writer, leaver = server.connect(), server.connect()
     writer.send(line("SET a 1"))
@@ -390,7 +369,6 @@ def test_quit_in_a_tick_in_which_others_write() -> None:
 
 
 def test_end_of_stream_behind_a_write_that_waits() -> None:
-    """A client that sends and closes its half, as `nc` does, gets its reply after the sync."""
     server = always()
     client = server.connect()
     client.send(line("SET a 1"))
@@ -403,7 +381,6 @@ def test_end_of_stream_behind_a_write_that_waits() -> None:
 
 
 def test_a_client_that_vanishes_while_its_replies_wait() -> None:
-    """It is closed at once, and the sync finds nothing of it."""
     server = always()
     client = server.connect()
     client.send(line("SET a 1"))
@@ -430,7 +407,6 @@ def test_end_of_stream_closes() -> None:
 
 @pytest.mark.parametrize("act", [MemoryClient.end, MemoryClient.reset])
 def test_vanishing_with_left_over_commands(act: object) -> None:
-    """A client that disconnects during its pipeline does not affect others."""
     server = SimulatedServer(turn_commands_max=10).open()
     client, other = server.connect(), server.connect()
     client.send(line("INCR n") * 200)
@@ -443,7 +419,6 @@ def test_vanishing_with_left_over_commands(act: object) -> None:
 
 
 def test_no_more_connections_when_stopping() -> None:
-    """The listeners close; clients are closed with what they can take."""
     server = SimulatedServer().open()
     client = server.connect()
     client.send(PING)

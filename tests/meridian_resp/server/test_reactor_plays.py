@@ -1,10 +1,8 @@
-"""Whole plays of many clients: every reply is there, once, in order, whatever happens meanwhile.
+"""Random sessions of many clients. Every reply must arrive once and in order.
 
-A play is a random number's: how much a turn and a tick may take, how large the kernel's buffers
-are, who sends what in which pieces, who reads slowly, pauses everybody, is killed, leaves or
-vanishes. Each client knows the reply to each of its commands, so its replies are compared byte
-for byte: all of them if it stays, the first ones if it went. Its counter must stand at
-something between the increments that were answered and those that were sent.
+The seed chooses the limits of turns and ticks, the socket buffers, and what each client does:
+pipeline, read slowly, pause the server, or disconnect. Each client compares its replies byte for
+byte. Its counter must lie between the acknowledged increments and those sent.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ CLIENTS_MAX = 40
 
 
 class Player:
-    """One client and what it may expect."""
+    """One client and its expected replies."""
 
     def __init__(self, server: SimulatedServer, rng: random.Random, number: int) -> None:
         self.server = server
@@ -97,13 +95,13 @@ class Player:
             self.is_cut_off = True
 
     def send(self, count: int) -> None:
-        """Hand over so many bytes."""
+        """Sends this many bytes."""
         if not self.client.is_closed:
             self.client.send(self.unsent[:count])
         self.unsent = self.unsent[count:]
 
     def check(self) -> None:
-        """Compare what was received, and the counter, with what may be."""
+        """Checks the replies and the counter."""
         whole = b"".join(self.expected)
         if self.is_cut_off:
             assert whole.startswith(self.received)
@@ -145,7 +143,7 @@ class Play:
         self.players.append(Player(self.server, self.rng, len(self.players)))
 
     def perform(self) -> None:
-        """Let everybody act at random, with ticks and time in between."""
+        """Lets the clients act at random, with ticks in between."""
         for _ in range(STEPS):
             for player in self.rng.sample(self.players, min(len(self.players), 12)):
                 player.act()
@@ -168,12 +166,12 @@ class Play:
             player.is_cut_off = True
 
     def pass_s(self, seconds: float) -> None:
-        """Time goes on; what is due by it is done."""
+        """Advances the clock and runs the periodic work."""
         self.server.pass_s(seconds)
         self.server.node.beats.beat(self.server.io.monotonic())
 
     def end(self) -> None:
-        """Let everybody send the rest and read all, until nothing moves any more."""
+        """Sends and reads all that is left."""
         moved = True
         while moved:
             moved = False
@@ -190,7 +188,6 @@ class Play:
 
 @pytest.mark.parametrize("seed", range(effort(7, 100)))
 def test_every_reply_comes_once_and_in_order(seed: int) -> None:
-    """Also at the longest bounds of a turn and at the shortest, for everybody who stays."""
     play = Play(seed)
     play.perform()
     play.end()

@@ -14,8 +14,7 @@ PING = line("PING")
 PONG = b"+PONG\r\n"
 
 
-def test_a_read_had_a_buffer_of_64_kb_for_every_request() -> None:
-    """Small requests get a small one; whoever sends more gets all of a turn, and at once."""
+def test_small_requests_are_read_with_a_small_buffer() -> None:
     server = SimulatedServer().open()
     client = server.connect()
     session = server.session(client)
@@ -31,7 +30,6 @@ def test_a_read_had_a_buffer_of_64_kb_for_every_request() -> None:
 
 
 def test_a_client_that_left_after_a_full_read_is_answered_and_closed() -> None:
-    """The second read of a turn finds the end of the stream; the next tick sees it again."""
     server = SimulatedServer().open()
     client = server.connect()
     client.send(PING * 100)
@@ -42,7 +40,6 @@ def test_a_client_that_left_after_a_full_read_is_answered_and_closed() -> None:
 
 
 def test_ticks_after_one_that_wrote_take_fewer_sockets() -> None:
-    """Writers are served by ticks of 20, readers by ticks of 32; nobody twice."""
     server = SimulatedServer().open()
     clients = [server.connect() for _ in range(60)]
     for command, sizes in (("SET a 1", [32, 20, 8]), ("GET a", [20, 32, 8])):
@@ -52,8 +49,7 @@ def test_ticks_after_one_that_wrote_take_fewer_sockets() -> None:
         assert all(client.take() for client in clients)
 
 
-def test_clients_beyond_the_first_of_a_poll_starved() -> None:
-    """With ticks cut short, those whom a tick did not get to come first, before new arrivals."""
+def test_clients_left_over_from_a_tick_are_served_first() -> None:
     server = SimulatedServer(tick_time_max_us=1000).open()
     clients = [server.connect() for _ in range(7)]
     server.io.reading_s = 0.0004
@@ -71,7 +67,6 @@ def test_clients_beyond_the_first_of_a_poll_starved() -> None:
 
 
 def test_what_a_closed_client_had_sent_is_not_executed() -> None:
-    """Not if it was received before, and left over by a tick that had no more time."""
     server = SimulatedServer(tick_time_max_us=1000).open()
     first, second, gone = server.connect(), server.connect(), server.connect()
     for client, command in ((first, "SET a 1"), (second, "SET b 1"), (gone, "SET c 1")):
@@ -90,7 +85,6 @@ def test_what_a_closed_client_had_sent_is_not_executed() -> None:
 
 
 def test_a_client_that_another_one_kills_in_the_same_tick() -> None:
-    """What it had sent was received by then; it is not executed."""
     server = SimulatedServer().open()
     killer, victim = server.connect(), server.connect()
     killer.send(line(f"CLIENT KILL ID {server.session(victim).identifier}"))
@@ -101,8 +95,7 @@ def test_a_client_that_another_one_kills_in_the_same_tick() -> None:
     assert server.ask(killer, "EXISTS a") == b":0\r\n"
 
 
-def test_a_turn_of_five_hundred_commands_held_everybody_up() -> None:
-    """It ends when the tick has taken its time, and the rest comes in later turns, in order."""
+def test_a_long_turn_ends_when_the_time_of_the_tick_is_up() -> None:
     server = SimulatedServer(tick_time_max_us=1000).open()
     client = server.connect()
     server.io.reading_s = 0.0004
@@ -116,8 +109,7 @@ def test_a_turn_of_five_hundred_commands_held_everybody_up() -> None:
     assert session.command_count == 401
 
 
-def test_left_over_commands_took_all_the_time_of_every_tick() -> None:
-    """Clients that are ready are served beside them, and more than one in a tick."""
+def test_ready_clients_are_served_beside_left_over_commands() -> None:
     server = SimulatedServer(tick_time_max_us=1000).open()
     hog = server.connect()
     others = [server.connect() for _ in range(3)]
@@ -145,8 +137,7 @@ def echoed(first: int, end: int) -> bytes:
     )
 
 
-def test_commands_that_came_before_the_backlog_was_done_overtook_it() -> None:
-    """What was received while a long command ended comes behind what that left over."""
+def test_new_commands_do_not_overtake_the_backlog() -> None:
     server = SimulatedServer(turn_commands_max=10).open()
     client = server.connect()
     client.send(echoes(0, 30))
@@ -162,8 +153,7 @@ def test_commands_that_came_before_the_backlog_was_done_overtook_it() -> None:
 
 
 @pytest.mark.parametrize("before", [63, 64, 127])
-def test_commands_at_the_end_of_a_part_of_a_turn_overtook_a_long_one(before: int) -> None:
-    """A turn looks at the clock every 64 commands, and at whether it may go on."""
+def test_commands_at_a_clock_check_do_not_overtake_a_long_command(before: int) -> None:
     server = SimulatedServer().open()
     client = server.connect()
     client.send(echoes(0, before) + request("KEYS", "*") + echoes(before, before + 70))
@@ -172,8 +162,7 @@ def test_commands_at_the_end_of_a_part_of_a_turn_overtook_a_long_one(before: int
 
 
 @pytest.mark.parametrize("before", [63, 64, 127])
-def test_commands_behind_quit_were_executed(before: int) -> None:
-    """At the end of a part of a turn."""
+def test_commands_after_quit_are_not_executed(before: int) -> None:
     server = SimulatedServer().open()
     client = server.connect()
     client.send(echoes(0, before) + request("QUIT") + request("SET", "a", 1))
@@ -183,8 +172,7 @@ def test_commands_behind_quit_were_executed(before: int) -> None:
     assert server.ask(server.connect(), "EXISTS a") == b":0\r\n"
 
 
-def test_commands_sent_during_a_long_one_vanished() -> None:
-    """They were looked for behind the place where an earlier backlog had ended."""
+def test_commands_sent_during_a_long_command_are_executed() -> None:
     server = SimulatedServer().open()
     client = server.connect()
     server.ask(client, *[f"SET key:{number} v" for number in range(400)])
@@ -198,8 +186,7 @@ def test_commands_sent_during_a_long_one_vanished() -> None:
     assert client.take() == b"*0\r\n" + echoed(0, 2)
 
 
-async def test_a_busy_reactor_waited_for_sockets_that_were_ready() -> None:
-    """Between two stretches of ticks other tasks run once; it waits when nobody is ready."""
+async def test_a_busy_reactor_yields_without_waiting_for_sockets() -> None:
     server = SimulatedServer().open()
     clients = [server.connect() for _ in range(2 * EVENTS_MAX)]
     waits = 0

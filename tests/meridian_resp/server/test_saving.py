@@ -12,7 +12,6 @@ from tests.harness.simulated_server import LiveClient, serving
 
 
 async def test_save_brings_everything_into_tables(autojump_clock: object) -> None:
-    """Its reply comes when the memtable is flushed; LASTSAVE and the count of changes follow."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask("SET a 1", "SET b 2")
@@ -40,8 +39,7 @@ async def test_a_background_flush(autojump_clock: object) -> None:
         assert (await client.ask("BGSAVE")).startswith(b"+Background saving started")
 
 
-async def test_a_flush_that_fails(autojump_clock: object) -> None:
-    """SAVE answers an error, the last state is bad, and the next one that works mends it."""
+async def test_a_failed_save_is_reported_until_one_succeeds(autojump_clock: object) -> None:
     async with serving() as server:
         client = LiveClient(server.io.connect())
         failing = {"sync"}

@@ -10,7 +10,6 @@ PONG = b"+PONG\r\n"
 
 
 def test_clients_beyond_the_limit_are_turned_away() -> None:
-    """With Redis' words; when one leaves, the next may come."""
     server = SimulatedServer(maxclients=2).open()
     first, second = server.connect(), server.connect()
     third = server.connect()
@@ -24,7 +23,6 @@ def test_clients_beyond_the_limit_are_turned_away() -> None:
 
 
 def test_a_crowd_is_accepted_in_several_ticks() -> None:
-    """More connections than a tick accepts are all served."""
     server = SimulatedServer().open()
     clients = [server.io.connect() for _ in range(150)]
     server.tick()
@@ -38,7 +36,6 @@ def test_a_crowd_is_accepted_in_several_ticks() -> None:
     "peer", ["127.0.0.1:40000", "127.8.8.8:40000", "[::1]:40000", "/run/meridian.sock:0"]
 )
 def test_protected_mode_lets_this_machine_in(peer: str) -> None:
-    """Loopback addresses and Unix sockets need no password."""
     server = SimulatedServer().open()
     assert server.ask(server.connect(peer=peer), "PING") == PONG
 
@@ -56,7 +53,6 @@ def test_protected_mode_denies_others(peer: str) -> None:
 
 
 def test_protected_mode_ends_with_a_password_or_by_command() -> None:
-    """With `requirepass`, or after CONFIG SET protected-mode no, others may come."""
     server = SimulatedServer(requirepass=b"secret").open()
     assert server.ask(server.connect(peer="192.0.2.7:4"), "AUTH secret") == b"+OK\r\n"
     server = SimulatedServer().open()
@@ -65,7 +61,6 @@ def test_protected_mode_ends_with_a_password_or_by_command() -> None:
 
 
 def test_clients_are_found_by_id_and_forgotten() -> None:
-    """Ids count up and are never given out again."""
     server = SimulatedServer().open()
     registry = server.node.registry
     first, second = server.connect(), server.connect()

@@ -7,10 +7,9 @@ import pytest
 from tests.harness.simulated_server import SimulatedServer, line
 
 
-def test_who_writes_much_is_parked_while_flushes_are_behind(
+def test_heavy_writers_are_paused_while_flushes_lag(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One turn of a heavy session per pause; light ones are served meanwhile; then all go on."""
     server = SimulatedServer(turn_commands_max=10).open()
     heavy, light = server.connect(), server.connect()
     pause = [0.003]
@@ -30,7 +29,6 @@ def test_who_writes_much_is_parked_while_flushes_are_behind(
 
 
 def test_one_parked_session_goes_on_per_pause() -> None:
-    """In order; closed ones take no turn. Without pressure all go on at once."""
     server = SimulatedServer().open()
     turns = server.node.turns
     sessions = [server.session(server.connect()) for _ in range(5)]
@@ -55,7 +53,6 @@ def test_one_parked_session_goes_on_per_pause() -> None:
 
 
 def test_work_can_be_asked_for_without_a_socket_being_ready() -> None:
-    """It runs once, in the next tick."""
     server = SimulatedServer().open()
     done: list[int] = []
     server.node.turns.run_soon(lambda: done.append(server.reactor.ticks))

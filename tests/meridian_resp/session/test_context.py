@@ -18,7 +18,6 @@ METHODS = sorted(
 
 @pytest.mark.parametrize("name", METHODS)
 def test_the_port_is_the_same_on_the_node_and_in_tests(name: str) -> None:
-    """Parameters agree, and whether one has to wait."""
     port = getattr(ServerPort, name)
     for implementation in (Node, FakeServer):
         found = getattr(implementation, name)
@@ -34,7 +33,6 @@ def test_the_port_is_narrow() -> None:
 
 
 def test_all_commands_of_a_tick_see_one_time() -> None:
-    """TIME twice in a pipeline gives the same answer, however long the first took."""
     server = SimulatedServer().open()
     client = server.connect()
     server.io.reading_s = 0.5
@@ -43,7 +41,6 @@ def test_all_commands_of_a_tick_see_one_time() -> None:
 
 
 def test_commands_see_the_database_of_their_session() -> None:
-    """SELECT holds from the next command of the pipeline on, for this client only."""
     server = SimulatedServer().open()
     client, other = server.connect(), server.connect()
     reply = server.ask(client, "SET a 0", "SELECT 5", "SET a 5", "GET a")

@@ -4,7 +4,6 @@ from meridian_resp.session.latency import SAMPLES_MAX, LatencyMonitor, LatencySa
 
 
 def test_a_second_keeps_its_worst() -> None:
-    """Spikes of one second are one sample; the worst ever is kept apart."""
     monitor = LatencyMonitor()
     for at_s, duration_ms in ((5, 10), (5, 30), (5, 20), (6, 15)):
         monitor.add("command", at_s, duration_ms)
@@ -27,7 +26,6 @@ def test_samples_are_bounded() -> None:
 
 
 def test_reset_counts_what_it_forgets() -> None:
-    """A name given twice or never seen counts once or not at all; no name means all."""
     monitor = LatencyMonitor()
     for name in ("a", "b", "c"):
         monitor.add(name, 1, 1)

@@ -9,7 +9,6 @@ from meridian_resp.session.outcomes import Slices, run_to_end
 
 
 def test_slices_can_be_run_to_the_end() -> None:
-    """Inside a transaction all slices run at once; the reply is what the last one returns."""
     passed = []
 
     def steps() -> Generator[None, None, Reply]:

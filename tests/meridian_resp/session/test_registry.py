@@ -45,7 +45,6 @@ def declared(*names: tuple[str, str | None], arity: int = 1) -> list[CommandSpec
 
 
 def test_a_handler_may_carry_several_records() -> None:
-    """Each declaration adds one, names in lower case, the handler unchanged."""
     specs = declared(("GETRANGE", None), ("SUBSTR", None))
     assert [spec.name for spec in specs] == ["getrange", "substr"]
     assert specs[0].handler is specs[1].handler
@@ -61,7 +60,6 @@ def test_arity(arity: int, accepted: list[int]) -> None:
 
 
 def test_commands_are_found_in_any_case() -> None:
-    """Also sub-commands within their container; bytes that are no ASCII find nothing."""
     table = CommandTable(declared(("CONFIG", None), ("GET", "config"), ("SET", "config")))
     spec = table.find(b"ConFig")
     assert spec is not None
@@ -74,8 +72,7 @@ def test_commands_are_found_in_any_case() -> None:
     assert table.find(b"\xff") is None
 
 
-def test_slips_in_the_declarations_are_noticed() -> None:
-    """Two records of one name, and a sub-command of nothing."""
+def test_duplicate_and_orphaned_declarations_are_refused() -> None:
     with pytest.raises(AssertionError, match="two records for x"):
         CommandTable(declared(("X", None), ("x", None)))
     with pytest.raises(AssertionError, match="without a container"):
@@ -111,7 +108,6 @@ def test_every_record_is_complete() -> None:
 
 
 def test_every_module_of_the_list_declares_something() -> None:
-    """A name in the list that brings no command is a slip."""
     by_module = {
         record.handler.__module__
         for spec in build_table().by_name.values()

@@ -28,8 +28,7 @@ def tick(queue: ReplyQueue, *replies: bytes) -> None:
     queue.queue_tick()
 
 
-def test_a_pending_reply_passes_for_one_of_no_bytes() -> None:
-    """So dispatch handles it like any other; each is a place of its own."""
+def test_a_pending_reply_has_a_length_of_zero() -> None:
     one, other = PendingReply(), PendingReply()
     assert encode(one, 2) is one and encode(one, 3) is one
     assert one == one and one != other and len({one, other}) == 2
@@ -43,7 +42,6 @@ def test_a_pending_reply_passes_for_one_of_no_bytes() -> None:
 
 
 def test_replies_behind_a_pending_one_wait() -> None:
-    """Also those of later ticks, whichever is settled first."""
     queue, first, second = ReplyQueue(), PendingReply(), PendingReply()
     tick(queue, b"a", b"b", first, b"c", second, b"d")
     tick(queue, b"e")
@@ -56,7 +54,6 @@ def test_replies_behind_a_pending_one_wait() -> None:
 
 
 def test_a_held_tick_waits_with_all_its_replies() -> None:
-    """Among them may be replies that wait for something else."""
     queue, place = ReplyQueue(), PendingReply()
     queue.ready.append(b"a")
     queue.put(place)
@@ -72,7 +69,6 @@ def test_a_held_tick_waits_with_all_its_replies() -> None:
 
 
 def test_a_tick_that_was_not_logged() -> None:
-    """Each reply becomes an error; pushed messages and replies of other nodes stay."""
     queue, place = ReplyQueue(), PendingReply()
     for reply in (b"+OK\r\n", place, PushedMessage(b">message"), LongReply([b"*1", b"x"]), b":1"):
         queue.ready.append(reply)
@@ -83,7 +79,6 @@ def test_a_tick_that_was_not_logged() -> None:
 
 
 def test_small_replies_are_joined_and_long_ones_are_not() -> None:
-    """Joining megabytes would copy them in one tick."""
     queue = ReplyQueue()
     pieces = [bytes((65 + number,)) * 100 for number in range(5)]
     tick(queue, b"a", b"b", LongReply(pieces), b"c")
@@ -94,8 +89,7 @@ def test_small_replies_are_joined_and_long_ones_are_not() -> None:
     assert max(map(len, taken)) <= 150
 
 
-def test_random_plays() -> None:
-    """Whatever is settled, held and taken when: each byte leaves once, in order."""
+def test_random_operations_send_each_byte_once_and_in_order() -> None:
     for seed in range(200):
         rng, queue = random.Random(seed), ReplyQueue()
         expected, received = b"", b""

@@ -30,7 +30,6 @@ def test_the_plain_table() -> None:
 
 
 def test_a_call_timed_by_itself() -> None:
-    """It counts in the bucket whose bound it does not exceed."""
     runnable = Runnables(build_table()).by_full_name["get"]
     runnable.add(DURATION_BOUNDS_S[3])
     runnable.add(100.0)
@@ -41,7 +40,6 @@ def test_a_call_timed_by_itself() -> None:
 
 
 def test_the_calls_of_a_tick() -> None:
-    """Each has waited the whole tick, and has taken its share of it."""
     runnable = Runnables(build_table()).by_full_name["get"]
     runnable.tick_calls = 4
     runnable.end_tick(0.001, 0.0002)
@@ -75,7 +73,6 @@ def test_renamed_commands() -> None:
     ],
 )
 def test_names_that_cannot_be_given(old: bytes, new: bytes, message: str) -> None:
-    """The command must exist and the new name be free; nothing is changed otherwise."""
     table = build_table()
     before = dict(table.by_name)
     with pytest.raises(ValueError, match=message):

@@ -1,4 +1,4 @@
-"""A session's derived facts."""
+"""The state of a session."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ def test_a_new_session() -> None:
 
 
 def test_it_is_held_up_while_busy_or_waiting() -> None:
-    """Either reason is enough."""
     session_of = SimulatedServer().open()
     session = session_of.session(session_of.connect())
     facts = []
@@ -31,7 +30,6 @@ def test_it_is_held_up_while_busy_or_waiting() -> None:
 
 
 def test_replies_take_the_form_of_its_protocol() -> None:
-    """A map is a flat array in RESP2 and a map in RESP3."""
     server = SimulatedServer().open()
     session = server.session(server.connect())
     reply = Map([(text("a"), text("b"))])

@@ -43,8 +43,7 @@ def test_clearing_keeps_the_count() -> None:
     assert log.newest(1)[0].identifier == 2
 
 
-def test_secrets_are_not_kept() -> None:
-    """SLOWLOG is read by others than those who typed them."""
+def test_passwords_are_not_kept() -> None:
     log = SlowLog()
     log.add(1, 1, [b"AUTH", b"secret"], "", b"")
     assert log.newest(1)[0].arguments == (b"AUTH", b"(redacted)")
@@ -61,7 +60,6 @@ def test_resizing_keeps_the_newest() -> None:
 
 
 def test_long_commands_are_cut_as_redis_cuts_them() -> None:
-    """The 32nd place says how many arguments more, the end of an argument how many bytes more."""
     cut = cut_arguments([b"a" * 130] + [b"b"] * 40)
     assert cut[0] == b"a" * 128 + b"... (2 more bytes)"
     assert cut[31] == b"... (10 more arguments)"
@@ -72,7 +70,6 @@ def test_long_commands_are_cut_as_redis_cuts_them() -> None:
 
 @given(st.lists(st.binary(max_size=300), max_size=60))
 def test_an_entry_is_always_small(arguments: list[bytes]) -> None:
-    """However long the command was."""
     cut = cut_arguments(arguments)
     assert len(cut) <= ARGUMENTS_MAX
     assert all(len(argument) < ARGUMENT_BYTES_MAX + 40 for argument in cut)
@@ -99,7 +96,6 @@ def test_an_entry_is_always_small(arguments: list[bytes]) -> None:
     ],
 )
 def test_secrets_are_replaced_and_nothing_else(command: str, shown: str) -> None:
-    """What follows AUTH, and values of parameters that are passwords."""
     words = command.encode().split()
     kept = list(words)
     assert redacted(words) == shown.encode().split()

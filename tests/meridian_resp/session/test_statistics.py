@@ -14,7 +14,6 @@ from meridian_resp.session.statistics import (
 
 
 def test_calls_are_the_sum_over_levels() -> None:
-    """A command's calls are those at all consistency levels."""
     assert CommandStatistics(name="get").calls == 0
     by_level = {"ONE": 5, "QUORUM": 2}
     assert CommandStatistics(name="get", calls_by_consistency=by_level).calls == 7
@@ -28,7 +27,6 @@ def test_statistics_are_frozen() -> None:
 
 
 def test_rates_are_growth_over_the_window() -> None:
-    """Old samples leave the window, so a burst is forgotten."""
     rates = Rates()
     assert rates.per_second() is None
     rates.sample(0.0, 0, 0, 0)
@@ -41,7 +39,6 @@ def test_rates_are_growth_over_the_window() -> None:
 
 
 def test_reset_totals_start_at_zero() -> None:
-    """A rate is never negative, and a clock that stands still divides nothing."""
     rates = Rates()
     rates.sample(0.0, 100, 100, 100)
     rates.sample(1.0, 5, 0, 0)

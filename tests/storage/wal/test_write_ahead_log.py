@@ -137,8 +137,7 @@ def test_copies_kept_under_a_former_policy_are_not_rewritten() -> None:
     assert rewrite.payloads == () and rewrite.header.base_offset == log.appended_offset
 
 
-def test_records_from_before_copies_were_kept_went_with_a_failed_sync() -> None:
-    """After `no` became `always` the rewrite begins where copies begin."""
+def test_after_a_change_to_always_a_rewrite_begins_at_the_first_copy() -> None:
     files = CrashableFileSystem()
     log = open_log(files, keep_unsynced=False)
     log.append(b"not kept")
@@ -163,8 +162,7 @@ def sync(log: WriteAheadLog) -> None:
     log.synced(target)
 
 
-def test_a_second_of_records_was_dropped_at_once() -> None:
-    """2 ms in which nobody was served: each append drops two, the rest goes bit by bit."""
+def test_copies_of_durable_records_are_dropped_in_small_steps() -> None:
     log = open_log(CrashableFileSystem())
     for number in range(200):
         log.append(b"old %d" % number)
@@ -186,8 +184,7 @@ def test_a_second_of_records_was_dropped_at_once() -> None:
     assert len(log.unsynced_payloads()) == len(log._copies) == len(log._copy_ends) == 9
 
 
-def test_copies_of_records_made_the_garbage_collector_run(tmp_path: Path) -> None:
-    """A thousand pairs are a collection of 0.7 ms, four times a second: none are kept."""
+def test_copies_of_records_allocate_no_tracked_objects(tmp_path: Path) -> None:
     # Not on the simulated disk, which remembers every call.
     log = open_log(OsFileSystem(str(tmp_path)))
     log.append(b"first")
@@ -206,7 +203,6 @@ def test_copies_of_records_made_the_garbage_collector_run(tmp_path: Path) -> Non
 
 
 def test_what_a_sync_made_durable_is_not_written_again() -> None:
-    """Though a copy of it may still be in memory when the next sync fails."""
     files = CrashableFileSystem()
     log = open_log(files)
     for _ in range(100):
@@ -222,7 +218,6 @@ def test_what_a_sync_made_durable_is_not_written_again() -> None:
 
 
 def test_failed_sync_is_never_repeated_on_the_same_file() -> None:
-    """After a failed sync there is no target until the records were written again elsewhere."""
     files = CrashableFileSystem()
     log = open_log(files)
     log.append(b"durable")
@@ -246,8 +241,7 @@ def test_failed_sync_is_never_repeated_on_the_same_file() -> None:
     assert target.offset == rewrite.header.base_offset
 
 
-def test_without_keeping_the_log_goes_on_empty() -> None:
-    """Policy `no` keeps nothing in memory: the next segment continues at the end."""
+def test_policy_no_continues_in_an_empty_segment_after_a_failed_sync() -> None:
     files = CrashableFileSystem()
     log = open_log(files, keep_unsynced=False)
     log.append(b"somewhere")
@@ -260,7 +254,6 @@ def test_without_keeping_the_log_goes_on_empty() -> None:
 
 
 def test_reservation_that_fails_leaves_no_file() -> None:
-    """A disk without room for the next segment raises, and the file is removed."""
     files = CrashableFileSystem()
     log = open_log(files)
     files.capacity = 1500
@@ -270,7 +263,6 @@ def test_reservation_that_fails_leaves_no_file() -> None:
 
 
 def test_rotation_that_fails_keeps_the_open_segment() -> None:
-    """If the new header cannot be written, the log goes on where it was."""
     files = CrashableFileSystem()
     log = open_log(files)
     reserve(log)

@@ -26,7 +26,6 @@ def payloads(files: CrashableFileSystem) -> list[bytes]:
 
 
 def test_offsets_grow_by_whole_records() -> None:
-    """Offsets count record bytes, padding included, from the segment's base."""
     writer = start(CrashableFileSystem())
     assert writer.appended_offset == 1000
     assert writer.append(b"12345") == 1000 + 12 + 8
@@ -35,7 +34,6 @@ def test_offsets_grow_by_whole_records() -> None:
 
 @pytest.mark.parametrize("length", [(1 << 16) - 1, 1 << 16, (1 << 16) + 1, 1 << 20])
 def test_long_records_are_written_in_parts(length: int) -> None:
-    """And read like any other; one that fails leaves nothing."""
     files = CrashableFileSystem()
     writer = start(files)
     first, failed, last = bytes(length), b"f" * length, b"l" * length
@@ -65,7 +63,6 @@ def test_failed_append_leaves_nothing() -> None:
 
 
 def test_append_that_cannot_be_undone_breaks_the_writer() -> None:
-    """If zeroing fails as well, the writer says so."""
     files = CrashableFileSystem()
     writer = start(files)
     files.on_call = FailWhile(errno.EIO, lambda operation, name: True)
@@ -75,7 +72,6 @@ def test_append_that_cannot_be_undone_breaks_the_writer() -> None:
 
 
 def test_room_ends_at_four_gigabytes() -> None:
-    """Positions are 32 bits: a record that would end beyond them does not fit."""
     writer = start(CrashableFileSystem())
     assert writer.has_room(1 << 20)
     assert not writer.has_room(SEGMENT_BYTES_MAX)

@@ -17,7 +17,6 @@ def test_there_is_one_user() -> None:
 
 
 def test_the_user_as_redis_shows_it() -> None:
-    """Without a password `nopass`, with one its hash."""
     runner = ServerRunner()
     assert runner.run("acl list") == b"*1\r\n$34\r\nuser default on nopass ~* &* +@all\r\n"
     assert runner.resp3().run("acl getuser default") == (
@@ -49,8 +48,7 @@ def test_categories() -> None:
     )
 
 
-def test_what_would_make_users_is_not_there() -> None:
-    """It is refused by name instead of answered OK."""
+def test_commands_that_manage_users_are_refused() -> None:
     runner = ServerRunner()
     assert runner.run("acl setuser bob on") == (
         b"-ERR unknown subcommand 'setuser'. Try ACL HELP.\r\n"

@@ -8,7 +8,7 @@ from tests.harness.fake_server import ServerRunner
 
 
 def test_get_answers_pairs() -> None:
-    """Names as asked for, each once; a map in RESP3; nothing for a name nobody has."""
+    """CONFIG GET returns each matching name once; in RESP3 as a map."""
     runner = ServerRunner()
     assert runner.run("config get maxclients") == b"*2\r\n$10\r\nmaxclients\r\n$5\r\n10000\r\n"
     assert runner.run("config get zzz") == b"*0\r\n"
@@ -17,7 +17,6 @@ def test_get_answers_pairs() -> None:
 
 
 def test_set_changes_all_or_nothing() -> None:
-    """One wrong value leaves the right ones unset too."""
     runner = ServerRunner()
     assert runner.run("config set maxclients 5 timeout 7") == b"+OK\r\n"
     assert (runner.settings.maxclients, runner.settings.timeout_s) == (5, 7)
@@ -42,12 +41,10 @@ def test_set_changes_all_or_nothing() -> None:
     ],
 )
 def test_refusals_have_the_texts_of_redis(command: str, text: bytes) -> None:
-    """The words of the settings come through unchanged."""
     assert ServerRunner().run(command) == text
 
 
 def test_rewrite_brings_the_file_up_to_date(tmp_path: Path) -> None:
-    """What CONFIG SET changed stands in the file afterwards."""
     runner = ServerRunner()
     path = tmp_path / "redis.conf"
     path.write_text("# mine\ntimeout 1\n")
@@ -58,7 +55,6 @@ def test_rewrite_brings_the_file_up_to_date(tmp_path: Path) -> None:
 
 
 def test_resetstat_is_the_servers_work() -> None:
-    """It is asked once."""
     runner = ServerRunner()
     assert runner.run("config resetstat") == b"+OK\r\n"
     assert runner.fake.resets == 1

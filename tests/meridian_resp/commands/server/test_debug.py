@@ -22,14 +22,13 @@ NOT_ALLOWED = (
 
 
 def allowed() -> ServerRunner:
-    """A server whose DEBUG everybody may use."""
+    """A server that allows DEBUG for all clients."""
     runner = ServerRunner()
     runner.settings.enable_debug_command = Permission.YES
     return runner
 
 
 def test_debug_is_off_unless_allowed() -> None:
-    """Local connections are those of this machine: loopback and Unix socket."""
     runner = ServerRunner()
     assert runner.run("debug sleep 0") == NOT_ALLOWED
     runner.settings.enable_debug_command = Permission.LOCAL
@@ -64,8 +63,7 @@ def test_help_names_every_word() -> None:
         assert b"+" + word.upper() in reply
 
 
-def test_sleep_stops_everything() -> None:
-    """What is no number or negative is 0."""
+def test_debug_sleep_blocks_the_server() -> None:
     runner = allowed()
     started = time.perf_counter()
     assert runner.run("debug sleep 0.02") == b"+OK\r\n"
@@ -75,7 +73,6 @@ def test_sleep_stops_everything() -> None:
 
 
 def test_error_is_sent_as_given() -> None:
-    """A line break would be a second reply."""
     runner = allowed()
     assert runner.run("debug error foo") == b"-foo\r\n"
     assert runner.run(b"debug", b"error", b"FOO bar\nbaz") == b"-FOO bar baz\r\n"
@@ -109,8 +106,7 @@ def test_protocol_examples() -> None:
     assert runner.run("debug protocol foo").startswith(b"-ERR Wrong protocol type name. Please")
 
 
-def test_active_expiry_is_switched() -> None:
-    """0 is off, another number is on, and what is none is 0."""
+def test_debug_set_active_expire() -> None:
     runner = allowed()
     for argument in ("0", "1", "x"):
         assert runner.run(f"debug set-active-expire {argument}") == b"+OK\r\n"
@@ -131,7 +127,6 @@ def test_reload_flushes_and_forgets() -> None:
 
 
 def test_digests_are_those_of_redis() -> None:
-    """Recorded from redis-server 7.0.15 with the same keys."""
     runner = allowed()
     assert runner.run("debug digest") == b"+" + b"0" * 40 + b"\r\n"
     runner.run("set foo bar")
@@ -179,14 +174,12 @@ RECORDED = {
 @pytest.mark.parametrize("kind", RECORDED)
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_examples_are_those_of_redis(kind: str, protocol: int) -> None:
-    """Byte for byte, in both versions."""
     reply = example_reply(kind, protocol)
     assert reply is not None
     assert encode(reply[0], protocol) == RECORDED[kind][protocol - 2]
 
 
 def test_push_exists_in_resp3_only() -> None:
-    """It comes before the reply of the command."""
     reply = example_reply("push", 3)
     assert reply is not None
     assert encode(reply[0], 3) == (

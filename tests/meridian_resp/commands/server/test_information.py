@@ -98,7 +98,7 @@ FACTS = Facts(
 
 
 def fields(section: str, **changes: Any) -> dict[str, str]:
-    """A section's fields by name, for facts with changes."""
+    """The fields of a section, with some inputs changed."""
     text = information_text(attrs.evolve(FACTS, **changes), [section])
     lines = text.split("\r\n")
     assert lines[0] == f"# {SECTIONS[section][0]}"
@@ -107,7 +107,6 @@ def fields(section: str, **changes: Any) -> dict[str, str]:
 
 
 def test_sections_are_separated_by_a_blank_line() -> None:
-    """In their own order, whatever the order asked for; what does not exist is nothing."""
     text = information_text(FACTS, ["cluster", "foo", "modules"])
     assert text == "# Modules\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n"
     assert information_text(FACTS, ["foo"]) == ""
@@ -115,7 +114,6 @@ def test_sections_are_separated_by_a_blank_line() -> None:
 
 @pytest.mark.parametrize("section", SECTIONS)
 def test_every_line_is_a_name_and_a_value(section: str) -> None:
-    """No line breaks inside, no name twice."""
     text = information_text(FACTS, [section])
     lines = text.split("\r\n")[1:-1]
     names = [line.partition(":")[0] for line in lines]
@@ -124,8 +122,7 @@ def test_every_line_is_a_name_and_a_value(section: str) -> None:
     assert "None" not in text
 
 
-def test_what_clients_gate_on() -> None:
-    """Versions, mode, port, role and loading are where every client library looks."""
+def test_info_has_the_fields_that_client_libraries_check() -> None:
     server = fields("server")
     assert server["redis_version"] == REDIS_VERSION
     assert server["redis_mode"] == "standalone"
@@ -141,7 +138,6 @@ def test_what_clients_gate_on() -> None:
 
 
 def test_the_limit_of_memory_is_shown() -> None:
-    """Dashboards divide the used memory by it."""
     settings = Settings(maxmemory_bytes=1 << 30, maxmemory_policy=EvictionPolicy.ALLKEYS_LRU)
     memory = fields("memory", settings=settings)
     assert (memory["maxmemory"], memory["maxmemory_policy"]) == (str(1 << 30), "allkeys-lru")
@@ -149,7 +145,6 @@ def test_the_limit_of_memory_is_shown() -> None:
 
 
 def test_memory_is_that_of_the_process() -> None:
-    """Used is resident; the data set is what is cached and buffered."""
     memory = fields("memory")
     assert memory["used_memory"] == "2048"
     assert memory["used_memory_human"] == "2.00K"
@@ -160,7 +155,6 @@ def test_memory_is_that_of_the_process() -> None:
 
 
 def test_persistence_in_the_terms_of_the_engine() -> None:
-    """The log is the append-only file, a flush is a save; a refusal shows."""
     persistence = fields("persistence")
     assert persistence["rdb_last_save_time"] == "1699999999"
     assert persistence["rdb_last_bgsave_status"] == "ok"
@@ -180,8 +174,7 @@ def test_persistence_in_the_terms_of_the_engine() -> None:
     assert failed["meridian_writes_refused"] == "disk full"
 
 
-def test_stats_lacked_the_rates_until_they_were_sampled() -> None:
-    """A tool that asked at once found no field; it is 0 as in Redis, and then rounded likewise."""
+def test_rates_are_zero_before_the_first_sample() -> None:
     stats = fields("stats")
     assert stats["total_commands_processed"] == "12"
     assert stats["total_error_replies"] == "5"
@@ -196,7 +189,6 @@ def test_stats_lacked_the_rates_until_they_were_sampled() -> None:
 
 
 def test_statistics_per_command_error_and_database() -> None:
-    """One line each, in the forms that tools parse; empty databases have none."""
     assert fields("commandstats") == {
         "cmdstat_config|get": (
             "calls=4,usec=10,usec_per_call=2.50,rejected_calls=2,failed_calls=1"
@@ -215,7 +207,6 @@ def test_statistics_per_command_error_and_database() -> None:
 
 
 def test_percentiles_beyond_the_last_bound_are_the_last_bound() -> None:
-    """The buckets cannot tell more."""
     slow = CommandStatistics(name="x", duration_buckets=(1, 0, 9))
     assert percentile_usec(slow, (0.001, 0.01), "50") == 10_000.0
     assert percentile_usec(slow, (0.001, 0.01), "10") == 1_000.0
@@ -245,8 +236,7 @@ def test_figures_of_this_process() -> None:
     assert figures.user_s > 0
 
 
-def test_what_proc_says_is_read_in_bytes(tmp_path: Path) -> None:
-    """Lines of another form are passed over; the peak is never below the present."""
+def test_memory_figures_are_parsed_from_proc(tmp_path: Path) -> None:
     (tmp_path / "self").mkdir()
     (tmp_path / "self" / "status").write_text(
         "Name:\tx\nVmRSS:\t  12 kB\nThreads: 3\nVmHWM: 7 kB\n"
@@ -258,6 +248,5 @@ def test_what_proc_says_is_read_in_bytes(tmp_path: Path) -> None:
 
 
 def test_without_proc_memory_is_unknown(tmp_path: Path) -> None:
-    """That is 0, and no error."""
     figures = process_figures(tmp_path)
     assert (figures.resident_bytes, figures.machine_bytes) == (0, 0)

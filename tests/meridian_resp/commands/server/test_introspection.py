@@ -29,7 +29,6 @@ def asked(runner: ServerRunner, command: str) -> Any:
 
 
 def test_command_describes_every_command_once() -> None:
-    """COMMAND and COMMAND INFO without a name agree; COUNT is their length."""
     runner = ServerRunner()
     found = asked(runner, "command")
     assert [one[0] for one in found] == list(runner.commands.by_name)
@@ -38,7 +37,6 @@ def test_command_describes_every_command_once() -> None:
 
 
 def test_info_is_null_for_what_does_not_exist() -> None:
-    """Sub-commands are named with a bar."""
     runner = ServerRunner()
     found = asked(runner, "command info GET foo config|get config|foo foo|get")
     assert [one and one[0] for one in found] == ["get", None, "config|get", None, None]
@@ -46,7 +44,6 @@ def test_info_is_null_for_what_does_not_exist() -> None:
 
 
 def test_docs_leave_out_what_does_not_exist() -> None:
-    """The answer is a map by full name."""
     runner = ServerRunner()
     found = asked(runner, "command docs get foo config|get")
     assert found[::2] == ["get", "config|get"]
@@ -100,7 +97,6 @@ def test_getkeys_refuses(call: str, text: str) -> None:
 
 
 def test_getkeysandflags_knows_what_a_call_does() -> None:
-    """SET reads the key only with GET; flags are sets in RESP3."""
     runner = ServerRunner()
     assert asked(runner, "command getkeysandflags set a b") == [["a", ["OW", "update"]]]
     with_get = asked(runner, "command getkeysandflags set a b ex 1 get")
@@ -111,20 +107,18 @@ def test_getkeysandflags_knows_what_a_call_does() -> None:
 
 
 def test_an_unknown_sub_command_is_refused() -> None:
-    """COMMAND runs without one, so it has to look itself."""
     reply = ServerRunner().run("command foo")
     assert reply == b"-ERR unknown subcommand 'foo'. Try COMMAND HELP.\r\n"
 
 
 def test_find_by_full_name_takes_any_case() -> None:
-    """As commands themselves do."""
     table = ServerRunner().commands
     found = find_by_full_name(table, b"Config|GET")
     assert found is not None
     assert found.full_name == "config|get"
 
 
-# Facts of COMMAND and COMMAND DOCS of redis-server 7.0.15, by full name, without its texts.
+# The structure of COMMAND and COMMAND DOCS in redis-server 7.0.15, without descriptions.
 GOLDEN = Path(__file__).parents[3] / "golden" / "redis_commands.json"
 RECORDED: dict[str, dict[str, Any]] = json.loads(GOLDEN.read_text())
 SPECS = {spec.full_name: spec for spec in all_with_subcommands(build_table())}
@@ -146,7 +140,7 @@ def pairs(flat: list[Any]) -> dict[str, Any]:
 
 
 def made(name: str, **changes: Any) -> CommandSpec:
-    """A record with nothing remarkable but the changes."""
+    """A command record with default values, except for `changes`."""
     values: dict[str, Any] = {
         "name": name, "arity": 2, "flags": Flag.READONLY, "group": Group.STRING,
         "since": "1.0.0", "summary": "Sums.", "complexity": "O(1)",
@@ -156,7 +150,6 @@ def made(name: str, **changes: Any) -> CommandSpec:
 
 
 def test_every_command_is_one_of_redis_or_known_as_our_own() -> None:
-    """A name that Redis does not know is a slip, unless it is listed."""
     whole = ("consistency", "meridian")
     own = {name for name in SPECS if name not in RECORDED and not name.startswith(whole)}
     assert own == OWN - {"consistency"}
@@ -164,7 +157,6 @@ def test_every_command_is_one_of_redis_or_known_as_our_own() -> None:
 
 @pytest.mark.parametrize("name", SHARED)
 def test_description_is_that_of_redis(name: str) -> None:
-    """Arity, flags, places of keys, categories, tips and key specifications are Redis' own."""
     recorded = RECORDED[name]
     parts = parsed(description(SPECS[name], 2))
     assert name == parts[0]
@@ -175,8 +167,7 @@ def test_description_is_that_of_redis(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SHARED)
-def test_documentation_has_the_facts_of_redis(name: str) -> None:
-    """Since, group, deprecation, versions of the history and arguments are Redis' own."""
+def test_documentation_has_the_same_structure_as_in_redis(name: str) -> None:
     recorded = RECORDED[name]["docs"]
     found = pairs(parsed(documentation(SPECS[name], 2)))
     assert found["summary"]
@@ -186,7 +177,6 @@ def test_documentation_has_the_facts_of_redis(name: str) -> None:
 
 
 def test_resp3_says_the_same_with_sets_and_maps() -> None:
-    """Flags, categories, tips and key specifications are sets, specifications are maps."""
     wire = description(made("sum", keys=(Keys(("RO", "access")),)), 3)
     assert wire.startswith(
         b"*10\r\n$3\r\nsum\r\n:2\r\n~1\r\n+readonly\r\n:1\r\n:1\r\n:1\r\n~0\r\n"
@@ -196,7 +186,6 @@ def test_resp3_says_the_same_with_sets_and_maps() -> None:
 
 
 def test_documentation_leaves_out_what_is_empty_and_shows_the_rest_in_order() -> None:
-    """Deprecation, history and arguments stand between complexity and sub-commands."""
     spec = made(
         "old",
         documentation_flags=("deprecated",),
@@ -215,7 +204,6 @@ def test_documentation_leaves_out_what_is_empty_and_shows_the_rest_in_order() ->
 
 
 def test_printed_flags_leave_out_what_is_internal() -> None:
-    """LONG and PROTECTED mean something to the server only."""
     assert printed_flags(Flag.NO_AUTH | Flag.WRITE | Flag.LONG | Flag.PROTECTED) == [
         "write",
         "no_auth",
@@ -237,10 +225,8 @@ def test_printed_flags_leave_out_what_is_internal() -> None:
 def test_first_last_and_step_join_plain_ranges(
     keys: tuple[Keys, ...], expected: tuple[int, int, int]
 ) -> None:
-    """Ranges that follow each other are one; what is not a plain range is left out."""
     assert expected == first_last_step(made("x", keys=keys))
 
 
 def test_key_flags_are_in_the_order_of_redis() -> None:
-    """However a specification lists them."""
     assert ordered_key_flags(("update", "RW", "access")) == ["RW", "access", "update"]

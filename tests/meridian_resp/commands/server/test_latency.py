@@ -50,7 +50,6 @@ def test_reset_counts_events() -> None:
 
 
 def test_graph_and_doctor_are_texts() -> None:
-    """A graph needs samples; the doctor always has something to say."""
     runner = with_spikes()
     assert b"command - high 20 ms, low 10 ms (all time high 20 ms)\n" in runner.run(
         "latency graph command"
@@ -87,13 +86,11 @@ def test_histogram_cumulates() -> None:
 
 
 def test_an_unknown_sub_command_is_refused() -> None:
-    """With Redis' text."""
     reply = ServerRunner().run("latency foo")
     assert reply == b"-ERR unknown subcommand 'foo'. Try LATENCY HELP.\r\n"
 
 
 def test_one_sample_is_drawn_as_redis_draws_it() -> None:
-    """Four lines of picture, a blank one, the age from top to bottom."""
     text = graph_text("command", [LatencySample(100, 10)], 12, 100)
     assert text == (
         "command - high 10 ms, low 10 ms (all time high 12 ms)\n" + "-" * 80 + "\n"
@@ -102,7 +99,6 @@ def test_one_sample_is_drawn_as_redis_draws_it() -> None:
 
 
 def test_heights_follow_durations() -> None:
-    """The lowest stands on the ground, the highest reaches the top."""
     samples = [LatencySample(100 + number, 10 * number) for number in range(3)]
     lines = graph_text("x", samples, 20, 103).split("\n")
     assert lines[2:6] == ["  #", " _|", " ||", "_||"]
@@ -111,7 +107,6 @@ def test_heights_follow_durations() -> None:
 
 @given(st.lists(st.integers(1, 10**6), min_size=1, max_size=160))
 def test_the_picture_has_its_size(durations: list[int]) -> None:
-    """Whatever the durations: at most 80 columns, the newest at the right."""
     samples = [LatencySample(number, one) for number, one in enumerate(durations)]
     lines = graph_text("x", samples, 1, len(durations)).split("\n")
     width = min(len(durations), COLUMNS)
@@ -121,20 +116,17 @@ def test_the_picture_has_its_size(durations: list[int]) -> None:
 
 
 def test_ages_in_their_largest_unit() -> None:
-    """A clock set back gives no negative age."""
     ages = [age_label(age_s) for age_s in (-5, 59, 60, 3599, 3600, 86399, 86400, 10**6)]
     assert ages == ["0s", "59s", "1m", "59m", "1h", "23h", "1d", "11d"]
 
 
 def test_the_doctor_says_why_there_is_nothing() -> None:
-    """Off, or on and quiet."""
     off = doctor_text({}, 0, threshold_ms=0, slow_log_usec=0)
     assert "CONFIG SET latency-monitor-threshold" in off
     assert "100 ms" in doctor_text({}, 0, threshold_ms=100, slow_log_usec=0)
 
 
 def test_the_doctor_sums_up_and_advises() -> None:
-    """Figures of each event; advice depends on the events and on the slow log."""
     monitor = LatencyMonitor()
     monitor.add("command", 90, 10)
     monitor.add("command", 95, 30)

@@ -11,7 +11,6 @@ GIGABYTE = 1 << 30
 
 
 def test_usage_grows_with_the_value() -> None:
-    """Null for no key; SAMPLES is taken and changes nothing for a string."""
     runner = ServerRunner()
     assert runner.run("memory usage k") == b"$-1\r\n"
     runner.run(b"set", b"k", b"x" * 1000)
@@ -52,8 +51,7 @@ def test_stats_add_up() -> None:
     assert runner.resp3().run("memory stats").startswith(b"%")
 
 
-def test_the_doctor_remarks_on_what_is_remarkable() -> None:
-    """A small server, a machine that is full, memory nobody knows of, a slow disk."""
+def test_memory_doctor_reports_each_kind_of_problem() -> None:
     quiet = {"used": GIGABYTE, "machine": 16 * GIGABYTE, "known": GIGABYTE // 2}
     small = doctor_report(used=1000, machine=2000, known=0, sealed_memtables=9)
     assert "little memory" in small
@@ -63,8 +61,7 @@ def test_the_doctor_remarks_on_what_is_remarkable() -> None:
     assert "MEMORY PURGE" in doctor_report(**(quiet | {"known": 0}), sealed_memtables=0)
 
 
-def test_small_ones() -> None:
-    """DOCTOR reports, PURGE answers OK, MALLOC-STATS says that there are none."""
+def test_doctor_purge_and_malloc_stats() -> None:
     runner = ServerRunner()
     assert runner.resp3().run("memory doctor").startswith(b"=")
     assert runner.run("memory purge") == b"+OK\r\n"

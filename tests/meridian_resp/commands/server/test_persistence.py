@@ -12,7 +12,6 @@ from tests.harness.fake_server import ServerRunner
 
 
 def test_save_waits_for_the_flush() -> None:
-    """It answers when the data stand in tables, and fails as the flush fails."""
     runner = ServerRunner()
     work = runner.later("save").work
     assert runner.fake.flushes == 0
@@ -24,7 +23,6 @@ def test_save_waits_for_the_flush() -> None:
 
 
 def test_one_save_at_a_time() -> None:
-    """A second one is refused, in the foreground and in the background."""
     runner = ServerRunner()
     assert runner.run("bgsave") == b"+Background saving started\r\n"
     refused = b"-ERR Background save already in progress\r\n"
@@ -34,7 +32,6 @@ def test_one_save_at_a_time() -> None:
 
 @pytest.mark.parametrize("name", ["dump.rdb", "appendonlydir", "appendonly.aof"])
 def test_files_of_redis_are_not_taken_for_a_dump(name: str, tmp_path: Path) -> None:
-    """A script that calls SAVE and copies dump.rdb would copy old data of another server."""
     runner = ServerRunner()
     runner.settings.dir = str(tmp_path)
     (tmp_path / name).touch()
@@ -69,7 +66,6 @@ def test_shutdown_does_not_answer() -> None:
 
 @pytest.mark.parametrize("words", ["foo", "save nosave", "abort now", "save foo"])
 def test_shutdown_refuses_words_that_contradict(words: str) -> None:
-    """And does not stop."""
     runner = ServerRunner()
     assert runner.run(f"shutdown {words}") == b"-ERR syntax error\r\n"
     assert runner.run("shutdown abort") == b"-ERR No shutdown in progress.\r\n"
@@ -77,7 +73,6 @@ def test_shutdown_refuses_words_that_contradict(words: str) -> None:
 
 
 def test_commands_that_wait_say_so() -> None:
-    """Dispatch refuses them inside MULTI, and keeps them off the plain path."""
     table = ServerRunner().commands
     save = table.by_name["save"]
     assert Flag.NO_MULTI in save.flags

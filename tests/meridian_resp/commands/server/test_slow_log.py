@@ -6,7 +6,6 @@ from tests.harness.fake_server import ServerRunner
 
 
 def test_an_entry_has_six_parts() -> None:
-    """Id, Unix time, microseconds, arguments, address, name; newest first."""
     runner = ServerRunner()
     assert runner.run("slowlog get") == b"*0\r\n"
     runner.fake.slow_log.add(100, 20, [b"get", b"k"], "1.2.3.4:5", b"joe")
@@ -30,13 +29,11 @@ def test_get_usually_answers_ten() -> None:
 
 @pytest.mark.parametrize("count", ["-2", "x", "1.5", str(2**63)])
 def test_a_wrong_count_is_refused(count: str) -> None:
-    """One text for all that is wrong about it."""
     reply = ServerRunner().run(f"slowlog get {count}")
     assert reply == b"-ERR count should be greater than or equal to -1\r\n"
 
 
 def test_other_calls_are_refused() -> None:
-    """Too many arguments, and words nobody knows."""
     runner = ServerRunner()
     assert runner.run("slowlog get 1 2") == (
         b"-ERR unknown subcommand or wrong number of arguments for 'get'. Try SLOWLOG HELP.\r\n"
