@@ -1,7 +1,4 @@
-"""Certificates for tests, made when they are needed by the `openssl` program.
-
-None is kept in the repository: a kept one expires, and a kept key is a bad example.
-"""
+"""Creates certificates with `openssl`. Stored ones would expire."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ class Authority:
         )  # fmt: skip
 
     def issue(self, name: str, *, trusts: Authority | None = None) -> TlsContexts:
-        """Contexts of a node with a certificate of this authority, and who it trusts."""
+        """Returns the TLS contexts of a node with a certificate of this authority."""
         key, request, certificate = (
             self._directory / f"{name}.{kind}" for kind in ("key", "csr", "pem")
         )

@@ -34,22 +34,18 @@ EXECUTED_AT_ONCE = frozenset({"exec", "discard", "multi", "watch"})
 
 
 class NoConnection:
-    """A connection that nobody is behind."""
+    """A connection without a client."""
 
     def fileno(self) -> int:
-        """A number that is no descriptor."""
         return -1
 
     def recv(self, size: int, /) -> bytes:
-        """Nothing ever comes."""
         raise BlockingIOError
 
     def send(self, data: bytes | memoryview, /) -> int:
-        """Nothing is ever taken."""
         raise BlockingIOError
 
-    def close(self) -> None:
-        """Nothing to close."""
+    def close(self) -> None: ...
 
 
 class NoScripts:
@@ -71,7 +67,7 @@ class RunnerServer:
         self.changed: list[Session] = []
 
     def change_state(self, session: Session) -> None:
-        """Remember that the session's gates would be derived anew."""
+        """Records the session."""
         self.changed.append(session)
 
     def execute_queued(self, session: Session) -> bytes:
@@ -83,8 +79,7 @@ class RunnerServer:
 class NoOutlet:
     """Sends nothing: replies are looked at where they are made."""
 
-    def end_tick(self, session: Session, wait_offset: int | None) -> None:
-        """Nothing to send."""
+    def end_tick(self, session: Session, wait_offset: int | None) -> None: ...
 
 
 class CommandRunner(Context):

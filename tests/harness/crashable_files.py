@@ -47,7 +47,6 @@ class Inode:
         self.lost: set[int] = set()
 
     def write(self, offset: int, data: bytes) -> None:
-        """Change what processes see."""
         if not data:
             return
         end = offset + len(data)
@@ -91,13 +90,12 @@ class Inode:
         self.dirty.clear()
 
     def lose(self) -> None:
-        """A sync failed: the kernel calls the pages clean and will not write them."""
+        """Simulates a failed sync: the kernel marks the pages clean without writing them."""
         self.lost |= self.dirty
         self.dirty.clear()
 
     @staticmethod
     def page(data: bytearray, number: int) -> bytearray:
-        """Return one page of some content."""
         return data[number * PAGE_BYTES : (number + 1) * PAGE_BYTES]
 
     def after_crash(self, rng: Random, mode: str) -> bytes:
@@ -144,16 +142,13 @@ class CrashableFile:
         self._is_closed = False
 
     def append(self, data: bytes) -> None:
-        """Write at `position`."""
         self._write("append", self.position, data)
         self.position += len(data)
 
     def append_parts(self, parts: Sequence[bytes]) -> None:
-        """Write at `position`."""
         self.append(b"".join(parts))
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """Write at `offset`."""
         self._write("write", offset, data)
 
     def _write(self, operation: str, offset: int, data: bytes) -> None:
@@ -166,31 +161,27 @@ class CrashableFile:
             self._inode.write(offset, data)
             raise
         except OSError:
-            # Whether an error left half of the bytes or all of them is not for the writer to know.
+            # A failed write may have stored half of the bytes or all of them.
             kept = len(data) // (1 + self._files.calls % 2)
             self._inode.write(offset, data[: max(0, kept - max(0, growth))])
             raise
         self._inode.write(offset, data)
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """Read."""
         self._files.call("read", self.name)
         return bytes(self._inode.content[offset : offset + length])
 
     def preallocate(self, size: int) -> None:
-        """Reserve."""
         assert not self._is_closed, self.name
         self._files.call("preallocate", self.name)
         self._files.require_room(size - len(self._inode.content))
         self._inode.resize(max(size, len(self._inode.content)))
 
     def truncate(self, size: int) -> None:
-        """Cut."""
         self._files.call("truncate", self.name)
         self._inode.resize(size)
 
     def sync(self) -> None:
-        """Make durable."""
         assert not self._is_closed, self.name
         try:
             self._files.call("sync", self.name)
@@ -200,18 +191,14 @@ class CrashableFile:
         self._inode.sync()
 
     def close(self) -> None:
-        """Close."""
         self._is_closed = True
 
 
 class CrashableLock:
-    """A held lock."""
-
     def __init__(self, files: CrashableFileSystem) -> None:
         self._files = files
 
     def release(self) -> None:
-        """Give the directory back."""
         self._files.is_locked = False
 
 
@@ -285,66 +272,54 @@ class CrashableFileSystem:
         return clone
 
     def create(self, name: str) -> CrashableFile:
-        """Create or empty a file."""
         inode = Inode()
         self._change("create", name, {name: inode})
         return CrashableFile(self, name, inode, 0)
 
     def open_append(self, name: str) -> CrashableFile:
-        """Open an existing file."""
         self.call("open", name)
         inode = self._inode(name)
         return CrashableFile(self, name, inode, len(inode.content))
 
     def map(self, name: str) -> bytes:
-        """Return the content."""
         self.call("map", name)
         return bytes(self._inode(name).content)
 
     def read(self, name: str, offset: int = 0, length: int = -1) -> bytes:
-        """Return the content or a part of it."""
         self.call("read", name)
         content = self._inode(name).content
         return bytes(content[offset : len(content) if length < 0 else offset + length])
 
     def names(self) -> list[str]:
-        """Return all names."""
         self.call("names", "")
         return sorted(self._entries)
 
     def exists(self, name: str) -> bool:
-        """Say whether the file is there."""
         return name in self._entries
 
     def size(self, name: str) -> int:
-        """Return the length."""
         return len(self._inode(name).content)
 
     def rename(self, source: str, target: str) -> None:
-        """Rename."""
         inode = self._inode(source)
         self._change("rename", target, {source: None, target: inode})
 
     def unlink(self, name: str) -> None:
-        """Remove."""
         self._inode(name)
         self._change("unlink", name, {name: None})
 
     def sync_dir(self) -> None:
-        """Make the directory durable."""
         self.call("sync_dir", "")
         self._durable_entries = dict(self._entries)
         self._changes.clear()
 
     def free_bytes(self) -> int:
-        """Return the room left."""
         if self.capacity is None:
             return 1 << 60
         inodes = {id(inode): inode for inode in self._entries.values()}
         return self.capacity - sum(len(inode.content) for inode in inodes.values())
 
     def lock(self, name: str) -> CrashableLock:
-        """Lock."""
         if self.is_locked:
             raise DirectoryLockedError(self.directory)
         self.is_locked = True

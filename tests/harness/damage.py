@@ -1,4 +1,4 @@
-"""Damage to table files, as disks and people do it."""
+"""Damages table files."""
 
 from __future__ import annotations
 

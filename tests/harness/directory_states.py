@@ -1,9 +1,7 @@
-"""Data directories as a former process may have left them, for tests of opening them again.
+"""Data directories of a process that was killed, for tests of recovery.
 
-A `Writer` runs an engine on a simulated disk, step by step, and keeps account of what every state
-of the data was and of which batches were acknowledged under `always` (a sync that covers them has
-returned). `SITUATIONS` names the ways in which its life ends: in the middle of a flush, between a
-failed sync and writing again, and so on. `leave_directory` plays one of them.
+A `Writer` runs an engine on a simulated disk and records each state of the data and the
+acknowledged batches. `SITUATIONS` lists where it is killed, such as in the middle of a flush.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ State = dict[bytes, bytes]
 
 
 def make_engine(files: CrashableFileSystem, seed: int) -> Engine:
-    """An engine with small segments, without threads, clock or chance of its own."""
+    """An engine with small segments, no threads, and a fixed clock and seed."""
     salts = Random(seed)
     options = StorageOptions(
         "simulated",
@@ -92,7 +90,6 @@ class Stop:
     code: int | None = None
 
     def __call__(self, call: int, operation: str, name: str) -> None:
-        """The hook."""
         if operation != self.operation or not name.startswith(self.prefix):
             return
         self.skip -= 1
@@ -249,11 +246,11 @@ async def failed_sync(writer: Writer, *stops: Stop) -> None:
 
 
 async def rewritten_manifest(writer: Writer, *stops: Stop) -> None:
-    """An edit was in doubt, so the manifest is written anew."""
+    """An append to the manifest has failed, so the manifest is rewritten."""
     await flush(writer, Stop("append", "MANIFEST", code=errno.EIO), *stops)
 
 
-#: How a writer's life may end: what it does, and the call in whose middle it is killed.
+#: What the writer does, and the system call at which it is killed.
 SITUATIONS: Mapping[str, tuple[Situation, tuple[Stop, ...]]] = {
     "fresh": (never_opened, ()),
     "unsynced end": (unsynced_end, ()),

@@ -45,7 +45,6 @@ class FailWhile:
         self._matches = matches
 
     def __call__(self, call: int, operation: str, name: str) -> None:
-        """The hook."""
         if self.active and self._matches(operation, name):
             self.failures += 1
             raise OSError(self._code, strerror(self._code), name)

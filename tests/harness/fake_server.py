@@ -1,4 +1,4 @@
-"""A server that only remembers: what commands about the server ask of it, without one running."""
+"""A fake server that records what commands ask of it."""
 
 from __future__ import annotations
 

@@ -1,12 +1,8 @@
-"""A network and a clock in memory: `Io` for the reactor, with clients that a test holds.
+"""The reactor's `Io` with a network and a clock in memory.
 
-Socket numbers are given out lowest first and again as soon as they are closed, as a kernel does.
-Buffers are bounded: a client that does not read fills its own, and `send` of the server takes
-part of the bytes, then none. Readiness is level-triggered and reported in order of the numbers;
-polls that can't report all go round, as epoll_wait(2) promises.
-
-Time is a base clock plus what readings cost: each look at the clock lets a little time pass, so
-that loops bounded by time end.
+As in a kernel, descriptors are reused lowest first, buffers are bounded, and readiness is
+level-triggered and round-robin. Each reading of the clock advances it a little, so that loops with
+a time limit end.
 """
 
 from __future__ import annotations
@@ -37,7 +33,7 @@ class MemoryConnection:
         self.io = io
         self.number = number
         self.buffer_bytes = buffer_bytes
-        #: From the client: what the kernel holds, and what the client has still to hand over.
+        #: Input in the kernel's buffer, and input that did not fit into it yet.
         self.inbound = bytearray()
         self.waiting = bytearray()
         self.outbound = bytearray()
@@ -49,11 +45,9 @@ class MemoryConnection:
         self.reads: list[int] = []
 
     def fileno(self) -> int:
-        """See `Connection.fileno`."""
         return self.number
 
     def recv(self, size: int, /) -> bytes:
-        """See `Connection.recv`."""
         self._require_open()
         if not self.inbound:
             if self.is_ended:
@@ -109,7 +103,7 @@ class MemoryConnection:
 
 
 class MemoryClient:
-    """The client's end of a connection, in the hands of a test."""
+    """The client's end of a connection."""
 
     def __init__(self, connection: MemoryConnection) -> None:
         self.connection = connection
@@ -121,7 +115,7 @@ class MemoryClient:
         return self.connection.is_closed
 
     def send(self, data: bytes) -> None:
-        """Hand over bytes; those that the kernel has no room for follow by themselves."""
+        """Sends bytes. Those that do not fit into the buffer follow automatically."""
         self.connection.waiting += data
         self.connection.flow()
         self._io.notify()
@@ -140,7 +134,7 @@ class MemoryClient:
         self._io.notify()
 
     def reset(self) -> None:
-        """Vanish: whatever the server does with the connection now fails."""
+        """Resets the connection: all further calls of the server on it fail."""
         self.connection.is_reset = True
         self._io.notify()
 
@@ -157,7 +151,6 @@ class MemoryListener:
         self.is_closed = False
 
     def fileno(self) -> int:
-        """See `Listener.fileno`."""
         return self._number
 
     def accept(self) -> tuple[MemoryConnection, str, str]:
@@ -172,7 +165,6 @@ class MemoryListener:
         return connection, peer, "127.0.0.1:7401"
 
     def close(self) -> None:
-        """See `Listener.close`."""
         self.is_closed = True
         self._io.forget(self._number)
 
@@ -207,30 +199,25 @@ class MemoryIo:
     # --- the reactor's side ---
 
     def monotonic(self) -> float:
-        """See `Io.monotonic`."""
         self._spent_s += self.reading_s
         return self._base_s() + self._spent_s
 
     def wall_ms(self) -> int:
-        """See `Io.wall_ms`."""
         return START_MS + int((self._base_s() - self._first_s) * 1000)
 
     def _base_s(self) -> float:
         return self.now_s if self._clock is None else START_S + self._clock()
 
     def register(self, number: int, events: int) -> None:
-        """See `Io.register`."""
         assert number in self._sockets, "registered before it was accepted or after its close"
         assert number not in self._interests, "registered twice"
         self._interests[number] = events
 
     def modify(self, number: int, events: int) -> None:
-        """See `Io.modify`."""
         assert number in self._interests, "modified but not registered"
         self._interests[number] = events
 
     def unregister(self, number: int) -> None:
-        """See `Io.unregister`."""
         self._interests.pop(number, None)
 
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
@@ -254,18 +241,15 @@ class MemoryIo:
         return ready
 
     async def wait(self) -> None:
-        """See `Io.wait`."""
         await trio.lowlevel.checkpoint()
         while not self._is_woken and not self._ready():
             await self._waiters.park()
 
     def wake(self) -> None:
-        """See `Io.wake`."""
         self._is_woken = True
         self.notify()
 
     def close(self) -> None:
-        """See `Io.close`."""
         self._interests.clear()
 
     # --- the kernel's side ---

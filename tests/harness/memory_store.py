@@ -56,7 +56,6 @@ class MemoryStore:
         return (entry for entry in self.scan(start, end, batch) if not owner_of(entry[0]))
 
     def prepare_scan(self, start: bytes) -> bool:
-        """Nothing has to be prepared."""
         del start
         return False
 

@@ -1,9 +1,7 @@
-"""Machines of our own: network namespaces on a bridge, so that a real partition can be made.
+"""Network namespaces on a bridge, for tests with real network partitions.
 
-Each host is a namespace with one address; its cable goes to a hub, a further namespace with two
-bridges. All cables begin in the first bridge; a partition plugs some of them into the second.
-Nothing is changed outside of the namespaces, which are named after this process and removed at
-the end.
+Each host is a namespace with a link to a hub, which has two bridges. A partition moves some links
+to the second bridge. Nothing outside the namespaces is changed, and they are removed at the end.
 """
 
 from __future__ import annotations
@@ -64,7 +62,7 @@ class Hub:
             self._plug(host, "second")
 
     def heal(self) -> None:
-        """Let everybody reach everybody."""
+        """Ends the partition."""
         for host in self.hosts:
             self._plug(host, "first")
 

@@ -52,7 +52,7 @@ def handshakes() -> tuple[Handshake, Handshake]:
 
 
 def conversation() -> list[tuple[str, bytes]]:
-    """The steps of the handshake: who says what."""
+    """The messages of the handshake, with their senders."""
     initiator, acceptor = handshakes()
     steps: list[tuple[str, bytes]] = []
     for _ in range(2):

@@ -91,7 +91,6 @@ class SimulatedServer:
 
     @property
     def reactor(self) -> Reactor:
-        """The node's reactor."""
         return self.node.reactor
 
     # --- driving by hand ---
@@ -142,7 +141,7 @@ class SimulatedServer:
             await self.engine.background_step()
 
     def sync(self) -> None:
-        """Make the log durable and tell whoever waits."""
+        """Syncs the log and releases the replies that wait for it."""
         trio.run(self.engine.sync)
         self.node.reactor.on_synced()
         self.step()

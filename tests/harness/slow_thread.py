@@ -15,17 +15,15 @@ Result = TypeVar("Result")
 
 @frozen
 class SlowThread:
-    """Calls a function after some seconds, and tells its result after some more.
+    """Waits, calls a function, and waits again before it returns the result.
 
-    As of a real thread, a call that has begun is not cancelled, and what it does counts before
-    anybody hears of it.
+    As with a real thread, a started call cannot be cancelled.
     """
 
     before_s: float
     after_s: float = 0.0
 
     async def __call__(self, function: Callable[..., Result], *arguments: object) -> Result:
-        """See `BlockingRunner`."""
         await trio.lowlevel.checkpoint_if_cancelled()
         with trio.CancelScope(shield=True):
             await trio.sleep(self.before_s)

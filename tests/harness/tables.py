@@ -24,40 +24,32 @@ class MemoryFile:
         self.position = position
 
     def append(self, data: bytes) -> None:
-        """Write at the position and advance it."""
         self.write_at(self.position, data)
         self.position += len(data)
 
     def append_parts(self, parts: Sequence[bytes]) -> None:
-        """Write at the position and advance it."""
         self.append(b"".join(parts))
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """Write, filling a gap with zeros."""
         self._owner.step("write")
         content = self._owner.contents[self.name]
         content.extend(bytes(max(0, offset - len(content))))
         content[offset : offset + len(data)] = data
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """Return some bytes."""
         return bytes(self._owner.contents[self.name][offset : offset + length])
 
     def truncate(self, size: int) -> None:
-        """Cut the file."""
         del self._owner.contents[self.name][size:]
 
     def preallocate(self, size: int) -> None:
-        """Extend the file with zeros."""
         content = self._owner.contents[self.name]
         content.extend(bytes(max(0, size - len(content))))
 
     def sync(self) -> None:
-        """Nothing is ever lost here."""
         self._owner.step("sync")
 
-    def close(self) -> None:
-        """Nothing to give back."""
+    def close(self) -> None: ...
 
 
 class MemoryFiles:
@@ -78,49 +70,39 @@ class MemoryFiles:
             raise OSError(5, "no luck")
 
     def create(self, name: str) -> MemoryFile:
-        """Create or empty a file."""
         self.step("create")
         self.contents[name] = bytearray()
         return MemoryFile(self, name, 0)
 
     def open_append(self, name: str) -> MemoryFile:
-        """Open at the end."""
         return MemoryFile(self, name, len(self.contents[name]))
 
     def map(self, name: str) -> bytes:
-        """Return the content."""
         return self.read(name)
 
     def read(self, name: str, offset: int = 0, length: int = -1) -> bytes:
-        """Return the content or a part of it."""
         if name not in self.contents:
             raise FileNotFoundError(2, "no such file", name)
         content = self.contents[name]
         return bytes(content[offset : len(content) if length < 0 else offset + length])
 
     def names(self) -> list[str]:
-        """Return all names."""
         return sorted(self.contents)
 
     def exists(self, name: str) -> bool:
-        """Say whether there is such a file."""
         return name in self.contents
 
     def size(self, name: str) -> int:
-        """Return a file's length."""
         return len(self.contents[name])
 
     def rename(self, source: str, target: str) -> None:
-        """Rename."""
         self.step("rename")
         self.contents[target] = self.contents.pop(source)
 
     def unlink(self, name: str) -> None:
-        """Remove."""
         del self.contents[name]
 
     def sync_dir(self) -> None:
-        """Nothing is ever lost here."""
         self.step("sync_dir")
 
 

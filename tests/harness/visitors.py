@@ -1,4 +1,4 @@
-"""Processes that say anything to the gossip port of a real node, under any id."""
+"""Sends arbitrary messages to the gossip port of a real node, under any id."""
 
 from __future__ import annotations
 
@@ -47,6 +47,5 @@ class Visitor:
         self._datagrams.sendto(self._sealer.seal(payload), self._target)
 
     def close(self) -> None:
-        """Leave without a word."""
         self._link.close()
         self._datagrams.close()

@@ -1,13 +1,7 @@
-"""Scenario files: a story in commands, with what must come out of each.
+"""Runs scenario files: commands with their expected output.
 
-    # Comments tell the story.
-    verb argument name=value
-    ----
-    what is expected, up to the next empty line
-
-A file is split into blocks at empty lines. A block is comments, one command, the mark `----` and
-the expected output, `ok` when there is none. `check` compares a whole file, `rewrite` writes the
-output found into it; who rewrites reads the difference before committing it.
+Empty lines separate blocks. A block has optional comments, one command of the form `verb argument
+name=value`, a line `----`, and the expected output, or `ok` if there is none.
 """
 
 from __future__ import annotations

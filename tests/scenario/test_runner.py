@@ -14,15 +14,13 @@ VERBS: dict[str, runner.Verb] = {
 }
 
 
-def test_a_story_that_goes_as_written_passes(tmp_path: Path) -> None:
-    """Comments are skipped, options are split off, no output is `ok`."""
+def test_matching_output_passes(tmp_path: Path) -> None:
     path = tmp_path / "story.txt"
     path.write_text(STORY)
     runner.check(path, VERBS)
 
 
-def test_a_story_that_goes_otherwise_fails_with_its_place(tmp_path: Path) -> None:
-    """The failure names file, line and command, and shows both outputs."""
+def test_other_output_fails_with_file_and_line(tmp_path: Path) -> None:
     path = tmp_path / "story.txt"
     path.write_text(STORY.replace("hello yes", "hello no"))
     with pytest.raises(AssertionError, match=r"story.txt:3: say hello(.|\n)*hello no(.|\n)*yes"):
@@ -30,7 +28,6 @@ def test_a_story_that_goes_otherwise_fails_with_its_place(tmp_path: Path) -> Non
 
 
 def test_rewriting_writes_what_came_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A rewritten file passes, and keeps its comments."""
     path = tmp_path / "story.txt"
     path.write_text(STORY.replace("hello yes", "anything"))
     monkeypatch.setenv(runner.REWRITE_VARIABLE, "1")
@@ -41,7 +38,6 @@ def test_rewriting_writes_what_came_out(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 def test_mistakes_in_files_are_named() -> None:
-    """A block without its mark, with two commands, or with an unknown verb."""
     with pytest.raises(ValueError, match="line 1"):
         runner.parse("say hello\n")
     with pytest.raises(ValueError, match="line 3"):
@@ -51,7 +47,6 @@ def test_mistakes_in_files_are_named() -> None:
 
 
 def test_commands_are_words_and_options() -> None:
-    """`name=value` anywhere behind the verb is an option."""
     command = Command.parse("cut 1 only=2 3")
     assert (command.verb, command.arguments) == ("cut", ("1", "3"))
     assert dict(command.options) == {"only": "2"}

@@ -65,7 +65,6 @@ class AnsweringServer(socketserver.ThreadingTCPServer):
 
     @property
     def address(self) -> Address:
-        """Where it listens."""
         return Address(port=int(self.server_address[1]))
 
     def handle_error(self, request: object, client_address: object) -> None:

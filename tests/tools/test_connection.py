@@ -33,21 +33,18 @@ def test_addresses_are_read(text: str, expected: Address) -> None:
 
 @pytest.mark.parametrize("text", ["host:", "host:0", "host:65536", "host:x", "host:-1", "host:²"])
 def test_wrong_ports_are_refused_by_name(text: str) -> None:
-    """The refusal repeats what was given and says what a port is."""
     with pytest.raises(ValueError, match="1 to 65535") as caught:
         parse_address(text)
     assert text in str(caught.value)
 
 
 def test_request_is_an_array_of_bulk_strings() -> None:
-    """Text, bytes and numbers become bulk strings with their length in bytes."""
     assert encode_request("SET", "é", b"\r\n", 12) == (
         b"*4\r\n$3\r\nSET\r\n$2\r\n\xc3\xa9\r\n$2\r\n\r\n\r\n$2\r\n12\r\n"
     )
 
 
 def test_answers_come_back_as_values() -> None:
-    """Status, bulk, integer, null and array are values; split packets are put together."""
     wire = {
         b"STATUS": b"+OK\r\n",
         b"BULK": b"$2\r\nxy\r\n",
@@ -70,15 +67,13 @@ def test_answers_come_back_as_values() -> None:
 
 
 def test_error_reply_is_raised_with_its_text() -> None:
-    """What the server says is what the person reads."""
     with answering_server() as server, Connection(server.address) as connection:
         with pytest.raises(ErrorReply, match="unknown command 'NOPE'"):
             connection.call("NOPE")
         assert connection.call("PING") == b"PONG"
 
 
-def test_closed_connection_is_told() -> None:
-    """A server that closes instead of answering is not waited for."""
+def test_closed_connection_is_reported() -> None:
     with (
         answering_server(lambda command: b"") as server,
         Connection(server.address) as connection,
@@ -87,16 +82,14 @@ def test_closed_connection_is_told() -> None:
         connection.call("PING")
 
 
-def test_no_server_is_told_with_its_address() -> None:
-    """Nobody listening is a plain sentence with the address, not a traceback."""
+def test_no_server_is_reported_with_its_address() -> None:
     with answering_server() as server:
         address = server.address
     with pytest.raises(ConnectionLost, match=f"no connection to {address}"):
         Connection(address)
 
 
-def test_other_protocol_is_told() -> None:
-    """A server of another kind is named as such."""
+def test_other_protocol_is_reported() -> None:
     with (
         answering_server(lambda command: b"HTTP/1.1 400\r\n") as server,
         Connection(server.address) as connection,
@@ -106,7 +99,6 @@ def test_other_protocol_is_told() -> None:
 
 
 def test_info_is_read_as_names_and_values() -> None:
-    """Section titles and empty lines are left out; a value may hold colons."""
     text = b"# Server\r\na:1\r\n\r\nb:x:y\r\n"
     wire = b"$%d\r\n%b\r\n" % (len(text), text)
     with (

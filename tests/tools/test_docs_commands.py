@@ -10,7 +10,6 @@ from tools.docs_commands import commands_page, syntax
 
 
 def handler(context: Context, arguments: list[bytes]) -> bytes:
-    """Answer nothing in particular."""
     del context, arguments
     return OK
 
@@ -31,7 +30,6 @@ def spec(*arguments: Argument) -> CommandSpec:
 
 
 def test_arguments_are_written_as_in_the_redis_documentation() -> None:
-    """Options in brackets, choices with bars, tokens before their value."""
     key = Argument("key", "key")
     condition = Argument(
         "condition",
@@ -59,13 +57,11 @@ def test_repeated_arguments_are_shown() -> None:
 
 
 def test_a_choice_that_must_be_made_is_in_angle_brackets() -> None:
-    """So that the bars bind less than the words around them."""
     choice = Argument("c", "oneof", arguments=(Argument("a"), Argument("b")))
     assert syntax(spec(choice)) == "EXAMPLE <a | b>"
 
 
 def test_every_command_is_on_the_page() -> None:
-    """Each command or each of its sub-commands has a row."""
     page = commands_page()
     for command in build_table().by_name.values():
         for shown in command.subcommands or (command,):

@@ -19,7 +19,6 @@ EXAMPLE = example_toml()
 
 @EACH
 def test_every_parameter_is_on_the_page(parameter: Parameter) -> None:
-    """One row with the bounds, and a word where the parameter has no effect."""
     (row,) = [line for line in PAGE.splitlines() if line.startswith(f"| `{parameter.name}` |")]
     assert parameter.type.expectation().replace("|", "\\|") in row
     assert bool(parameter.no_effect) == ("**No effect**" in row)
@@ -30,7 +29,6 @@ def test_every_parameter_is_on_the_page(parameter: Parameter) -> None:
 
 @EACH
 def test_every_parameter_is_in_the_example(parameter: Parameter) -> None:
-    """One line, commented out."""
     lines = [it for it in EXAMPLE.splitlines() if it.startswith(f"#{parameter.toml_key} = ")]
     assert len(lines) == 1
 
@@ -53,11 +51,9 @@ def test_the_example_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_other_defaults_with_a_redis_conf_are_shown() -> None:
-    """Who brings a redis.conf sees which limits change."""
     (row,) = [line for line in PAGE.splitlines() if line.startswith("| `value-size-max-bytes`")]
     assert "`1mb`; with a redis.conf `512mb`" in row
 
 
 def test_lines_of_the_example_are_short() -> None:
-    """People read it in an editor."""
     assert max(map(len, EXAMPLE.splitlines())) <= 99

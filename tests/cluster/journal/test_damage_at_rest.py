@@ -63,7 +63,6 @@ def damage(files: CrashableFileSystem, rng: Random) -> str:
 
 @pytest.mark.parametrize("seed", range(DAMAGES))
 def test_damage_is_refused_or_does_no_harm(seed: int) -> None:
-    """See the module's docstring."""
     rng = Random(seed)
     files, node, records, synced = leave_directory(rng)
     name = damage(files, rng)

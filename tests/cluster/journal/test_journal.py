@@ -1,4 +1,4 @@
-"""The journal on a disk that crashes, refuses and lies."""
+"""The journal on a disk with crashes and I/O errors."""
 
 from __future__ import annotations
 
@@ -41,7 +41,6 @@ def is_sync(operation: str, name: str) -> bool:
 
 
 def test_a_new_directory_gets_an_empty_journal() -> None:
-    """There is a file at once: later its absence means that it was lost."""
     files = CrashableFileSystem()
     journal, records = open_journal(files)
     assert records == []
@@ -49,7 +48,6 @@ def test_a_new_directory_gets_an_empty_journal() -> None:
 
 
 def test_what_was_synced_is_found_in_order() -> None:
-    """A power cut that drops everything un-synced leaves every synced record."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     save(journal, ONE, TWO)
@@ -72,8 +70,7 @@ def test_a_rewrite_replaces_everything() -> None:
     assert records == [THREE, ONE]
 
 
-def test_a_torn_end_is_told_and_stays_gone() -> None:
-    """What was cut off never comes back behind a record that was written later."""
+def test_a_torn_end_is_reported_and_never_reappears() -> None:
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     save(journal, ONE)
@@ -90,7 +87,6 @@ def test_a_torn_end_is_told_and_stays_gone() -> None:
 
 
 def test_damage_refuses_the_start_by_file_and_place() -> None:
-    """A node that forgot a vote could vote twice, so it does not start."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     save(journal, ONE)
@@ -102,7 +98,6 @@ def test_damage_refuses_the_start_by_file_and_place() -> None:
 
 
 def test_a_renamed_file_is_refused() -> None:
-    """A journal under another number is somebody's mistake, not a newer state."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     files.rename(journal.name, "journal_0000000009.log")
@@ -112,7 +107,6 @@ def test_a_renamed_file_is_refused() -> None:
 
 @pytest.mark.parametrize("operation", ["append", "sync"])
 def test_a_failed_write_is_done_again_in_a_fresh_file(operation: str) -> None:
-    """The file that failed is not written again: its pages may be lost without an error."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     save(journal, ONE)
@@ -134,7 +128,6 @@ def test_a_failed_write_is_done_again_in_a_fresh_file(operation: str) -> None:
 
 
 def test_a_journal_of_another_id_does_not_count() -> None:
-    """What a node that was never born had to remember is no record of this one."""
     files = CrashableFileSystem()
     journal, _ = Journal.open(files, A)
     save(journal, ONE)
@@ -146,7 +139,6 @@ def test_a_journal_of_another_id_does_not_count() -> None:
 
 @pytest.mark.parametrize("operation", ["create", "append", "sync", "rename", "sync_dir"])
 def test_after_a_failed_rewrite_the_former_records_count(operation: str) -> None:
-    """The new file may have got its name: what is appended then must not go into the old one."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     save(journal, ONE)
@@ -161,7 +153,6 @@ def test_after_a_failed_rewrite_the_former_records_count(operation: str) -> None
 
 
 def test_unreadable_records_are_not_forgotten_by_a_fresh_file() -> None:
-    """When what was durable can't be read back, nothing replaces it, and nothing doubles."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     save(journal, ONE)
@@ -181,7 +172,6 @@ def test_unreadable_records_are_not_forgotten_by_a_fresh_file() -> None:
 
 
 def test_what_only_the_page_cache_holds_is_written_again() -> None:
-    """After a failed sync and a kill the next process reads bytes that the disk has not."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     files.on_call = fault = FailWhile(errno.EIO, is_sync)
@@ -268,7 +258,7 @@ def count_calls() -> int:
 
 
 def check_recovered(files: CrashableFileSystem, workload: Workload, where: str) -> None:
-    """What is found is a state that may be, and found again by who opens after another crash."""
+    """Checks that the recovered state is allowed, and the same after another crash."""
     _, found = Journal.open(files)
     assert found in workload.states, f"{where}: found what is neither durable nor begun"
     for mode in MODES:
@@ -277,10 +267,7 @@ def check_recovered(files: CrashableFileSystem, workload: Workload, where: str) 
 
 
 def test_crash_at_every_call() -> None:
-    """Whatever the moment of a power cut and whatever the disk kept: all that was synced.
-
-    A rewrite is there or is not, as a whole; of an append, records from its beginning.
-    """
+    """All synced records survive. A rewrite is atomic, and a torn append leaves a prefix."""
     for number in range(1, count_calls() + 1):
         files = CrashableFileSystem()
         workload = Workload(files)

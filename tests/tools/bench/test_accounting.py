@@ -45,7 +45,6 @@ def family() -> Iterator[tuple[int, int]]:
 
 
 def test_own_cpu_time_agrees_with_the_interpreter() -> None:
-    """The clock read by process id is the one Python reads for itself."""
     before = time.process_time_ns()
     measured = process_clock_ns(os.getpid())
     after = time.process_time_ns()
@@ -53,7 +52,6 @@ def test_own_cpu_time_agrees_with_the_interpreter() -> None:
 
 
 def test_cpu_time_grows_with_work() -> None:
-    """Work shows in the reading, to a few percent."""
     before = cpu_time(os.getpid())
     begin = time.process_time_ns()
     while time.process_time_ns() - begin < 20_000_000:
@@ -64,7 +62,6 @@ def test_cpu_time_grows_with_work() -> None:
 
 @pytest.mark.process
 def test_children_are_found_and_counted_apart(family: tuple[int, int]) -> None:
-    """A living child's time is in `children_ns` and not in `own_ns`."""
     parent, child = family
     assert descendants(parent) == [child]
     reading = cpu_time(parent)
@@ -79,7 +76,6 @@ def test_difference_of_readings() -> None:
 
 
 def test_stat_is_cut_behind_the_name() -> None:
-    """The first field kept is the state, whatever the program is called."""
     assert stat_fields(os.getpid())[0] in {"R", "S"}
     assert int(stat_fields(os.getpid())[1]) == os.getppid()
 
@@ -89,8 +85,7 @@ def test_resident_memory_is_plausible() -> None:
     assert 5_000_000 < resident_bytes(os.getpid()) < 5_000_000_000
 
 
-def test_missing_process_is_told() -> None:
-    """A process that is gone is a ProcessLookupError, not zeros."""
+def test_a_missing_process_raises() -> None:
     finished = subprocess.Popen([sys.executable, "-c", ""])
     finished.wait()
     with pytest.raises(ProcessLookupError):

@@ -21,7 +21,6 @@ def load(pipeline: int, requests: int) -> Workload:
 
 @pytest.mark.parametrize(("pipeline", "requests"), [(1, 100), (16, 160), (1000, 3000)])
 def test_all_requests_are_sent_and_timed(pipeline: int, requests: int) -> None:
-    """The server gets exactly the requests, and each has a latency."""
     seen: list[bytes] = []
     lock = threading.Lock()
 
@@ -43,7 +42,6 @@ def test_all_requests_are_sent_and_timed(pipeline: int, requests: int) -> None:
 
 
 def test_packets_larger_than_the_kernel_takes_are_sent_in_parts() -> None:
-    """A packet of 20 MB arrives whole, although the socket never takes so much at once."""
     sizes: list[int] = []
 
     def answering(command: list[bytes]) -> bytes:
@@ -83,8 +81,7 @@ def test_more_connections_than_packets() -> None:
     assert result.latencies.total == 2
 
 
-def test_server_that_leaves_is_told() -> None:
-    """A closed connection ends the run with an error instead of a wait."""
+def test_a_closed_connection_is_an_error() -> None:
     with answering_server(lambda command: b"") as server:
         client = LoadClient(server.address, 1)
         try:
@@ -94,8 +91,7 @@ def test_server_that_leaves_is_told() -> None:
             client.close()
 
 
-def test_no_server_is_told() -> None:
-    """Nobody listening is an error that names the address."""
+def test_a_refused_connection_names_the_address() -> None:
     with answering_server() as server:
         address = server.address
     with pytest.raises(ConnectionLost, match=str(address)):

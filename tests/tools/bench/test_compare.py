@@ -52,7 +52,7 @@ def figures(cpu_us: float | None, operations_per_s: float = 1.0, p99_ms: float =
 
 
 class Recorder:
-    """Answers like Redis and keeps who was asked what, in order."""
+    """Answers like Redis and records the commands of each server."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -67,7 +67,6 @@ class Recorder:
 
 
 def test_both_servers_get_the_same_load_in_turn() -> None:
-    """Filled alike, then A B A B per test, with the same keys for both in each round."""
     recorder = Recorder()
     with (
         answering_server(lambda c: recorder.answering("redis", c)) as one,
@@ -93,7 +92,6 @@ def test_both_servers_get_the_same_load_in_turn() -> None:
 
 
 def test_figures_of_servers_elsewhere_have_no_cpu() -> None:
-    """A server whose process cannot be seen has throughput and latency, and no ratio of CPU."""
     with answering_server() as one, answering_server() as other:
         result = compare(settings(str(one.address), str(other.address), rounds=1))
     for row in result.rows:
@@ -105,7 +103,6 @@ def test_figures_of_servers_elsewhere_have_no_cpu() -> None:
 
 
 def test_refused_commands_are_not_a_measurement() -> None:
-    """Errors are fast; a server that answers with them must not win."""
 
     def refusing(command: list[bytes]) -> bytes:
         return b"-MISCONF no\r\n" if command[0] == b"SET" else like_redis(command)
@@ -116,7 +113,6 @@ def test_refused_commands_are_not_a_measurement() -> None:
 
 
 def test_ratios_are_meridian_divided_by_redis() -> None:
-    """Twice the CPU is a ratio of 2, half the throughput one of 0.5."""
     row = Row(test="set", pipeline=1, redis=figures(4, 100, 2), meridian=figures(8, 50, 3))
     assert (row.cpu_ratio, row.throughput_ratio, row.p99_ratio) == (2.0, 0.5, 1.5)
     unknown = Row(test="set", pipeline=1, redis=figures(None), meridian=figures(8))
@@ -125,7 +121,6 @@ def test_ratios_are_meridian_divided_by_redis() -> None:
 
 
 def test_median_is_taken_per_figure_and_the_worst_maximum_kept() -> None:
-    """One slow round moves no median, but its maximum is shown."""
     middle = median([figures(1, 10, 5), figures(9, 30, 50), figures(2, 20, 6)])
     assert middle.children_cpu_us == 4
     assert (middle.cpu_us, middle.operations_per_s) == (2, 20)
@@ -134,7 +129,6 @@ def test_median_is_taken_per_figure_and_the_worst_maximum_kept() -> None:
 
 
 def test_cpu_time_is_divided_by_operations() -> None:
-    """Nanoseconds of the run become microseconds per operation, own and children apart."""
     used = CpuTime(own_ns=8_000_000, children_ns=500_000)
     assert per_operation_us(used, 1000, children=False) == 8.0
     assert per_operation_us(used, 1000, children=True) == 0.5

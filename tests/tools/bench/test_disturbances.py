@@ -1,4 +1,4 @@
-"""Troublesome clients do what they are called after."""
+"""The disturbing clients of the mixed benchmark."""
 
 from __future__ import annotations
 
@@ -60,7 +60,6 @@ def run_until_reached(
 
 @pytest.mark.process
 def test_pipeliner_sends_ten_thousand_at_once() -> None:
-    """Half SET and half GET, in packets of 10,000."""
     watcher = Watcher(30_000)
     operations = run_until_reached("pipeliner", watcher)
     assert operations >= 10_000
@@ -70,7 +69,6 @@ def test_pipeliner_sends_ten_thousand_at_once() -> None:
 
 @pytest.mark.process
 def test_big_values_are_a_megabyte() -> None:
-    """Values of 1,000,000 bytes are written and read in turn."""
     watcher = Watcher(6)
     run_until_reached("big-values", watcher)
     assert watcher.longest == 1_000_000
@@ -79,7 +77,6 @@ def test_big_values_are_a_megabyte() -> None:
 
 @pytest.mark.process
 def test_all_keys_asks_again_and_again() -> None:
-    """The end of an answer is seen, so that KEYS follows KEYS."""
     watcher = Watcher(10)
     assert run_until_reached("all-keys", watcher) >= 4
     assert watcher.names[b"KEYS"] >= 5
@@ -87,7 +84,6 @@ def test_all_keys_asks_again_and_again() -> None:
 
 @pytest.mark.process
 def test_slow_reader_asks_for_more_than_it_reads() -> None:
-    """All 2,000 requests are out long before the answers are taken."""
     watcher = Watcher(2000)
     assert run_until_reached("slow-reader", watcher) < 200
     assert watcher.names[b"GET"] == 2000
@@ -95,12 +91,10 @@ def test_slow_reader_asks_for_more_than_it_reads() -> None:
 
 @pytest.mark.process
 def test_filler_ends_by_itself_when_all_keys_are_set() -> None:
-    """Every key is set once and every operation is counted."""
     watcher = Watcher(1200)
     assert run_until_reached("filler", watcher, 100, 1300, ends_itself=True) == 1200
     assert watcher.keys == {key(number) for number in range(100, 1300)}
 
 
 def test_every_disturbance_has_a_name_without_blanks() -> None:
-    """Names are words of a command line."""
     assert all(name.replace("-", "").isalpha() for name in DISTURBANCES)

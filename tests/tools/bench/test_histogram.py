@@ -28,7 +28,6 @@ def test_bucket_is_narrow(latency: int) -> None:
 
 @given(st.lists(LATENCIES, min_size=1), st.sampled_from([1, 50, 95, 99, 99.9, 100]))
 def test_percentile_is_that_of_the_sorted_list(latencies: list[int], percent: float) -> None:
-    """The percentile is the exact one, or above it by less than a bucket."""
     histogram = Histogram()
     for latency in latencies:
         histogram.record(latency)
@@ -52,7 +51,6 @@ def test_added_histograms_equal_one(left: list[int], right: list[int]) -> None:
 
 
 def test_count_stands_for_many_requests() -> None:
-    """A packet's latency counts once per command in it."""
     histogram = Histogram()
     histogram.record(1_000_000, 99)
     histogram.record(9_000_000, 1)

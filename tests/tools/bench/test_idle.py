@@ -31,7 +31,6 @@ COST = IdleCost(
 
 
 def test_every_connection_is_served_before_it_idles() -> None:
-    """Each connection has been accepted and answered, so that its memory is really there."""
     pings = []
 
     def answering(command: list[bytes]) -> bytes:
@@ -44,8 +43,7 @@ def test_every_connection_is_served_before_it_idles() -> None:
         assert all(channel.fileno() == -1 for channel in channels)
 
 
-def test_refused_connection_is_told_with_its_number() -> None:
-    """Fewer connections than asked for are not measured as if they were all there."""
+def test_refused_connection_is_reported_with_its_number() -> None:
     count = 0
 
     def answering(command: list[bytes]) -> bytes:
@@ -59,8 +57,7 @@ def test_refused_connection_is_told_with_its_number() -> None:
                 pytest.fail("the third was refused")
 
 
-def test_descriptors_that_cannot_be_had_are_told() -> None:
-    """The hard limit is named before the first connection is opened."""
+def test_descriptors_that_cannot_be_had_are_reported() -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard == resource.RLIM_INFINITY:
         raise_descriptor_limit(1000)
@@ -70,7 +67,6 @@ def test_descriptors_that_cannot_be_had_are_told() -> None:
 
 
 def test_unseen_process_cannot_be_measured() -> None:
-    """Memory of a server elsewhere is not guessed."""
     with answering_server() as fake, redis_server(str(fake.address), None) as server:
         with pytest.raises(BenchmarkError, match="must run on this machine"):
             measure_server(server, 1, 0)
@@ -88,7 +84,6 @@ def test_connections_add_memory() -> None:
 
 
 def test_report_names_the_added_memory() -> None:
-    """Added memory is the difference, in megabytes."""
     result = IdleResult(machine=MACHINE, connections=10_000, seconds=5, costs=(COST,))
     words = [line.split() for line in as_text(result).splitlines()]
     assert ["meridian", "50.0", "120.5", "70.5", "12.3"] in words

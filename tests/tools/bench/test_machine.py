@@ -1,4 +1,4 @@
-"""The facts at the head of a report."""
+"""The description of the machine in a report."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from tools.bench.machine import cores_for_measuring, this_machine
 
 
 def test_machine_is_described() -> None:
-    """Every fact is there, and the date is today's."""
     machine = this_machine()
     assert machine.processor
     assert machine.cores == os.cpu_count()
@@ -21,7 +20,6 @@ def test_machine_is_described() -> None:
 
 
 def test_cores_are_two_different_ones_or_none() -> None:
-    """Server and load never share a core by design; with one core nothing is pinned."""
     server, load = cores_for_measuring()
     allowed = os.sched_getaffinity(0)
     if len(allowed) == 1:

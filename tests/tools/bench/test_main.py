@@ -24,7 +24,6 @@ def small(redis: str, meridian: str, *more: str) -> list[str]:
 
 
 def test_comparison_is_printed_as_a_table(capsys: pytest.CaptureFixture[str]) -> None:
-    """The table goes to the output; without a terminal nothing goes to the error stream."""
     with answering_server() as one, answering_server() as other:
         assert main(small(str(one.address), str(other.address), "--tests", "get")) == 0
     printed = capsys.readouterr()
@@ -45,7 +44,6 @@ def test_json_is_one_document(capsys: pytest.CaptureFixture[str]) -> None:
 def test_markdown_can_be_written_to_a_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """--output takes the place of the standard output."""
     target = tmp_path / "table.md"
     with answering_server() as one, answering_server() as other:
         words = small(str(one.address), str(other.address), "--markdown", "--output", str(target))
@@ -84,7 +82,6 @@ def test_wrong_arguments_are_refused(
 
 
 def test_help_shows_examples_that_parse(capsys: pytest.CaptureFixture[str]) -> None:
-    """Every example of the help is a valid command line."""
     with pytest.raises(SystemExit):
         main(["--help"])
     lines = [line.strip() for line in capsys.readouterr().out.splitlines()]
@@ -96,7 +93,6 @@ def test_help_shows_examples_that_parse(capsys: pytest.CaptureFixture[str]) -> N
 
 
 def test_options_for_the_server_are_passed_on() -> None:
-    """name=value becomes what the server's command line takes."""
     assert server_options(["appendfsync=always", "dir=/x=y"]) == (
         "--appendfsync",
         "always",
@@ -107,7 +103,6 @@ def test_options_for_the_server_are_passed_on() -> None:
 
 @pytest.mark.process
 def test_being_ended_is_not_an_error_trace() -> None:
-    """SIGTERM in the middle of a run ends it with a word and a code, and no traceback."""
     told = threading.Event()
 
     def answering(command: list[bytes]) -> bytes:

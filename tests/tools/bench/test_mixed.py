@@ -38,7 +38,6 @@ def settings(meridian: str, *phases: str) -> Settings:
 
 
 def test_every_phase_has_a_disturbance_that_exists() -> None:
-    """Phases, disturbances and filling belong together."""
     assert {name for name in BESIDE.values() if name} == set(DISTURBANCES)
     assert FILLED_BEFORE.keys() | FILLED_AFTER.keys() <= set(PHASES)
 
@@ -46,7 +45,6 @@ def test_every_phase_has_a_disturbance_that_exists() -> None:
 @pytest.mark.slow
 @pytest.mark.process
 def test_phases_run_in_order_on_a_filled_server() -> None:
-    """Keys that a phase needs are there before it; filling is measured when it is asked for."""
     keys: set[bytes] = set()
     at_first_keys: list[int] = []
     lock = threading.Lock()
@@ -74,7 +72,6 @@ def test_phases_run_in_order_on_a_filled_server() -> None:
 
 
 def test_errors_of_normal_clients_end_the_measurement() -> None:
-    """Latencies of refused commands are not latencies of a working server."""
 
     def refusing(command: list[bytes]) -> bytes:
         return b"-ERR no\r\n" if command[0] == b"SET" else like_redis(command)
@@ -86,7 +83,6 @@ def test_errors_of_normal_clients_end_the_measurement() -> None:
 
 @pytest.mark.process
 def test_failed_disturbance_ends_the_measurement() -> None:
-    """Without its disturbance a phase proves nothing."""
 
     def closing(command: list[bytes]) -> bytes:
         return b"" if command[0] == b"KEYS" else like_redis(command)

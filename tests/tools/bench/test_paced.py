@@ -27,7 +27,6 @@ def test_rate_is_kept() -> None:
 
 
 def test_pause_is_charged_to_every_request_that_fell_into_it() -> None:
-    """A server that is silent for 200 ms makes a fifth of a second's requests slow, not one."""
     answers = 0
     never = threading.Event()
 
@@ -61,8 +60,7 @@ def test_errors_are_counted() -> None:
     assert result.first_error == "ERR no"
 
 
-def test_server_that_leaves_is_told() -> None:
-    """A closed connection ends the run with an error."""
+def test_a_closed_connection_is_an_error() -> None:
     with answering_server(lambda command: b"") as server:
         clients = LoadClient(server.address, 1)
         try:

@@ -30,7 +30,6 @@ MIXED = MixedResult(
 
 
 def test_page_holds_all_three_results() -> None:
-    """One title, three sections, each with its circumstances and its table."""
     text = page(RESULT, IDLE, MIXED, quick=False)
     titles = [line for line in text.splitlines() if line.startswith("#")]
     assert [title.count("#") for title in titles] == [1, 2, 2, 2]
@@ -41,13 +40,11 @@ def test_page_holds_all_three_results() -> None:
 
 
 def test_quick_page_says_so() -> None:
-    """Nobody should take a glance for a measurement."""
     assert "quick run" in page(RESULT, IDLE, MIXED, quick=True)
     assert "quick run" not in page(RESULT, IDLE, MIXED, quick=False)
 
 
 def test_mixed_runs_on_the_same_servers_and_cores() -> None:
-    """What the comparison was told holds for the other measurements too."""
     settings = mixed_settings(RESULT.settings, quick=True)
     assert (settings.server_core, settings.load_core) == (0, 1)
     assert settings.keys < mixed_settings(RESULT.settings, quick=False).keys

@@ -11,12 +11,10 @@ class Terminal(io.StringIO):
     """A stream that says it is a terminal."""
 
     def isatty(self) -> bool:
-        """Yes."""
         return True
 
 
 def test_bar_shows_step_and_share() -> None:
-    """The line names the step under way and how many are done."""
     stream = Terminal()
     progress = Progress(4, stream)
     progress.begin("first")
@@ -29,7 +27,6 @@ def test_bar_shows_step_and_share() -> None:
 
 
 def test_bar_is_removed_at_the_end() -> None:
-    """After clear the line is empty, so that the report stands alone."""
     stream = Terminal()
     progress = Progress(1, stream)
     progress.begin("only")
@@ -49,7 +46,6 @@ def test_files_get_nothing() -> None:
 
 
 def test_ticks_do_not_draw_without_end() -> None:
-    """A tick in an inner loop draws at most ten times per second."""
     stream = Terminal()
     progress = Progress(1, stream)
     progress.begin("only")

@@ -21,7 +21,6 @@ HEAD = (
 
 
 def test_figures_are_read_from_the_csv() -> None:
-    """Columns are found by name; lines that are not CSV do not disturb."""
     line = '"GET","1052631.62","0.622","0.256","0.631","0.943","1.103","1.647"\n'
     expected = DriverResult(1052631.62, Percentiles(0.631, 0.943, 1.103, 1.647))
     assert parse("WARNING: something\n" + HEAD + line) == expected
@@ -29,13 +28,11 @@ def test_figures_are_read_from_the_csv() -> None:
 
 @pytest.mark.parametrize("output", ["", HEAD, "Error from server: NOAUTH", HEAD + '"GET","x"\n'])
 def test_anything_else_is_an_error_with_its_text(output: str) -> None:
-    """No figure is made up where the program printed none."""
     with pytest.raises(BenchmarkError, match="unexpected output of redis-benchmark"):
         parse(output)
 
 
 def test_command_line_says_what_was_asked() -> None:
-    """Each part of the workload is on the command line."""
     words = arguments(Address(port=1234), LOAD)
     pairs = dict(zip(words[2::2], words[3::2], strict=True))
     assert words[:2] == ["redis-benchmark", "--csv"]
@@ -56,7 +53,6 @@ def test_command_line_says_what_was_asked() -> None:
 @pytest.mark.redis
 @pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-benchmark is missing")
 def test_the_program_itself_is_driven() -> None:
-    """A real run gives real figures, in order of size."""
     with answering_server() as server:
         result = drive(server.address, LOAD)
     latency = result.latency
@@ -67,8 +63,7 @@ def test_the_program_itself_is_driven() -> None:
 @pytest.mark.process
 @pytest.mark.redis
 @pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-benchmark is missing")
-def test_a_run_that_fails_is_told() -> None:
-    """A server that refuses the command is not a measurement."""
+def test_a_run_that_fails_is_reported() -> None:
     with answering_server(lambda command: b"-ERR no\r\n") as server:
         with pytest.raises(BenchmarkError, match="redis-benchmark"):
             drive(server.address, LOAD)

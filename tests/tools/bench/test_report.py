@@ -48,8 +48,7 @@ RESULT = Comparison(
 )
 
 
-def test_text_tells_where_what_and_how_much() -> None:
-    """The report holds machine, date, versions, cores, figures and ratios."""
+def test_the_text_report_has_machine_settings_and_figures() -> None:
     text = as_text(RESULT)
     assert "A Processor, 2 cores, 8.0 GB, Linux 6.1, Python 3.11.7" in text
     assert "2026-01-02 03:04 UTC" in text
@@ -63,7 +62,6 @@ def test_text_tells_where_what_and_how_much() -> None:
 
 
 def test_markdown_holds_the_same_cells() -> None:
-    """Both tables have a row of titles, a rule and the figures."""
     text = as_markdown(RESULT)
     assert "| SET | 16 | meridian | 250,000 | 5.00 | - | 0.250 | 0.500 | 0.750 | 1.500 |" in text
     assert "| SET | 16 | 2.50 | 0.50 | 1.00 |" in text
@@ -71,7 +69,6 @@ def test_markdown_holds_the_same_cells() -> None:
 
 
 def test_json_has_every_figure_by_name() -> None:
-    """A program finds figures, ratios, settings and machine; the unknown is null."""
     document = json.loads(as_json(RESULT))
     (row,) = document["rows"]
     assert document["version"] == 1
@@ -85,11 +82,9 @@ def test_json_has_every_figure_by_name() -> None:
 
 
 def test_words_stand_left_and_numbers_right() -> None:
-    """Columns are as wide as their widest cell."""
     lines = aligned([["name", "n"], ["a", "1"], ["longer", "1,000"]])
     assert lines == ["name        n", "-" * 13, "a           1", "longer  1,000"]
 
 
 def test_markdown_table_has_a_rule_below_its_titles() -> None:
-    """The second line makes it a table."""
     assert markdown_table(["a", "b"], [["1", "2"]]) == ["| a | b |", "| --- | --- |", "| 1 | 2 |"]

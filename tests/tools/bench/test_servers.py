@@ -47,7 +47,6 @@ def is_alive(pid: int) -> bool:
 
 
 def test_text_is_an_address_or_a_program() -> None:
-    """host:port is a running server; a path or a name is a program."""
     assert running_address("127.0.0.1:6379") == Address("127.0.0.1", 6379)
     assert running_address(":6379") == Address("127.0.0.1", 6379)
     for program in ("redis-server", "/opt/redis:7/bin/redis-server", "", "host:port"):
@@ -55,7 +54,6 @@ def test_text_is_an_address_or_a_program() -> None:
 
 
 def test_running_server_is_taken_as_it_is() -> None:
-    """It is neither pinned nor ended; without a visible process there is no pid."""
     with answering_server() as fake:
         with redis_server(str(fake.address), 0) as server:
             assert (server.name, server.version, server.pid) == ("redis", "7.0.15", None)
@@ -64,24 +62,21 @@ def test_running_server_is_taken_as_it_is() -> None:
             assert connection.call("PING") == b"PONG"
 
 
-def test_missing_server_is_told() -> None:
-    """Nobody at the given address is an error that names it."""
+def test_missing_server_is_reported() -> None:
     (port,) = free_ports(1)
     with pytest.raises(BenchmarkError, match=f"127.0.0.1:{port}"):
         with meridian_server(f"127.0.0.1:{port}", None):
             pytest.fail("there is no such server")
 
 
-def test_missing_program_is_told() -> None:
-    """A program that does not exist is an error that names it."""
+def test_missing_program_is_reported() -> None:
     with pytest.raises(BenchmarkError, match="no-such-program: No such file"):
         with redis_server("no-such-program", None):
             pytest.fail("there is no such program")
 
 
 @pytest.mark.process
-def test_program_that_ends_is_told_with_its_last_words(tmp_path: Path) -> None:
-    """What the server complained about is in the error."""
+def test_the_output_of_a_failed_server_is_in_the_error(tmp_path: Path) -> None:
     program = tmp_path / "server"
     program.write_text("#!/bin/sh\necho no room on the disk\nexit 3\n")
     program.chmod(0o755)
@@ -94,7 +89,6 @@ def test_program_that_ends_is_told_with_its_last_words(tmp_path: Path) -> None:
 @pytest.mark.redis
 @NEEDS_REDIS
 def test_started_redis_is_durable_pinned_and_ended() -> None:
-    """appendonly is on, the core is the given one, and nothing is left behind."""
     core, _ = cores_for_measuring()
     with redis_server("redis-server", core) as server:
         assert server.pid is not None
@@ -114,7 +108,6 @@ def test_started_redis_is_durable_pinned_and_ended() -> None:
 @pytest.mark.redis
 @NEEDS_REDIS
 def test_server_is_ended_when_the_measurement_fails() -> None:
-    """An error inside the block ends the server on the way out."""
     with pytest.raises(RuntimeError, match="measurement"):
         with redis_server("redis-server", None) as server:
             raise RuntimeError("measurement")
@@ -126,7 +119,6 @@ def test_server_is_ended_when_the_measurement_fails() -> None:
 @pytest.mark.redis
 @NEEDS_REDIS
 def test_server_is_ended_when_the_benchmark_is_killed() -> None:
-    """Even kill -9 on the benchmark leaves no server, though it stood still."""
     with subprocess.Popen(
         [sys.executable, "-c", ABANDONED], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as benchmark:
@@ -144,8 +136,7 @@ def test_server_is_ended_when_the_benchmark_is_killed() -> None:
 @pytest.mark.process
 @pytest.mark.redis
 @NEEDS_REDIS
-def test_the_other_server_worked_while_one_was_measured() -> None:
-    """One that was started stands still meanwhile; one that ran before is left alone."""
+def test_the_other_server_is_paused_during_a_measurement() -> None:
     with redis_server("redis-server", None) as ours:
         with at_rest(ours), pytest.raises(ConnectionLost):
             ping(ours, timeout_s=0.2)
@@ -179,5 +170,4 @@ def test_own_version_is_preferred() -> None:
 
 
 def test_free_ports_are_different() -> None:
-    """Ports asked for together never coincide."""
     assert len(set(free_ports(20))) == 20

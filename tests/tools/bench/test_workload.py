@@ -25,7 +25,6 @@ def workload(test: str = "set", pipeline: int = 4, requests: int = 10) -> Worklo
 
 
 def test_packets_hold_the_asked_for_commands() -> None:
-    """Each packet has `pipeline` commands; there are enough packets for all requests."""
     run = list(packets(workload(), seed=1))
     assert [packet.commands for packet in run] == [4, 4, 4]
     assert all(len(commands_of(packet)) == 4 for packet in run)
@@ -54,7 +53,6 @@ def test_long_runs_go_round() -> None:
 
 
 def test_filling_sets_every_key_once() -> None:
-    """Every number from the first up to the end is set once, the last packet may be short."""
     run = list(filling(3, 11, value_bytes=2, per_packet=3))
     assert [packet.commands for packet in run] == [3, 3, 2]
     keys = [command[1] for packet in run for command in commands_of(packet)]

@@ -16,7 +16,6 @@ from tools.ctl.output import Failure
 
 
 def test_documents_of_a_server_are_read() -> None:
-    """All fields are there, those of this version and later ones."""
     with told_server(told_cluster(first_map(3))) as server:
         with Connection(server.address) as connection:
             cluster = Cluster(connection)
@@ -26,7 +25,6 @@ def test_documents_of_a_server_are_read() -> None:
 
 
 def test_a_node_without_a_cluster_lacks_most_of_it() -> None:
-    """What it has not is zero or empty."""
     with told_server(ToldCluster()) as server:
         with Connection(server.address) as connection:
             status = Cluster(connection).status()
@@ -45,7 +43,6 @@ def test_a_node_without_a_cluster_lacks_most_of_it() -> None:
 def test_the_setting_of_the_cluster_comes_before_the_option(
     settings: dict[str, str], option: bytes, is_automatic: bool
 ) -> None:
-    """As it does for the leader of the metadata log."""
     told = ToldServer(told_cluster(replace(first_map(1), settings=settings)))
 
     def answering(command: list[bytes]) -> bytes:
@@ -57,22 +54,19 @@ def test_the_setting_of_the_cluster_comes_before_the_option(
         assert Cluster(connection).is_auto_rebalance() is is_automatic
 
 
-def test_a_server_that_is_no_node_is_told_how_to_become_one() -> None:
-    """The complaint names the option."""
+def test_a_server_that_is_no_node_is_reported_how_to_become_one() -> None:
     with told_server(None) as server, Connection(server.address) as connection:
         with pytest.raises(Failure, match="Start it with --cluster-enabled yes"):
             Cluster(connection).status()
 
 
 def test_a_server_that_is_no_meridian_is_named() -> None:
-    """Redis is unknown to this version MERIDIAN."""
     with answering_server() as server, Connection(server.address) as connection:
         with pytest.raises(Failure, match="Is it a Meridian"):
             Cluster(connection).status()
 
 
 def test_an_answer_of_another_kind_is_no_answer() -> None:
-    """A status reply, or a document without what must be in it."""
     with answering_server(lambda command: b":1\r\n") as server:
         with Connection(server.address) as connection, pytest.raises(ConnectionLost):
             Cluster(connection).status()
@@ -82,6 +76,5 @@ def test_an_answer_of_another_kind_is_no_answer() -> None:
 
 
 def test_a_list_becomes_an_object_for_programs() -> None:
-    """Each line of `--json` is an object."""
     assert Document('[{"a":1}]').data == {"items": [{"a": 1}]}
     assert Document('{"a":1}').data == {"a": 1}

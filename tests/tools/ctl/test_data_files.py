@@ -12,7 +12,6 @@ from tools.ctl.output import Failure
 
 
 def test_file_is_found_by_its_kind(tmp_path: Path) -> None:
-    """The directory and the name come back, ready to be read."""
     (tmp_path / table_name(3)).write_bytes(b"abc")
     files, name = open_file(str(tmp_path / table_name(3)), FileKind.TABLE)
     assert name == table_name(3)
@@ -22,7 +21,6 @@ def test_file_is_found_by_its_kind(tmp_path: Path) -> None:
 def test_file_in_the_current_directory_needs_no_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its name alone is enough."""
     monkeypatch.chdir(tmp_path)
     Path(segment_name(1)).touch()
     files, name = open_file(segment_name(1), FileKind.SEGMENT)
@@ -30,7 +28,6 @@ def test_file_in_the_current_directory_needs_no_path(
 
 
 def test_other_kinds_and_missing_files_are_refused(tmp_path: Path) -> None:
-    """The refusal says what the name of such a file looks like."""
     (tmp_path / segment_name(1)).touch()
     with pytest.raises(Failure, match="not the name of a table, such as table_"):
         open_file(str(tmp_path / segment_name(1)), FileKind.TABLE)
@@ -39,7 +36,6 @@ def test_other_kinds_and_missing_files_are_refused(tmp_path: Path) -> None:
 
 
 def test_missing_directory_is_not_created(tmp_path: Path) -> None:
-    """Looking changes nothing."""
     with pytest.raises(Failure, match="no such directory"):
         open_directory(str(tmp_path / "none"))
     assert list(tmp_path.iterdir()) == []

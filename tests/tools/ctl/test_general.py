@@ -11,7 +11,6 @@ from tools.ctl.general import add_general, address
 
 
 def test_what_is_suppressed_is_left_as_it_was() -> None:
-    """A command must not undo what stands before it."""
     none = argparse.SUPPRESS
     parser = argparse.ArgumentParser()
     add_general(parser, server=none, password=none, json=none)
@@ -20,7 +19,6 @@ def test_what_is_suppressed_is_left_as_it_was() -> None:
 
 
 def test_a_wrong_address_is_named() -> None:
-    """As argparse wants it."""
     with pytest.raises(argparse.ArgumentTypeError, match="65535"):
         address("host:70000")
 
@@ -35,6 +33,5 @@ def test_a_wrong_address_is_named() -> None:
         ["nodes", "--json"],
     ],
 )
-def test_they_may_stand_before_a_command_behind_it_and_behind_its_verb(words: list[str]) -> None:
-    """Between a command and its verb they were refused."""
+def test_general_options_are_accepted_at_any_position(words: list[str]) -> None:
     assert parser().parse_args(words).json is True

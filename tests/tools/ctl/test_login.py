@@ -40,7 +40,6 @@ def test_password_is_sent_first(
 
 
 def test_without_a_password_none_is_sent() -> None:
-    """A server without a password would refuse AUTH."""
     seen: list[bytes] = []
 
     def answering(command: list[bytes]) -> bytes:

@@ -14,7 +14,6 @@ from tools.ctl.__main__ import main, parser
 
 
 def test_help_shows_examples_that_parse(capsys: pytest.CaptureFixture[str]) -> None:
-    """Every example of the help is a valid command line."""
     with pytest.raises(SystemExit):
         main(["--help"])
     lines = [line.strip() for line in capsys.readouterr().out.splitlines()]
@@ -46,7 +45,6 @@ def test_wrong_arguments_are_refused(
 
 @pytest.mark.process
 def test_reader_that_leaves_is_no_error_trace(tmp_path: Path) -> None:
-    """`meridian-ctl ... | head` ends quietly."""
     path = make_directory(tmp_path) / TABLE
     with subprocess.Popen(
         [sys.executable, "-m", "tools.ctl", "sstable", "dump", "--keys", str(path)],
@@ -62,14 +60,12 @@ def test_reader_that_leaves_is_no_error_trace(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "words", ["--server db1:1 --password p health", "health --server db1:1 --password p"]
 )
-def test_general_options_stood_before_the_command_only(words: str) -> None:
-    """They may stand on either side; the default does not undo what was given before."""
+def test_general_options_work_before_and_after_the_command(words: str) -> None:
     options = parser().parse_args(words.split())
     assert (str(options.server), options.password, options.json) == ("db1:1", "p", False)
 
 
 def test_a_missing_password_says_where_to_give_it(capsys: pytest.CaptureFixture[str]) -> None:
-    """The server's own words name no option of this program."""
     with answering_server(lambda command: b"-NOAUTH Authentication required.\r\n") as server:
         assert main(["--server", str(server.address), "status"]) == 1
     assert "Use --password or the variable MERIDIAN_PASSWORD" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""Lines for people and for programs."""
+"""Output as text and as JSON."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from tools.ctl.output import Line, quoted, readable
 
 @given(st.binary())
 def test_readable_text_is_printable_and_can_be_read_back(data: bytes) -> None:
-    """Only printable ASCII comes out, and the escapes stand for exactly the bytes."""
     text = readable(data)
     assert text.isascii()
     assert text == "" or text.isprintable()
@@ -20,7 +19,6 @@ def test_readable_text_is_printable_and_can_be_read_back(data: bytes) -> None:
 
 
 def test_long_bytes_are_shortened_in_text_output() -> None:
-    """64 bytes are shown; three dots say that there are more."""
     assert quoted(b"x" * 64) == '"' + "x" * 64 + '"'
     assert quoted(b"x" * 65) == '"' + "x" * 64 + '..."'
 

@@ -30,7 +30,6 @@ def runner() -> CommandRunner:
 
 
 def bulk(text: bytes) -> bytes:
-    """A bulk string."""
     return b"$%d\r\n%b\r\n" % (len(text), text)
 
 
@@ -41,15 +40,15 @@ def expiry(runner: CommandRunner, key: bytes) -> int | None:
 
 @pytest.mark.parametrize("value", [b"", b"v", b"\0\r\n\xff" * 10, b"x" * 1_000_000])
 @pytest.mark.parametrize("key", [b"k", b"", b"\0a", b"{t}x"])
-def test_what_is_set_can_be_got(runner: CommandRunner, key: bytes, value: bytes) -> None:
-    """Any bytes survive as key and value, in memory and in the store."""
+def test_any_key_and_value_can_be_read_back(
+    runner: CommandRunner, key: bytes, value: bytes
+) -> None:
     assert runner.run(b"SET", key, value) == OK
     assert runner.run(b"GET", key) == bulk(value)
     assert CommandRunner(runner.store).run(b"GET", key) == bulk(value)
 
 
 def test_get_counts_hits_and_misses(runner: CommandRunner) -> None:
-    """INFO's keyspace_hits and keyspace_misses come from reads, not from writes."""
     runner.run("SET k v")
     runner.run("SET e v EX 10")
     assert (runner.run("GET k"), runner.run("GET e")) == (bulk(b"v"), bulk(b"v"))
@@ -134,7 +133,6 @@ def test_conditions(runner: CommandRunner) -> None:
 
 
 def test_set_gives_the_old_value(runner: CommandRunner) -> None:
-    """GET answers what was there, written over or not."""
     assert runner.run("SET k a GET") == NULL
     assert runner.run("SET k b NX GET") == bulk(b"a")
     assert runner.run("SET k c XX GET EX 10") == bulk(b"a")
@@ -144,7 +142,6 @@ def test_set_gives_the_old_value(runner: CommandRunner) -> None:
 
 
 def test_expired_keys_are_not_there(runner: CommandRunner) -> None:
-    """At the millisecond of its expiry a key is gone for every command."""
     runner.run("SET k v PX 10")
     runner.pass_ms(9)
     assert runner.run("GET k") == bulk(b"v")
@@ -156,7 +153,6 @@ def test_expired_keys_are_not_there(runner: CommandRunner) -> None:
 
 
 def test_setnx_and_getset(runner: CommandRunner) -> None:
-    """The old single-purpose forms."""
     assert runner.run("SETNX k a") == b":1\r\n"
     assert runner.run("SETNX k b") == b":0\r\n"
     runner.run("PEXPIRE k 50")
@@ -207,7 +203,6 @@ def test_several_keys(runner: CommandRunner) -> None:
 
 
 def test_msetnx_is_all_or_nothing(runner: CommandRunner) -> None:
-    """One key that exists keeps all from being written."""
     assert runner.run("MSETNX a 1 b 2") == b":1\r\n"
     assert runner.run("MSETNX c 1 b 3") == b":0\r\n"
     assert runner.run("MGET a b c") == b"*3\r\n$1\r\n1\r\n$1\r\n2\r\n$-1\r\n"
@@ -250,7 +245,6 @@ def parse(words: list[bytes]) -> StringOptions | None:
 
 @given(st.lists(st.sampled_from(WORDS), max_size=5))
 def test_what_is_accepted_is_consistent(words: list[bytes]) -> None:
-    """Accepted options hold at most one condition, and one source of the expiry."""
     options = parse(words)
     if options is None:
         return
@@ -264,7 +258,6 @@ def test_what_is_accepted_is_consistent(words: list[bytes]) -> None:
 
 @given(st.permutations([b"XX", b"GET", b"KEEPTTL"]))
 def test_the_order_does_not_matter(words: list[bytes]) -> None:
-    """Options that get along do so in any order."""
     options = parse(words)
     assert options is not None
     assert (options.condition, options.returns_old, options.keeps_expiry) == (b"XX", True, True)
@@ -272,7 +265,6 @@ def test_the_order_does_not_matter(words: list[bytes]) -> None:
 
 @pytest.mark.parametrize("word", WORDS)
 def test_words_are_read_in_any_case(word: bytes) -> None:
-    """Lower case means the same."""
     upper, lower = parse([word, b"5"]), parse([word.lower(), b"5"])
     assert (upper is None) == (lower is None)
     if upper is not None and lower is not None:
@@ -280,7 +272,6 @@ def test_words_are_read_in_any_case(word: bytes) -> None:
 
 
 def test_only_exat_and_pxat_are_points_in_time() -> None:
-    """GETEX deletes at once for a point in the past, never for a duration."""
     found = [
         parse_getex_options([b"getex", b"k", word, b"5"]).is_absolute for word in sorted(TIMES)
     ]

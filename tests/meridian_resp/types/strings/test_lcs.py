@@ -78,7 +78,6 @@ def test_equals_the_classic_table(first: bytes, second: bytes) -> None:
 
 
 def test_example(runner: CommandRunner) -> None:
-    """The words, the length, and the ranges with and without a least length."""
     assert runner.run("LCS a b") == b"$6\r\nmytext\r\n"
     assert runner.run("LCS a b len") == b":6\r\n"
     long_range = b"*2\r\n*2\r\n:4\r\n:7\r\n*2\r\n:5\r\n:8\r\n"
@@ -93,13 +92,11 @@ def test_example(runner: CommandRunner) -> None:
 
 
 def test_ranges_are_a_map_in_resp3(runner: CommandRunner) -> None:
-    """RESP3 clients get two fields."""
     runner.session.protocol = 3
     assert runner.run("LCS a b IDX").startswith(b"%2\r\n$7\r\nmatches\r\n")
 
 
 def test_keys_that_do_not_exist(runner: CommandRunner) -> None:
-    """They count as empty strings."""
     assert runner.run("LCS a none") == b"$0\r\n\r\n"
     assert runner.run("LCS none nothing LEN") == b":0\r\n"
     assert runner.run("LCS none a IDX") == b"*4\r\n$7\r\nmatches\r\n*0\r\n$3\r\nlen\r\n:0\r\n"
@@ -132,7 +129,6 @@ def test_tables_beyond_redis_limit() -> None:
 
 
 def test_long_strings_are_worked_on_in_slices(runner: CommandRunner) -> None:
-    """Beyond a bound the handler gives way between slices, and answers the same."""
     first, second = b"abcd" * 800, b"badc" * 700
     runner.run(b"MSET", b"a", first, b"b", second)
     spec = runner.commands.by_name["lcs"]

@@ -29,7 +29,6 @@ def test_counting(runner: CommandRunner) -> None:
 
 @given(INT64, INT64)
 def test_sums_stay_within_64_bits(value: int, amount: int) -> None:
-    """Whatever is added is exact or refused, and a refusal changes nothing."""
     runner = CommandRunner()
     runner.run("SET", "k", value)
     reply = runner.run("INCRBY", "k", amount)
@@ -44,8 +43,7 @@ def test_sums_stay_within_64_bits(value: int, amount: int) -> None:
 
 
 @pytest.mark.parametrize("value", ["", " 1", "1 ", "+1", "01", "1.0", "x", "9223372036854775808"])
-def test_what_is_no_integer(runner: CommandRunner, value: str) -> None:
-    """Neither as a stored value nor as an argument."""
+def test_invalid_integers_are_refused(runner: CommandRunner, value: str) -> None:
     runner.run("SET", "k", value)
     assert runner.run("INCR k") == NOT_INTEGER
     assert runner.run("INCRBY", "none", value) == NOT_INTEGER
@@ -54,7 +52,6 @@ def test_what_is_no_integer(runner: CommandRunner, value: str) -> None:
 
 
 def test_the_least_number_has_no_negative(runner: CommandRunner) -> None:
-    """DECRBY of it is refused by a text of its own."""
     refusal = b"-ERR decrement would overflow\r\n"
     assert runner.run("DECRBY k -9223372036854775808") == refusal
     assert runner.run("INCRBY k -9223372036854775808") == b":-9223372036854775808\r\n"
@@ -88,8 +85,7 @@ def test_floating_point_from_nothing(runner: CommandRunner) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "nan", " 1", "1e5000"])
-def test_what_is_no_float(runner: CommandRunner, text: str) -> None:
-    """Neither as a stored value nor as an argument."""
+def test_invalid_floats_are_refused(runner: CommandRunner, text: str) -> None:
     refusal = b"-ERR value is not a valid float\r\n"
     assert runner.run("INCRBYFLOAT", "none", text) == refusal
     runner.run("SET", "k", text)

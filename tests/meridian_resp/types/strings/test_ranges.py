@@ -17,7 +17,6 @@ def runner() -> CommandRunner:
 
 
 def bulk(text: bytes) -> bytes:
-    """A bulk string."""
     return b"$%d\r\n%b\r\n" % (len(text), text)
 
 
@@ -31,7 +30,6 @@ def test_append(runner: CommandRunner) -> None:
 
 
 def test_appending_nothing_creates_an_empty_string(runner: CommandRunner) -> None:
-    """As in Redis, the key exists afterwards."""
     assert runner.run(b"APPEND", b"k", b"") == b":0\r\n"
     assert runner.run("EXISTS k") == b":1\r\n"
 

@@ -38,7 +38,6 @@ from tests.tools.ctl.told_server import ran
 
 
 def test_contact_is_made_with_all_that_are_named(capsys: pytest.CaptureFixture[str]) -> None:
-    """A port that is left out is the server's own."""
     cluster = ToldCluster()
     code, lines, _ = ran(cluster, capsys, "join", "10.0.0.2:7400", "db3")
     assert (code, lines) == (
@@ -67,7 +66,6 @@ def test_a_cluster_is_formed(capsys: pytest.CaptureFixture[str]) -> None:
 def test_the_state_of_a_member_is_changed(
     verb: str, asked: Request, text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The node by its id; what it means is said."""
     cluster = told_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, verb, node_id(1))
     assert (code, lines[0]) == (0, f"{node_id(1)} {text}")
@@ -75,7 +73,6 @@ def test_the_state_of_a_member_is_changed(
 
 
 def test_a_node_that_is_not_known_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit code 1, and nothing is asked."""
     cluster = told_cluster(first_map(2))
     code, _, complaint = ran(cluster, capsys, "drain", "f")
     assert code == 1
@@ -84,7 +81,6 @@ def test_a_node_that_is_not_known_is_refused(capsys: pytest.CaptureFixture[str])
 
 
 def test_one_node_takes_the_places_of_another(capsys: pytest.CaptureFixture[str]) -> None:
-    """The one that goes first, the one that takes over second."""
     cluster = told_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "replace", node_id(0), node_id(1))
     assert (code, lines[0]) == (0, f"{node_id(0)} will be replaced by {node_id(1)}")
@@ -101,7 +97,6 @@ def test_a_weight_is_set(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_a_wrong_weight_is_refused_with_its_bounds(capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit code 1."""
     code, _, complaint = ran(told_cluster(first_map(2)), capsys, "weight", node_id(1), "2000")
     assert code == 1
     assert "from 0.001 to 1000" in complaint
@@ -116,7 +111,6 @@ def test_tables_are_exchanged_now(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_the_plan_of_an_epoch_is_committed(capsys: pytest.CaptureFixture[str]) -> None:
-    """The one that was shown."""
     cluster = told_cluster(first_map(3))
     cluster.answer = lambda request: Done("", 15)
     code, lines, _ = ran(cluster, capsys, "commit", "14")
@@ -125,7 +119,6 @@ def test_the_plan_of_an_epoch_is_committed(capsys: pytest.CaptureFixture[str]) -
 
 
 def test_without_an_epoch_it_is_the_plan_of_now(capsys: pytest.CaptureFixture[str]) -> None:
-    """Asked for first; with --wait the moves are followed."""
     cluster = told_cluster(first_map(3))
     code, lines, _ = ran(cluster, capsys, "commit", "--wait")
     assert (code, lines) == (
@@ -136,7 +129,6 @@ def test_without_an_epoch_it_is_the_plan_of_now(capsys: pytest.CaptureFixture[st
 
 
 def test_a_map_that_moved_on_refuses_the_plan(capsys: pytest.CaptureFixture[str]) -> None:
-    """What was shown is not what would happen."""
     cluster = told_cluster(first_map(3))
     cluster.answer = lambda request: RequestRefused("the map has moved on to epoch 16")
     code, lines, complaint = ran(cluster, capsys, "commit", "14", "--wait")
@@ -145,7 +137,6 @@ def test_a_map_that_moved_on_refuses_the_plan(capsys: pytest.CaptureFixture[str]
 
 
 def test_a_move_is_given_up(capsys: pytest.CaptureFixture[str]) -> None:
-    """By the number of the partition."""
     cluster = told_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "abort", "7")
     assert (code, lines) == (0, ["partition 7 is not moved"])
@@ -170,12 +161,10 @@ class Terminal(io.StringIO):
     """A terminal at which the operator types something."""
 
     def isatty(self) -> bool:
-        """Whether there is someone to ask."""
         return True
 
 
 def test_nothing_is_accepted_before_it_was_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    """The epoch of what was shown goes along, so that nothing else is lost."""
     told = cluster()
     code, lines, _ = ran(told, capsys, "recover", "--yes", "--accept-loss", LOST)
     assert (code, lines) == (0, ["10 keys are lost", "done (epoch 8)"])
@@ -222,7 +211,6 @@ def test_nothing_is_accepted_twice(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_settings_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    """Those that were set; nothing at first."""
     cluster = told_cluster(first_map(1))
     assert ran(cluster, capsys, "settings", "get")[1] == ["no settings were changed"]
     assert cluster.current is not None
@@ -252,7 +240,6 @@ def test_settings_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
 def test_each_verb_is_a_request(
     words: str, asked: Request, text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Answered when all nodes will see it."""
     cluster = told_cluster(first_map(1))
     code, lines, _ = ran(cluster, capsys, "settings", *words.split())
     assert (code, lines) == (0, [text])

@@ -39,7 +39,6 @@ class Parameters:
 
 
 def test_parameters_are_shown_by_pattern(capsys: pytest.CaptureFixture[str]) -> None:
-    """All that match, in order of their names."""
     with answering_server(Parameters().answering) as server:
         assert main(["--server", str(server.address), "config", "get", "*"]) == 0
         assert capsys.readouterr().out == "maxclients = 10000\nmaxmemory = 0\n"
@@ -47,8 +46,7 @@ def test_parameters_are_shown_by_pattern(capsys: pytest.CaptureFixture[str]) -> 
     assert json.loads(capsys.readouterr().out) == {"name": "maxmemory", "value": "0"}
 
 
-def test_unknown_parameter_is_told(capsys: pytest.CaptureFixture[str]) -> None:
-    """Nothing found is a failure, so that a script does not go on with an empty value."""
+def test_unknown_parameter_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     with answering_server(Parameters().answering) as server:
         assert main(["--server", str(server.address), "config", "get", "nope"]) == 1
     assert capsys.readouterr().err == "meridian-ctl: no parameter is called nope\n"
@@ -65,7 +63,6 @@ def test_parameter_is_changed(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_refusal_is_shown_in_the_servers_words(capsys: pytest.CaptureFixture[str]) -> None:
-    """Nothing is printed as changed that was not."""
     with answering_server(Parameters().answering) as server:
         assert main(["--server", str(server.address), "config", "set", "nope", "1"]) == 1
     printed = capsys.readouterr()
@@ -74,7 +71,6 @@ def test_refusal_is_shown_in_the_servers_words(capsys: pytest.CaptureFixture[str
 
 
 def test_name_without_value_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
-    """It is not even sent."""
     assert main(["--server", ":1", "config", "set", "maxclients"]) == 2
     assert "maxclients has no value" in capsys.readouterr().err
 

@@ -25,7 +25,6 @@ def answers(persistence: bytes, ping: bytes = b"+PONG\r\n") -> Answering:
 
 
 def test_healthy_server_gives_code_zero(capsys: pytest.CaptureFixture[str]) -> None:
-    """It answers and can write."""
     with answering_server(answers(b"loading:0\r\naof_last_write_status:ok\r\n")) as server:
         assert main(["--server", str(server.address), "health"]) == 0
         assert capsys.readouterr().out.startswith("healthy, answers within ")
@@ -49,7 +48,6 @@ def test_healthy_server_gives_code_zero(capsys: pytest.CaptureFixture[str]) -> N
 def test_troubled_server_gives_code_one(
     persistence: bytes, trouble: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A server that answers and cannot write is not healthy."""
     with answering_server(answers(persistence)) as server:
         assert main(["--server", str(server.address), "health"]) == 1
         assert trouble in capsys.readouterr().err
@@ -58,14 +56,12 @@ def test_troubled_server_gives_code_one(
 
 
 def test_refusing_server_gives_code_one(capsys: pytest.CaptureFixture[str]) -> None:
-    """An error instead of PONG is no health."""
     with answering_server(answers(b"", ping=b"-LOADING wait\r\n")) as server:
         assert main(["--server", str(server.address), "health"]) == 1
     assert capsys.readouterr().err == "meridian-ctl: LOADING wait\n"
 
 
 def test_missing_server_gives_code_one(capsys: pytest.CaptureFixture[str]) -> None:
-    """Nobody there: a line, no traceback."""
     with answering_server() as server:
         address = str(server.address)
     assert main(["--server", address, "health"]) == 1
@@ -73,7 +69,6 @@ def test_missing_server_gives_code_one(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_a_node_without_a_cluster_cannot_serve(capsys: pytest.CaptureFixture[str]) -> None:
-    """It answers, and refuses every key; a member is healthy."""
     assert ran(told_cluster(first_map(1)), capsys, "health")[0] == 0
     code, _, complaint = ran(ToldCluster(), capsys, "health")
     assert code == 1

@@ -18,7 +18,6 @@ from tools.ctl.output import Value
 
 
 def test_all_nodes_are_in_a_table(capsys: pytest.CaptureFixture[str]) -> None:
-    """The one that was asked has a star; one that is not in the map yet says so."""
     cluster = told_cluster(first_map(2), node_id(1))
     cluster.views.append(view_of(replace(member(9), rack="r1", machine="m1")))
     cluster.readings = {
@@ -53,7 +52,6 @@ def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_shares_stand_beside_what_is(capsys: pytest.CaptureFixture[str]) -> None:
-    """One row per member, and how far off the busiest one is."""
     current = first_map(4)
     code, lines, _ = ran(told_cluster(current), capsys, "ring")
     assert code == 0
@@ -66,14 +64,12 @@ def test_shares_stand_beside_what_is(capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_json_has_the_numbers(capsys: pytest.CaptureFixture[str]) -> None:
-    """Shares as fractions."""
     _, lines, _ = ran(told_cluster(first_map(4)), capsys, "--json", "ring")
     document = json.loads("\n".join(lines))
     assert [row["share"] for row in document["nodes"]] == [0.25] * 4
 
 
 def test_a_node_without_a_map_says_what_to_do(capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit code 1 and the ways to a cluster."""
     cluster = told_cluster(first_map(1))
     cluster.current = None
     code, _, complaint = ran(cluster, capsys, "ring")
@@ -92,7 +88,6 @@ def readings() -> ToldCluster:
 
 
 def test_phi_of_each_watched_node(capsys: pytest.CaptureFixture[str]) -> None:
-    """With what it means, and since when nothing was heard."""
     code, lines, _ = ran(readings(), capsys, "phi")
     assert code == 0
     assert [line.split() for line in lines] == [
@@ -103,13 +98,11 @@ def test_phi_of_each_watched_node(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_infinity_is_null_for_programs(capsys: pytest.CaptureFixture[str]) -> None:
-    """JSON has no infinity."""
     _, lines, _ = ran(readings(), capsys, "phi", "--json")
     assert [row["phi"] for row in json.loads("\n".join(lines))["items"]] == [0.5, None]
 
 
 def test_a_single_node_monitors_no_other(capsys: pytest.CaptureFixture[str]) -> None:
-    """An empty table would look like a fault."""
     _, lines, _ = ran(told_cluster(first_map(1)), capsys, "phi")
     assert lines == ["no nodes are monitored"]
 
@@ -124,7 +117,6 @@ def told() -> ToldCluster:
 
 
 def test_every_field_is_a_row(capsys: pytest.CaptureFixture[str]) -> None:
-    """In words."""
     code, lines, _ = ran(told(), capsys, "metadata")
     assert code == 0
     rows = [line.split() for line in lines]
@@ -135,7 +127,6 @@ def test_every_field_is_a_row(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_json_is_the_document(capsys: pytest.CaptureFixture[str]) -> None:
-    """As the server answered."""
     _, lines, _ = ran(told(), capsys, "metadata", "--json")
     assert json.loads("\n".join(lines))["leader"] == node_id(1)
 
@@ -153,5 +144,4 @@ def test_json_is_the_document(capsys: pytest.CaptureFixture[str]) -> None:
     ],
 )
 def test_values_in_words(value: Value, text: str) -> None:
-    """Whatever a later version adds."""
     assert shown(value) == text

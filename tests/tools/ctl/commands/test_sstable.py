@@ -20,7 +20,6 @@ KEYS = [metadata_key(0, b"key:%d" % number) for number in range(10)]
 
 
 def test_table_tells_of_itself(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Counts, sizes and versions are shown; entries only when they are asked for."""
     path = make_directory(tmp_path) / TABLE
     assert main(["sstable", "dump", str(path)]) == 0
     text = capsys.readouterr().out
@@ -31,7 +30,6 @@ def test_table_tells_of_itself(tmp_path: Path, capsys: pytest.CaptureFixture[str
 
 
 def test_entries_are_shown_on_demand(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Strings, collections with generation and expiry, elements and system records."""
     path = make_directory(tmp_path) / TABLE
     assert main(["sstable", "dump", "--keys", str(path)]) == 0
     text = capsys.readouterr().out
@@ -43,7 +41,6 @@ def test_entries_are_shown_on_demand(tmp_path: Path, capsys: pytest.CaptureFixtu
 
 
 def test_json_lines_hold_the_same(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The first line is the metadata, the others are entries."""
     path = make_directory(tmp_path) / TABLE
     assert main(["--json", "sstable", "dump", "--keys", str(path)]) == 0
     head, *entries = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
@@ -55,8 +52,7 @@ def test_json_lines_hold_the_same(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert (colours["type"], colours["expiry_ms"]) == ("set", 1704164645678)
 
 
-def test_damaged_table_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A byte that turned is found and named; nothing is printed as if it were sound."""
+def test_damaged_table_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = make_directory(tmp_path) / TABLE
     damage(path, 10)
     assert main(["sstable", "dump", "--keys", str(path)]) == 1
@@ -108,7 +104,6 @@ def test_a_lost_table_is_given_up(
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """The operator sees the loss first, and decides what becomes of older values."""
     trio.run(fill, tmp_path)
     newest = max(tmp_path.glob("*.sst"))
     newest.unlink()
@@ -128,7 +123,6 @@ def test_a_lost_table_is_given_up(
 
 
 def test_sound_tables_need_no_repair(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Nothing was changed, whatever the options say."""
     trio.run(fill, tmp_path)
     newest = max(tmp_path.glob("*.sst"))
     assert main(["sstable", "repair", "--accept-loss", "keep-older", str(newest)]) == 0

@@ -32,7 +32,6 @@ def answering(command: list[bytes]) -> bytes:
 
 
 def test_the_most_important_is_on_a_few_lines(capsys: pytest.CaptureFixture[str]) -> None:
-    """Problems first; then version, uptime, clients, memory, commands and keys."""
     with answering_server(answering) as server:
         assert main(["--server", str(server.address), "status"]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -57,7 +56,6 @@ def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_an_unformed_node_says_what_it_waits_for(capsys: pytest.CaptureFixture[str]) -> None:
-    """It has no map to speak of."""
     _, lines, _ = ran(ToldCluster(), capsys, "status")
     assert lines[0] == "! this node belongs to no cluster yet, so it serves no keys"
     _, lines, _ = ran(ToldCluster(), capsys, "status", "--json")

@@ -38,7 +38,6 @@ def test_sound_directory_is_intact(tmp_path: Path, capsys: pytest.CaptureFixture
 def test_any_damaged_byte_of_a_table_is_found(
     share: float, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Blocks, filter, index and footer are all covered by checksums."""
     path = make_directory(tmp_path) / TABLE
     damage(path, int(path.stat().st_size * share))
     assert main(["verify", str(tmp_path)]) == 1
@@ -66,7 +65,6 @@ def test_damaged_manifest_is_found(tmp_path: Path, capsys: pytest.CaptureFixture
 def test_any_damaged_byte_of_a_durable_segment_is_found(
     share: float, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The log has to be intact up to where it was durable, also if no record follows there."""
     directory = make_directory(tmp_path)
     (directory / LAST_SEGMENT).unlink()
     path = directory / FIRST_SEGMENT
@@ -79,7 +77,6 @@ def test_any_damaged_byte_of_a_durable_segment_is_found(
 def test_missing_and_truncated_segments_are_found(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The manifest knows which segments there must be, and where the log ended."""
     path = make_directory(tmp_path) / FIRST_SEGMENT
     data = path.read_bytes()
     path.write_bytes(data[:HEADER_BYTES] + bytes(len(data) - HEADER_BYTES))
@@ -94,7 +91,6 @@ def test_missing_and_truncated_segments_are_found(
 def test_torn_end_of_the_log_is_no_damage(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """What a crash cut off in the newest segment was never durable."""
     path = make_directory(tmp_path) / LAST_SEGMENT
     end = len(path.read_bytes().rstrip(b"\x00"))
     damage(path, end - 5)
@@ -103,7 +99,6 @@ def test_torn_end_of_the_log_is_no_damage(
 
 
 def test_directory_in_use_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Files of a running server come and go; it would be accused of nothing."""
     make_directory(tmp_path)
     lock = OsFileSystem(str(tmp_path)).lock(LOCK)
     try:

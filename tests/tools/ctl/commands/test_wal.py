@@ -27,7 +27,6 @@ from tools.ctl.__main__ import main
 
 
 def test_batches_are_shown_in_words(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Keys, values and versions can be read; odd bytes are escaped."""
     path = make_directory(tmp_path) / FIRST_SEGMENT
     assert main(["wal", "dump", str(path)]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -43,7 +42,6 @@ def test_batches_are_shown_in_words(tmp_path: Path, capsys: pytest.CaptureFixtur
 
 
 def test_json_lines_hold_the_same(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Each line is a document of its own; --json may stand behind the command."""
     path = make_directory(tmp_path) / FIRST_SEGMENT
     assert main(["wal", "dump", str(path), "--json"]) == 0
     documents = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
@@ -57,7 +55,6 @@ def test_json_lines_hold_the_same(tmp_path: Path, capsys: pytest.CaptureFixture[
 def test_damage_is_shown_after_what_can_be_read(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The exit code tells of damage, and the text where it is."""
     path = make_directory(tmp_path) / FIRST_SEGMENT
     damage(path, first_record_position())
     assert main(["wal", "dump", str(path)]) == 1
@@ -77,8 +74,7 @@ def test_other_files_are_refused(
     assert "not the name of a segment, such as segment_0000000001.wal" in capsys.readouterr().err
 
 
-def test_missing_file_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """No traceback, no new directory."""
+def test_missing_file_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "none" / FIRST_SEGMENT
     assert main(["wal", "dump", str(path)]) == 1
     assert capsys.readouterr().err == f"meridian-ctl: {path}: no such file\n"
@@ -88,7 +84,6 @@ def test_missing_file_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]
 def test_several_segments_are_shown_in_turn(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """`data/*.wal` works; a reserved segment without a header is no damage."""
     directory = make_directory(tmp_path)
     reserved = directory / "segment_0000000003.wal"
     reserved.write_bytes(bytes(4096))
@@ -113,7 +108,6 @@ async def write_entry(path: Path) -> None:
 def test_log_entries_are_shown_and_verified(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Partition, term, index and effects; and how far each partition is committed."""
     trio.run(write_entry, tmp_path)
     assert main(["wal", "dump", str(tmp_path / FIRST_SEGMENT)]) == 0
     lines = capsys.readouterr().out.splitlines()
