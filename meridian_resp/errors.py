@@ -47,9 +47,7 @@ COPY_IN_CLUSTERS: Final = "ERR Copying to another database is not allowed in clu
 
 
 def not_in_clusters(name: str) -> str:
-    """Returns the error for a command about databases on a cluster node. `name` is in upper
-    case.
-    """
+    """The error for a command about databases in a cluster. `name` is in upper case."""
     return f"ERR {name} is not allowed in cluster mode"
 
 
@@ -78,9 +76,7 @@ def as_c_string(given: bytes, bytes_max: int = 128) -> str:
 
 
 def unknown_command(name: bytes, arguments: list[bytes]) -> str:
-    """Returns the error for an unknown command, with its first arguments as in Redis (128
-    bytes).
-    """
+    """The error for an unknown command, with 128 bytes of its arguments as in Redis."""
     shown = ""
     for argument in arguments:
         if len(shown) >= 128:
@@ -96,9 +92,7 @@ def unknown_subcommand(name: str, given: bytes) -> str:
 
 
 def invalid_expire(name: str) -> str:
-    """Returns the error for an expiry that is not positive or too large. `name` is in lower
-    case.
-    """
+    """The error for an expiry out of range. `name` is in lower case."""
     return f"ERR invalid expire time in '{name}' command"
 
 

@@ -40,9 +40,7 @@ class File(Protocol):
     position: int
 
     def append(self, data: bytes) -> None:
-        """Writes all of `data` at `position` and advances it. After an error, `position` is
-        unchanged.
-        """
+        """Writes all of `data` at `position`, which advances only on success."""
 
     def append_parts(self, parts: Sequence[bytes]) -> None:
         """Does the same as `append` for several bytes objects, without joining them first."""
@@ -54,8 +52,7 @@ class File(Protocol):
         """Returns `length` bytes from `offset` on, fewer only at the end of the file."""
 
     def preallocate(self, size: int) -> None:
-        """Allocates `size` bytes on disk. The file is at least that long afterwards, filled with
-        zeros.
+        """Allocates disk space and extends the file with zeros to at least `size` bytes.
 
         Raises:
             OSError: ENOSPC if the disk is full. The file may be shorter than requested.

@@ -122,8 +122,7 @@ class Memtable:
         return sum(map(len, self.shards))
 
     def lengths(self) -> Iterator[tuple[int, int, int]]:
-        """Yields (records, total bytes of keys and records, longest record) for a few records at a
-        time.
+        """Yields (count, total bytes, longest record) for a few records at a time.
 
         A step takes 0.02 ms, mostly cache misses. The memtable must not change in the meantime.
         """

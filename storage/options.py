@@ -131,9 +131,7 @@ class StorageOptions:
         return self.table_bytes_override or self.table_size_mb * MEGABYTE
 
     def level_bytes_max(self, level: int) -> int:
-        """Returns the target size of a level in bytes. Level 0 is limited by its number of
-        tables.
-        """
+        """Returns the target size of a level. Level 0 is limited by its number of tables."""
         assert level >= 1, level
         base = self.level1_bytes_override or self.level1_size_mb * MEGABYTE
         growth: int = self.level_ratio ** (level - 1)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 Entry = tuple[bytes, bytes]
-#: After so many elements in a row, seeking is faster than reading on.
+#: After this many consecutive elements, seeking is faster than reading.
 _PASSED_ELEMENTS_MAX = 16
 
 

@@ -38,9 +38,7 @@ _pack_expiry = _HEADER_EXPIRY.pack
 
 
 class RecordType(enum.IntEnum):
-    """The type of the key that a record belongs to. The numbers are on disk: never change or
-    reuse one.
-    """
+    """The data type of a key. The numbers are on disk: never change or reuse one."""
 
     STRING = 0
     LIST = 1

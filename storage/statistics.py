@@ -120,9 +120,7 @@ class Durations:
         self._seconds[level] = self._seconds.get(level, 0.0) + seconds
 
     def buckets(self, level: int) -> tuple[int, ...]:
-        """Returns the number of jobs per bucket, not cumulative. The last bucket has no upper
-        bound.
-        """
+        """Returns the jobs per bucket, not cumulative. The last bucket is unbounded."""
         empty = [0] * (len(COMPACTION_BUCKETS_S) + 1)
         return tuple(self._buckets.get(level, empty))
 

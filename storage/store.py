@@ -162,11 +162,11 @@ class Store:
         return self._system_records.get(key)
 
     def scan(self, start: bytes, end: bytes, batch: WriteBatch | None = None) -> Iterator[Entry]:
-        """Yields the newest (key, record) of each key of `[start, end)`, sorted.
+        """Yields the newest (key, record) of each key in `[start, end)`, in order.
 
-        Tombstones are included. The effects of `batch`, which is not committed yet, are included.
-        The iterator may be kept while writes go on: it yields every key that was there at its
-        start and was not removed since, with its record of then or a newer one.
+        This includes tombstones and the effects of the uncommitted `batch`. Writes may happen
+        during the scan. It yields at least the keys that existed at its start, possibly with newer
+        records.
         """
         return self.view().scan(start, end, batch)
 
@@ -185,12 +185,10 @@ class Store:
         return merge_newest(scans)
 
     def prepare_scan(self, start: bytes) -> bool:
-        """Sorts a part of the keys (0.5 ms) for a scan from `start`; returns whether more are
-        left.
+        """Sorts keys for 0.5 ms, for a scan from `start`; returns whether more are left.
 
-        For scans in slices. Without it, the first slice of each memtable shard takes 5 ms with
-        100,000 keys. If `start` is an element key, the elements of its collection are sorted,
-        otherwise the keys for `scan_keys`.
+        Without it, a scan blocks for 5 ms at a memtable shard of 100,000 keys. If `start` is an
+        element key, the elements of its collection are sorted, otherwise the keys for `scan_keys`.
         """
         first = start[0] if start else 0
         memtables = self.memtables()
@@ -304,11 +302,10 @@ class Store:
     # Seal
 
     def seal(self) -> bool:
-        """Seals the memtable and opens the spare segment; returns False if there is nothing to
-        seal.
+        """Seals the memtable and opens the spare segment; returns False if the log is empty.
 
         Raises:
-            OSError: the spare segment could not be started; it was given up.
+            OSError: the spare segment could not be started and was closed.
         """
         writer = self.log.writer
         if self.log.is_empty() and not (writer is not None and writer.broken):
@@ -481,7 +478,7 @@ class Store:
     def _reserve_bytes(self) -> int:
         return min(self.options.wal_reserve_bytes, self.options.segment_bytes // 4)
 
-    # What the keeper and the syncer report
+    # Reports of the keeper and the syncer
 
     def note_spare(self, file: File) -> None:
         """Takes a reserved segment file; opens it at once if the store has none to write to."""
@@ -530,20 +527,20 @@ class Store:
         self.assess()
 
     def note_sync_error(self, error: OSError) -> None:
-        """Stops writes until the un-synced records are written again elsewhere."""
+        """Refuses writes until the unsynced records are rewritten to another segment."""
         self._sync_error = error
         self.log.note_sync_failure()
         self.assess()
 
     def prepare_rewrite(self) -> Rewrite:
-        """Prepares writing the un-synced records again, to the spare segment."""
+        """Prepares rewriting the unsynced records to the spare segment."""
         return self.log.rewrite(self.group_logs.opening(self.log.unsynced_payloads()))
 
     def install_rewrite(self, rewrite: Rewrite, writer: SegmentWriter) -> None:
-        """Continues in the segment to which the un-synced records were written again.
+        """Continues in the segment to which the unsynced records were rewritten.
 
-        The sealed memtables keep what is durable of theirs; a segment with nothing durable is
-        superseded as a whole and forgotten. What was written again fills the new memtable.
+        Seals are cut to their durable part, and dropped if they have none. The rewritten records
+        go into the new memtable.
         """
         base = rewrite.header.base_offset
         old = self.log.writer
@@ -560,7 +557,7 @@ class Store:
             memtables.append(self._memtable)
         memtable = Memtable()
         if self.group_logs.is_used:
-            # The log does not say everywhere which entries are committed.
+            # The log alone does not show which entries are committed, so keep the memtables.
             for seal in forgotten:
                 self.group_logs.return_states(seal.groups)
             for former in memtables:

@@ -114,9 +114,7 @@ class TableSet:
         self._versions = VersionSet(version, self._collect)
 
     def remove_orphans(self) -> None:
-        """Removes files that a crash left behind (blocking). If that fails, they only take up
-        space.
-        """
+        """Tries to remove the files that a crash left behind (blocking)."""
         numbers = self.version.numbers()
         for name in self.files.names():
             kind, number = parse_name(name) or (None, 0)

@@ -273,7 +273,7 @@ def client_help(context: Context, arguments: list[bytes]) -> Reply:
     return help_reply("CLIENT", HELP)
 
 
-#: What a connection costs besides its buffers, estimated: session, parser and socket objects.
+#: Estimated memory of a connection without its buffers: session, parser and socket.
 SESSION_BYTES = 4096
 
 
@@ -337,10 +337,7 @@ def _request_bytes(arguments: list[bytes]) -> int:
 
 
 def client_flags(session: Session, *, is_asking: bool = False) -> str:
-    """The letters of CLIENT LIST's `flags`; N when there is nothing to say.
-
-    The client that asks is not called blocked, even when its answer takes several ticks.
-    """
+    """The `flags` of CLIENT LIST; N if none is set. The caller itself never counts as blocked."""
     letters = (
         ("O", session.is_monitor),
         ("P", session.is_subscriber),

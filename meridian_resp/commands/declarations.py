@@ -37,5 +37,5 @@ def integer(name: str, token: str | None = None, *, optional: bool = False) -> A
 
 
 def word(name: str, *, optional: bool = False, since: str | None = None) -> Argument:
-    """A word that stands for itself: its own name in upper case."""
+    """A keyword argument: its name in upper case."""
     return Argument(name, "pure-token", name.upper(), optional=optional, since=since)

@@ -57,7 +57,7 @@ HELP: Final = (
     complexity="Depends on the subcommand.",
 )  # fmt: skip
 def object_container(context: Context, arguments: list[bytes]) -> Reply:
-    """OBJECT with a word that is none of its subcommands."""
+    """Refuses an unknown subcommand of OBJECT."""
     refuse_subcommand("OBJECT", arguments)
 
 

@@ -217,7 +217,7 @@ def _apply_unknown(assignment: Assignment, applied: Applied) -> None:
 
 
 def _name_problem(name: str) -> str:
-    """What is wrong with a name, without what could be a part of a password."""
+    """Describes an invalid name, without any text that could be part of a password."""
     plain = re.match("[A-Za-z0-9_-]*", name)
     if plain and plain[0]:
         return f"a name and a space, but with {plain[0]} and the character {name[plain.end()]!a}"

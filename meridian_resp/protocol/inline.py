@@ -33,9 +33,7 @@ def _unescape(match: re.Match[bytes]) -> bytes:
 
 
 def split_inline(line: bytes) -> list[bytes] | None:
-    """Splits a line, without its newline, into arguments; returns None if quotes are
-    unbalanced.
-    """
+    """Splits a line without its newline; returns None if quotes are unbalanced."""
     arguments: list[bytes] = []
     position = _skip_blanks(line, 0)
     while position < len(line):

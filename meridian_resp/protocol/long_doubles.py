@@ -53,10 +53,9 @@ class LongDouble:
 
     @classmethod
     def parse(cls, text: bytes) -> LongDouble | None:
-        """Parses the same texts as strtold in C, but without white space; returns None for all
-        others.
+        """Parses like strtold in C, but allows no white space.
 
-        None is also returned for NaN, and for finite texts that are out of range.
+        Returns None for invalid text, NaN, and finite numbers that are out of range.
         """
         if not text or len(text) > TEXT_BYTES_MAX:
             return None
@@ -85,9 +84,7 @@ class LongDouble:
         return _rounded(total, 1, exponent)
 
     def format(self) -> bytes:
-        """Formats a finite value like Redis: `%.17Lf` without trailing zeros, and 0 without a
-        sign.
-        """
+        """Formats like Redis: `%.17Lf` without trailing zeros, and 0 without a sign."""
         assert not self.is_infinite
         scaled = abs(self.mantissa) * _ONE
         if self.exponent >= 0:

@@ -79,7 +79,5 @@ def read_c_double(
 
 
 def format_double(value: float) -> bytes:
-    """Formats a double for replies: 17 significant digits without trailing zeros; inf, -inf,
-    nan.
-    """
+    """Formats 17 significant digits without trailing zeros, or inf, -inf or nan."""
     return b"%.17g" % value

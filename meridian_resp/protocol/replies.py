@@ -30,9 +30,7 @@ MINUS_TWO: Final = b":-2\r\n"
 
 
 class NullArray:
-    """A null that is an array (`*-1`) in RESP2: EXEC after a watched key has changed, pops
-    after a timeout.
-    """
+    """The null that is `*-1` in RESP2: an aborted EXEC, or a pop that has timed out."""
 
     __slots__ = ()
 
@@ -59,9 +57,7 @@ class Map:
 
 
 class BulkMap:
-    """A map from bulk strings to bulk strings. It is encoded immediately, twice as fast as
-    `Map`.
-    """
+    """A map of bulk strings. It is encoded immediately, twice as fast as `Map`."""
 
     __slots__ = ("body", "count")
 
@@ -163,9 +159,7 @@ def simple(text: str) -> bytes:
 
 
 def error(text: str) -> bytes:
-    """Returns `-text`, beginning with the error code (`ERR ...`). Line breaks become spaces, as
-    in Redis.
-    """
+    """Encodes a text that begins with an error code. Line breaks become spaces, as in Redis."""
     clean = text.replace("\r", " ").replace("\n", " ")
     return b"-%b\r\n" % clean.encode("utf-8", "surrogateescape")
 

@@ -35,9 +35,7 @@ _PIECE_BYTES_MIN: Final = 16 * 1024
 
 
 def parse_length(text: bytes) -> int | None:
-    """Parses a signed 64-bit integer like Redis' `string2ll`; returns None if it is not
-    canonical.
-    """
+    """Parses a 64-bit integer like Redis' `string2ll`; None if it is not canonical."""
     value = _SMALL_INTEGERS.get(text)
     if value is None and _INTEGER.fullmatch(text) is not None:
         value = int(text)
@@ -126,9 +124,7 @@ class StrictRequestParser:
         return 0
 
     def _read_command(self, data: bytes, position: int, commands: list[list[bytes]]) -> int:
-        """Reads one command, or its missing part; returns the end position, -1 if it is
-        incomplete.
-        """
+        """Reads the rest of one command; returns its end, or -1 if it is incomplete."""
         if not self._missing:
             if data[position] != _STAR:
                 return self._read_inline(data, position, commands)
@@ -265,9 +261,7 @@ class StrictRequestParser:
         return -1
 
     def _stall(self, data: bytes, position: int, commands: list[list[bytes]], reason: str) -> int:
-        """Raises an error, or waits if a previous command may authenticate the client; returns
-        -1.
-        """
+        """Raises the error, or returns -1 if an earlier command may still authenticate."""
         if not commands:
             self._fail(reason, commands)
         self._rest = data[position:]

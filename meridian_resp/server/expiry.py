@@ -32,9 +32,7 @@ _KEYS_PER_STEP: Final = 50
 
 
 class Expiry:
-    """Deletes expired keys, in periodic calls of `beat` and, if these are not sufficient, in a
-    task.
-    """
+    """Deletes expired keys in `beat`, and in a task if that is not enough."""
 
     def __init__(
         self,

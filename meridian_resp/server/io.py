@@ -43,9 +43,7 @@ class Listener(Protocol):
         """Returns the file descriptor."""
 
     def accept(self) -> tuple[Connection, str, str]:
-        """Returns (connection, peer address, own address). Raises BlockingIOError if there is
-        none.
-        """
+        """Returns (connection, peer address, own address), or raises `BlockingIOError`."""
 
     def close(self) -> None: ...
 

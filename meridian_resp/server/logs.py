@@ -77,7 +77,7 @@ def _open(path: str) -> int:
 
 
 def set_up_logging(settings: Settings) -> Log:
-    """Sends all log records where the settings say, and follow `loglevel`. Raises OSError."""
+    """Configures logging from the settings and follows `loglevel`. Raises OSError."""
     path = settings.located(settings.logfile)
     if path != settings.logfile:
         os.makedirs(settings.dir, exist_ok=True)

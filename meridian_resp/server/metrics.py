@@ -118,9 +118,7 @@ def _encoded_slices(encode: Callable[[Collector], bytes], family: Metric) -> Ite
 
 
 def _encoded_process(encode: Callable[[Collector], bytes]) -> bytes:
-    """Returns the metrics of the process and the interpreter; reads files of the operating
-    system.
-    """
+    """Returns the metrics of process and interpreter. Reads from /proc."""
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
     PlatformCollector(registry=registry)
@@ -129,9 +127,7 @@ def _encoded_process(encode: Callable[[Collector], bytes]) -> bytes:
 
 
 def _requests(server: ServerStatistics) -> Metric:
-    """Returns calls by outcome. Errors and rejections without a known level count for the
-    default level.
-    """
+    """Returns calls by outcome. Those of an unknown level count for the default level."""
     family = CounterMetricFamily(
         "meridian_requests_total",
         "Requests by command, consistency level and outcome (ok, error, rejected).",

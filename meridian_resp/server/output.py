@@ -63,9 +63,7 @@ class Output:
             self.closing.append(session)
 
     def close_after_output(self, session: Session, reason: str) -> None:
-        """Closes a session when its replies are sent. None of its further commands are
-        executed.
-        """
+        """Closes a session when its replies are sent, and executes no more of its commands."""
         session.is_closing = True
         session.close_reason = reason
         self.mark_dirty(session)

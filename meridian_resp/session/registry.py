@@ -195,11 +195,10 @@ def command(
     replaced_by: str | None = None,
     event: str | Events | None = None,
 ) -> Callable[[Handler], Handler]:
-    """Declares a command, or with `container` a subcommand, that the decorated function
-    implements.
+    """Declares the decorated function as a command, or with `container` as a subcommand.
 
-    `categories` are the ACL categories that do not follow from the flags (`@keyspace`, `@string`,
-    `@dangerous`, ...). A function may have several declarations.
+    `categories` are the ACL categories that do not follow from the flags, such as `@string`. A
+    function may have several declarations.
     """
 
     def declare(handler: Handler) -> Handler:
@@ -240,9 +239,7 @@ CATEGORY_ORDER: Final = (
 
 
 def all_categories(flags: Flag, declared: Sequence[str]) -> tuple[str, ...]:
-    """Returns the declared ACL categories and those that follow from the flags, in Redis'
-    order.
-    """
+    """Returns the ACL categories, including those implied by flags, in Redis' order."""
     found = set(declared)
     if Flag.WRITE in flags:
         found.add("@write")

@@ -181,9 +181,7 @@ class Compactor:
         await self._installer.install(lambda: edit, _installed)
 
     def _way_around(self) -> VersionEdit | None:
-        """Returns the edit that sets a damaged table aside. Without damage, the edit that undoes
-        this.
-        """
+        """Returns an edit that sets a damaged table aside, or undoes that after a repair."""
         version, levels_max = self._tables.version, self._options.levels_max
         damaged = self._tables.damaged_numbers()
         if not damaged:

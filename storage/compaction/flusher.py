@@ -104,9 +104,7 @@ class Flusher:
         self._merged = 0
 
     async def run(self) -> None:
-        """Flushes until cancelled. Cancellation abandons the running flush; its data is in the
-        log.
-        """
+        """Flushes until cancelled. The data of an abandoned flush is still in the log."""
         pause_s = RETRY_FIRST_S
         while True:
             if not self._store.seals:
@@ -132,9 +130,7 @@ class Flusher:
         return max(0, len(self._store.seals) - self._merged)
 
     def count(self) -> None:
-        """Updates the result of `waiting`, which is read in every tick, when the seals have
-        changed.
-        """
+        """Updates `waiting` after a change of the seals. Each tick reads it."""
         seals = self._store.seals
         behind = [seal for seal in seals if seal not in self._under_way]
         resting_max = min(seal_groups.RESTING_MAX, self._store.options.sealed_memtables_max) - 1

@@ -66,9 +66,7 @@ class Installer:
         self.wakeup.ring()
 
     async def list_segments(self) -> bool:
-        """Lists all log segments with durable records in the manifest; returns False if that
-        failed.
-        """
+        """Lists the segments with durable records in the manifest; returns False on failure."""
         async with self._lock:
             log = self._store.log_state(self._store.seals)
             if log.segments == log_state(self._tables.state).segments:

@@ -64,9 +64,7 @@ class _Request:
     error: StorageError | OSError | None = None
 
     def settle(self) -> None:
-        """Wakes the caller. Without an outcome, the pool has stopped or the caller was
-        cancelled.
-        """
+        """Wakes the caller. There is no outcome after a stop or a cancellation."""
         if self.result is None and self.error is None:
             self.error = ClosedError()
         self.done.set()

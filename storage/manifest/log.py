@@ -113,9 +113,7 @@ class ManifestLog:
     def __init__(
         self, files: FileSystem, state: ManifestState, *, rotate_bytes: int = ROTATE_BYTES
     ) -> None:
-        """Creates a log that starts a new file at its first append. Use `open_manifest`
-        instead.
-        """
+        """Use `open_manifest`. The first append starts a new file."""
         self.state = state
         self.in_doubt = False
         self._files = files

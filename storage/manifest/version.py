@@ -71,9 +71,7 @@ class Version:
         return None
 
     def candidates(self, key: bytes) -> list[TableMetadata]:
-        """Returns the tables that may contain a key, newest first. A read checks them in this
-        order.
-        """
+        """Returns the tables that may contain a key, newest first."""
         found = [table for table in self.levels[0] if table.smallest <= key < table.end]
         for depth in range(1, len(self.levels)):
             index = bisect_right(self._smallests[depth], key) - 1

@@ -78,9 +78,7 @@ class VersionSet:
         return self._newest.version
 
     def install(self, version: Version) -> None:
-        """Makes `version` the newest one. The previous one is dropped when its last pin is
-        released.
-        """
+        """Makes `version` the newest. The previous one is dropped with its last pin."""
         former = self._newest
         # The new version is added first, so that files of both versions stay referenced.
         self._newest = self._hold(version)

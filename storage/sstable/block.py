@@ -160,9 +160,7 @@ class BlockCodec:
         self._decompressor = zstandard.ZstdDecompressor()
 
     def seal(self, payload: bytes) -> bytes:
-        """Returns the stored form of a payload. It is compressed only if that saves at least an
-        eighth.
-        """
+        """Returns the stored form of a payload, compressed if that saves an eighth."""
         kind, stored = COMPRESSION_NONE, payload
         if self._compressor is not None:
             smaller = self._compressor.compress(payload)

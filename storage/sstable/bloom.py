@@ -167,9 +167,7 @@ class _Planes:
             planes[second & 7][start : start + step * hashes : step] = ones
 
     def pack(self, start: int, end: int) -> bytes:
-        """Returns the packed bytes from `start` to `end`, with the overlong part of the planes
-        folded in.
-        """
+        """Packs the bytes from `start` to `end`, including bits that wrap around."""
         packed = 0
         for number, plane in enumerate(self._planes):
             folded = 0

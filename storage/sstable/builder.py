@@ -38,9 +38,7 @@ _TOMBSTONE_TABLE = bytes(1 if flags & TOMBSTONE else 0 for flags in range(256))
 
 
 class TableBuilder:
-    """Builds one table file. `finish` or `abandon` must be called in the end; both close the
-    file.
-    """
+    """Builds one table file. The caller must close it with `finish` or `abandon`."""
 
     def __init__(
         self, file: File, options: TableOptions, *, number: int = 0, created_ms: int = 0
@@ -96,9 +94,7 @@ class TableBuilder:
             self._take_pending()
 
     def extend(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Adds entries in bulk, in strictly ascending key order (0.3 us less per entry than
-        `add`).
-        """
+        """Adds entries in strictly ascending key order, 0.3 us faster each than `add`."""
         # In portions that stay in the CPU cache between the passes over them.
         for start in range(0, len(keys), _ENTRIES_PENDING_MAX):
             self._keys.extend(keys[start : start + _ENTRIES_PENDING_MAX])
@@ -122,11 +118,7 @@ class TableBuilder:
                 return metadata
 
     def finish_slices(self) -> Generator[int, None, TableMetadata]:
-        """Does the same as `finish` in slices of a few milliseconds, since a large filter takes
-        long.
-
-        Yields the bytes written by each slice, possibly 0.
-        """
+        """Runs `finish` in slices of a few milliseconds; yields the bytes written by each."""
         try:
             before = self._offset
             self._take_pending(last=True)
@@ -149,9 +141,7 @@ class TableBuilder:
         self._file.close()
 
     def _take_pending(self, *, last: bool = False) -> None:
-        """Divides the pending entries into blocks. An incomplete last block is written only if
-        `last`.
-        """
+        """Writes the pending entries as blocks; an incomplete block only if `last`."""
         keys, records = self._keys, self._records
         if not keys:
             return
@@ -248,11 +238,7 @@ class TableBuilder:
 
 
 def separator(before: bytes, key: bytes) -> bytes:
-    """Returns the shortest prefix of `key` that is greater than `before`, which is less than
-    `key`.
-
-    The index contains such prefixes, which are a few bytes long, instead of whole keys.
-    """
+    """Returns the shortest prefix of `key` that is greater than `before`, for the index."""
     low, high = 0, min(len(before), len(key))
     while low < high:
         middle = (low + high + 1) // 2

@@ -23,9 +23,7 @@ _BLOCK_INDEX_BITS = 32
 
 @frozen
 class BlockCacheStatistics:
-    """Counters since the start, and the present contents. The number of hits is `lookups -
-    misses`.
-    """
+    """Counters since the start, and the current size. Hits are `lookups - misses`."""
 
     bytes: int
     bytes_max: int

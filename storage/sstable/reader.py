@@ -274,9 +274,7 @@ class Table:
         return Loss(lost, self.metadata.entries - left)
 
     def may_contain(self, key: bytes) -> bool:
-        """Returns whether the table may have a record of the key, or had one before it was
-        damaged.
-        """
+        """Returns whether the table may have the key, or had it before it was damaged."""
         return self._may_contain is None or self._may_contain(key)
 
     def bloom_counters(self) -> BloomCounters:
@@ -401,11 +399,7 @@ class Table:
         )
 
     def _find_blocks(self, metadata: TableMetadata) -> bool:
-        """Rebuilds the index from the blocks, which are stored without gaps from the start of the
-        file.
-
-        Returns False if they do not match the metadata in the manifest.
-        """
+        """Rebuilds the index from the blocks; returns whether they match the metadata."""
         self._separators, self._offsets = [], array("Q", [0])
         last = b""
         entries = raw_bytes = newest = 0
@@ -451,9 +445,7 @@ class UnreadableTable:
         return None
 
     def scan(self, start: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Yields nothing if the table has no keys in `[start, end)`. Raises the errors of
-        `get`.
-        """
+        """Yields nothing outside the table's key range. Inside it, raises like `get`."""
         for keys, records in self.chunks(start, end):
             yield from zip(keys, records, strict=True)
 

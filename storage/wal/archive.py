@@ -87,9 +87,7 @@ class FlushedSegments:
                 pause_s = min(RETRY_MAX_S, 2 * pause_s)
 
     async def step(self) -> bool:
-        """Archives and removes all flushed segments, oldest first; returns False if one
-        remains.
-        """
+        """Archives and removes flushed segments, oldest first; returns whether all are gone."""
         names: list[str] = []
         try:
             names = await self._run_blocking(self._names, self._backlog.segment_ends())

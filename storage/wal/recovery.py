@@ -161,9 +161,7 @@ class LogReader:
             raise CorruptionError(last.name, last.end_position, f"{reason}, but {detail}")
 
     def _what_is_dropped(self, segment: _Found) -> str:
-        """Returns a description of the records lost with an unused segment; empty if there are
-        none.
-        """
+        """Describes the records that are lost with an unused segment, if there are any."""
         if segment.header is None:
             # Or an interrupted rewrite of the log, which is not valid before it is complete.
             is_used = _holds_bytes(self._files, segment.name)
@@ -239,13 +237,12 @@ def replay_batch(payload: bytes, memtable: Memtable) -> None:
 def reopen_last(
     files: FileSystem, recovered: RecoveredLog, segment_bytes: int
 ) -> SegmentWriter | None:
-    """Opens the last segment for appending, truncated to its valid records; None if it is nearly
-    full.
+    """Reopens the last segment after its valid records; None if it is nearly full.
 
-    So a restart needs no new segment, and leads to no tiny table.
+    So a restart needs no new segment and creates no tiny table.
 
     Raises:
-        OSError: the rest of the segment could not be preallocated, or another error occurred.
+        OSError: the segment could not be opened or preallocated.
     """
     if not recovered.segments:
         return None

@@ -206,11 +206,10 @@ class WriteAheadLog:
         return self.writer is None or self.writer.file.position <= HEADER_BYTES
 
     def rotate(self, opening: bytes = b"") -> SegmentWriter | None:
-        """Seals the open segment and opens the spare one; returns the sealed one, if there was
-        one.
+        """Seals the open segment, if any, and returns it. Opens the spare one.
 
         Args:
-            opening: first record of the new segment, if it has one.
+            opening: optional first record of the new segment.
 
         Raises:
             OSError: the new segment could not be started. The spare file was closed.
@@ -260,9 +259,7 @@ class WriteAheadLog:
         return file
 
     def adopt_spare(self, file: File) -> bool:
-        """Keeps a preallocated file as the next segment; closes it and returns False if it is
-        outdated.
-        """
+        """Keeps a file as the next segment. Closes it and returns False if it is outdated."""
         if self.spare is not None or file.name != self.spare_name():
             file.close()
             return False

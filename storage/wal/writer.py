@@ -114,9 +114,7 @@ class SegmentWriter:
         self.file.write_at(MARK_AT, encode_mark(durable_offset, self._seed))
 
     def has_room(self, length: int) -> bool:
-        """Returns whether a record of this payload length fits into the largest possible
-        segment.
-        """
+        """Returns whether a payload of this length fits below the size limit of segments."""
         needed = RECORD_BYTES + length + ALIGNMENT
         return self.file.position + needed <= SEGMENT_BYTES_MAX
 

@@ -98,9 +98,7 @@ def run(address: Address, packets: Iterable[Packet], count: Count) -> None:
 
 
 def counted(packets: Iterable[Packet], count: Count) -> Iterator[Packet]:
-    """Yields the packets. Counts each one when the next is requested, that is, when it is
-    answered.
-    """
+    """Yields the packets, and counts each one when it has been answered."""
     for packet in packets:
         yield packet
         count(packet.commands)

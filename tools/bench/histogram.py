@@ -52,9 +52,7 @@ class Histogram:
         self.max_ns = max(self.max_ns, other.max_ns)
 
     def percentile_ns(self, percent: float) -> int:
-        """Returns the upper bound of the bucket that contains the percentile; 0 if there are no
-        values.
-        """
+        """Returns the upper bound of the percentile's bucket; 0 without values."""
         wanted = self.total * percent / 100
         seen = 0
         for bucket in sorted(self.counts):

@@ -134,9 +134,7 @@ def number(value: float | None) -> str:
 
 
 def aligned(cells: Sequence[Sequence[str]]) -> list[str]:
-    """Formats a table whose first row has the titles. Text is left-aligned, numbers
-    right-aligned.
-    """
+    """Formats a table with a row of titles. Numbers are right-aligned."""
     widths = [max(len(row[column]) for row in cells) for column in range(len(cells[0]))]
     lines = [
         "  ".join(

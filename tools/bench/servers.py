@@ -181,9 +181,7 @@ def temporary_process(
 
 
 def prepared_child(core: int | None) -> Callable[[], None]:
-    """Returns a function that pins a child process to a core and makes it end with this
-    process.
-    """
+    """Returns a function that pins a child to a core and ends it with this process."""
     parent = os.getpid()
 
     def prepare() -> None:

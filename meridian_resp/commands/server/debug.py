@@ -232,7 +232,7 @@ def _digest_in_slices(context: Context) -> Generator[None, None, Reply]:
 
 Subcommand = Callable[["Context", list[bytes]], Outcome]
 
-#: Least and greatest number of arguments, DEBUG and the word included, and what runs it.
+#: Minimum and maximum number of arguments, including DEBUG and the subcommand, and the handler.
 SUBCOMMANDS: Final[Mapping[bytes, tuple[int, int, Subcommand]]] = {
     b"digest": (2, 2, _digest),
     b"digest-value": (2, 1 << 20, _digest_value),

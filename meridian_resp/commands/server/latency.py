@@ -150,9 +150,9 @@ def latency_histogram(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _histogram(statistics: CommandStatistics, bounds_s: Sequence[float]) -> Reply:
-    """Calls that took at most so many microseconds, where that number grows.
+    """Cumulative counts of calls by microseconds, without empty buckets.
 
-    What took longer than the last bound is among the calls only.
+    Calls above the last bound appear only in the total.
     """
     pairs: list[tuple[Reply, Reply]] = []
     sums = accumulate(statistics.duration_buckets)

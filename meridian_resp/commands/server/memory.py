@@ -143,7 +143,7 @@ def memory_doctor(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def doctor_report(*, used: int, machine: int, known: int, sealed_memtables: int) -> str:
-    """What is remarkable about these sizes in bytes; `known` is in caches and memtables."""
+    """Returns the findings for these sizes in bytes. `known` is that of caches and memtables."""
     remarks = []
     if used < SMALL_PROCESS_BYTES:
         return "The server uses little memory; there is nothing to remark on yet.\n"

@@ -1,6 +1,4 @@
-"""The commands of `meridian-ctl`. Each module has `add(commands)` and the functions that it
-adds.
-"""
+"""The commands of `meridian-ctl`. Each module registers its own in `add(commands)`."""
 
 from __future__ import annotations
 
