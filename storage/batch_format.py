@@ -5,9 +5,8 @@
     effect := op u8 | key length u32 | value length u32 | key | value
     op     := 1 put (key = storage key, value = record)
 
-WAL records, replica messages and backup records all contain these bytes. So effects contain only
-absolute times and no random choices. Integers are big endian. These bytes are on disk and on the
-wire; see docs/formats/batch.md.
+A batch is the payload of a WAL record. Replicated partitions use log entries instead
+(entry_format.py). Integers are big endian. See docs/formats/batch.md.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _pack_effect = EFFECT.pack
 
 @frozen
 class BatchHeader:
-    """The position of a batch in its partition's stream; all zero on a single node."""
+    """The store sets only `count`. The other fields are zero."""
 
     partition: int = 0
     term: int = 0
