@@ -22,9 +22,7 @@ with the next one, and a new plane begins. `Stop` ends the process.
 
 from __future__ import annotations
 
-import errno
 import logging
-import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import trio
@@ -350,8 +348,6 @@ class ClusterNode:
 
     def _on_link_up(self, link: Link) -> None:
         self._announce_endpoint()
-        if self._handler is not None:
-            self._handler.on_link_up(link)
 
     def _announce_endpoint(self) -> None:
         """Tell the control plane if other nodes reach this node somewhere else now."""
@@ -371,9 +367,6 @@ class ClusterNode:
     def _on_dial_failed(self, endpoint: Endpoint, reason: str) -> None:
         self._inbox.put(LinkFailed(endpoint, is_duplicate=reason == DUPLICATE))
         self._wakeup.ring()
-        if self._handler is not None:
-            is_refused = reason == os.strerror(errno.ECONNREFUSED)
-            self._handler.on_endpoint_failed(endpoint, is_refused=is_refused)
 
     # --- ClusterPort ---
 

@@ -24,6 +24,7 @@ import resource
 import signal
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import trio
 
@@ -36,7 +37,6 @@ from meridian_resp.commands.server.persistence import redis_files
 from meridian_resp.config.component_options import cluster_options, storage_options
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.settings import Settings
-from meridian_resp.routing.routing import Routing
 from meridian_resp.routing.slot_data import SlotData
 from meridian_resp.server.cluster_serving import ClusterParts
 from meridian_resp.server.command_table import renamed_table
@@ -194,17 +194,26 @@ async def _serve(
         node = Node(engine, io, keyspace, settings, table, random.Random())
         await _serve_clients(node, settings, supervisor)
         return
-    routing = Routing()
-    data = SlotData(keyspace, routing)
+    data = SlotData(keyspace, engine)
     data.require_one_database()
     cluster, peers = await open_node(cluster_options(settings), io, data)
-    parts = ClusterParts(cluster, peers, routing, data)
+    parts = ClusterParts(cluster, peers, _boot_id())
     async with trio.open_nursery() as cluster_nursery:
         node = Node(engine, io, keyspace, settings, table, random.Random(), parts)
         await cluster_nursery.start(cluster.run)
         await _serve_clients(node, settings, supervisor)
+        assert node.serving is not None
+        await node.serving.save_clean_stop(engine)
         await cluster.leave()
         cluster_nursery.cancel_scope.cancel()
+
+
+def _boot_id() -> str:
+    """Returns the id of this boot of the machine. Without one, each crash counts as a reboot."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return os.urandom(16).hex()
 
 
 async def _serve_clients(node: Node, settings: Settings, supervisor: Supervisor) -> None:
@@ -214,16 +223,14 @@ async def _serve_clients(node: Node, settings: Settings, supervisor: Supervisor)
         try:
             # Start this before clients can connect, so that a signal always stops the server
             # gracefully.
-            await server_nursery.start(_stop_on_signal, stop)
-            server_nursery.start_soon(_stop_on_command, node, stop)
+            await server_nursery.start(_stop_on_signal, node)
+            server_nursery.start_soon(_stop_on_request, node, stop)
             _listen(node, settings)
             gc.collect()
             gc.freeze()
             gc.set_threshold(*_GC_THRESHOLDS)
             sys.setswitchinterval(_SWITCH_INTERVAL_S)
             await server_nursery.start(node.run)
-            if node.serving is not None:
-                server_nursery.start_soon(node.serving.run)
             if settings.http_port:
                 await server_nursery.start(serve_http, node)
             _greet(settings)
@@ -343,21 +350,23 @@ def _greet(settings: Settings) -> None:
         logger.info("Ready. Connect with: redis-cli -h %s -p %d", host, settings.port)
 
 
-async def _stop_on_command(node: Node, stop: trio.CancelScope) -> None:
-    """Stops gracefully after SHUTDOWN."""
+async def _stop_on_request(node: Node, stop: trio.CancelScope) -> None:
+    """Stops gracefully after SHUTDOWN or a signal."""
     await node.stop_wanted.wait()
+    if node.serving is not None:
+        await node.serving.resign()
     stop.cancel()
 
 
 async def _stop_on_signal(
-    stop: trio.CancelScope, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    node: Node, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Stops gracefully after the first SIGTERM or SIGINT."""
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         task_status.started()
         async for number in signals:
             logger.info("Stopping on %s", signal.Signals(number).name)
-            stop.cancel()
+            node.shutdown()
             return
 
 

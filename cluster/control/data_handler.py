@@ -11,27 +11,13 @@ from typing import Protocol, Union, get_args
 
 from cluster.identity import Endpoint, NodeId
 from cluster.transport.messages import (
-    EndWait,
-    Forward,
-    ForwardReply,
     GroupConnection,
     GroupMessages,
-    KeyVersionsReply,
-    KeyVersionsRequest,
     PeerMessage,
     Publications,
 )
 
-DataMessage = Union[
-    Forward,
-    ForwardReply,
-    KeyVersionsRequest,
-    KeyVersionsReply,
-    Publications,
-    EndWait,
-    GroupConnection,
-    GroupMessages,
-]
+DataMessage = Union[Publications, GroupConnection, GroupMessages]
 #: For a test of what a message is: `isinstance(message, DATA_MESSAGES)`.
 DATA_MESSAGES = get_args(DataMessage)
 
@@ -69,17 +55,8 @@ class DataHandler(Protocol):
     def on_message(self, link: PeerLink, message: DataMessage) -> None:
         """A request of another node, or its reply to one of ours."""
 
-    def on_link_up(self, link: PeerLink) -> None:
-        """A link, of either direction, is up: what was queued on it may be sent from now on."""
-
     def on_link_down(self, link: PeerLink) -> None:
         """A link that was up has ended; what was sent on it may or may not have arrived."""
-
-    def on_endpoint_failed(self, endpoint: Endpoint, *, is_refused: bool) -> None:
-        """An endpoint could not be reached; nothing that was queued for it was sent.
-
-        `is_refused`: no process listens there any more.
-        """
 
     def on_map_changed(self) -> None:
         """There is a newer map, or none any more."""

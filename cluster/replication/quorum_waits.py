@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import math
 from collections import deque
 from collections.abc import Collection
 
@@ -31,7 +32,7 @@ class Wait:
     place: object
     tick: int
     needs: list[tuple[Group, int]]
-    since: float
+    since: float = math.inf
 
 
 @attrs.frozen
@@ -61,9 +62,13 @@ def has_quorum(state: NodeState, group: Group, tick: int, need: int) -> bool:
     """Whether enough voters have the tick."""
     if group.is_joint:
         return _has_joint_quorum(state, group, tick, need)
-    if need > 0:
-        return count_replicas(state, group, tick, is_fsynced=False) >= need
-    return count_replicas(state, group, tick, is_fsynced=True) >= -need
+    if need == 2 and not state.options.is_fsync_always:
+        for link in group.in_sync:  # the common case: this node and one of the others
+            if link.acked >= tick:
+                return True
+    # Voters may have been removed since the reply began to wait.
+    needed = min(abs(need), len(group.replicas))
+    return count_replicas(state, group, tick, is_fsynced=need < 0) >= needed
 
 
 def _has_joint_quorum(state: NodeState, group: Group, tick: int, need: int) -> bool:
@@ -100,6 +105,19 @@ class QuorumWaits:
     def add(self, wait: Wait, *, is_local: bool) -> None:
         """Take in a reply of the running tick; a local one needs no other replica."""
         (self._local if is_local else self._new).append(wait)
+
+    def start_clock(self, now: float) -> None:
+        """Start the timeouts of the replies of the tick that ends now."""
+        for wait in reversed(self._new):
+            if wait.since != math.inf:
+                return
+            wait.since = now
+
+    def delay(self, seconds: float) -> None:
+        """Give all replies more time."""
+        for queue in self._queues():
+            for wait in queue:
+                wait.since += seconds
 
     def release(self, state: NodeState) -> list[object]:
         """Return the places that are free now. Call it after the tick was appended."""

@@ -269,6 +269,10 @@ class Replicator:
         for group in led:
             if peer in group.members:
                 link.start_probe(group.number)
+        for group in state.leaderless:
+            if group.role is Role.PRE_CANDIDATE and peer in group.replicas:
+                state.lose_leader(group)  # campaign again, the preferred leader first
+                state.timers_at = now
         return link
 
     def disconnect(self, link: Link, now: float, *, is_refused: bool = False) -> None:
@@ -377,7 +381,22 @@ class Replicator:
                     state.is_sync_wanted = True
                     for link in group.receivers:
                         link.is_fsync_wanted = True
-        self._waits.add(Wait(place, state.tick, needs, state.now), is_local=is_local)
+        self._waits.add(Wait(place, state.tick, needs), is_local=is_local)
+
+    def give_up_tick(self) -> list[Failed]:
+        """Give up the replies of the running tick, whose writes will not be passed to `finish`."""
+        return self._waits.fail_tick(self.state.tick)
+
+    def give_up_waits(self) -> list[Failed]:
+        """Give up all replies, because this object will not be used any more."""
+        return self._waits.fail(self._waits.groups(), Failure.LEADERSHIP_LOST)
+
+    def excuse_pause(self, seconds: float) -> None:
+        """Do not count a time in which this process did not read its sockets against the peers."""
+        state = self.state
+        for name, heard_at in state.heard_at.items():
+            state.heard_at[name] = heard_at + seconds
+        self._waits.delay(seconds)
 
     def finish(self, now: float, writes: Sequence[Write] = ()) -> TickResult:
         """End the tick.
@@ -387,6 +406,7 @@ class Replicator:
         """
         state, waits = self.state, self._waits
         state.now = now
+        waits.start_clock(now)
         failed: list[Failed] = []
         error = sender.append_tick(state, writes)
         if error is not None:

@@ -207,63 +207,6 @@ class ProposalReply(msgspec.Struct, frozen=True, array_like=True, tag=22):
 # Data: 30 to 39.
 
 
-class Forward(msgspec.Struct, frozen=True, array_like=True, tag=30):
-    """Commands of one client for a partition that the receiver leads.
-
-    Attributes:
-        request: number of the request on this link; the reply carries it back.
-        client: the sender's number of its client; requests of one client are executed in order.
-        epoch: of the map by which the sender chose the receiver.
-        deadline_ms: how long the sender waits from the moment of sending.
-        protocol: version of RESP in which replies are encoded.
-        level: consistency level by name, or empty.
-        commands: argument lists; more than one are a transaction.
-        is_transaction: executed as EXEC does, one reply array.
-        watched: (key, version) pairs that must still hold, for transactions.
-        slot: the slot of all keys.
-    """
-
-    request: int
-    client: int
-    epoch: int
-    deadline_ms: int
-    protocol: int
-    level: str
-    commands: list[list[bytes]]
-    is_transaction: bool
-    watched: list[tuple[bytes, int]]
-    slot: int
-
-
-class ForwardReply(msgspec.Struct, frozen=True, array_like=True, tag=31):
-    """Encoded replies, in the protocol version asked for.
-
-    `status`: 0 executed; 1 not executed because the receiver does not lead the slot (`epoch` is
-    its map's); 2 not executed for another reason (`reply` is the error to hand on).
-    """
-
-    request: int
-    status: int
-    reply: bytes
-    epoch: int
-
-
-class KeyVersionsRequest(msgspec.Struct, frozen=True, array_like=True, tag=32):
-    """Ask for the versions of keys (WATCH on a node that does not lead them)."""
-
-    request: int
-    slot: int
-    keys: list[bytes]
-
-
-class KeyVersionsReply(msgspec.Struct, frozen=True, array_like=True, tag=33):
-    """Versions in the order of the keys, 0 for one never there; status as in `ForwardReply`."""
-
-    request: int
-    status: int
-    versions: list[int]
-
-
 class Publications(msgspec.Struct, frozen=True, array_like=True, tag=34):
     """What clients have published in a tick, as (is for a shard channel, channel, text).
 
@@ -273,30 +216,19 @@ class Publications(msgspec.Struct, frozen=True, array_like=True, tag=34):
     messages: list[tuple[bool, bytes, bytes]]
 
 
-class EndWait(msgspec.Struct, frozen=True, array_like=True, tag=35):
-    """End a blocking command: its client has gone away, or CLIENT UNBLOCK names it.
-
-    The command gets its reply all the same: `refusal` as an error, or null if that is empty.
-    """
-
-    request: int
-    client: int
-    refusal: str = ""
-
-
 class GroupConnection(msgspec.Struct, frozen=True, array_like=True, tag=36):
     """Agrees on the link that carries `GroupMessages` between two nodes.
 
     The node with the smaller id opens it: it asks on its outgoing link (`is_request`), and the
-    answer says whether the receiver can begin. The link is used by both until it ends.
+    receiver answers if it accepts. The link is used by both until it ends.
     """
 
+    cluster: ClusterId
     is_request: bool
-    is_accepted: bool = False
 
 
 class GroupMessages(msgspec.Struct, frozen=True, array_like=True, tag=37):
-    """Messages about replicated partitions (cluster/replication/messages.py), encoded.
+    """What a tick has for a peer: replication, forwarded requests and replies, encoded.
 
     Long ones are sent in parts, one after the other.
     """
@@ -325,12 +257,7 @@ PeerMessage = Union[
     RaftMessage,
     ProposalRequest,
     ProposalReply,
-    Forward,
-    ForwardReply,
-    KeyVersionsRequest,
-    KeyVersionsReply,
     Publications,
-    EndWait,
     GroupConnection,
     GroupMessages,
 ]

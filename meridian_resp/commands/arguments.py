@@ -76,7 +76,9 @@ def database_argument(context: Context, text: bytes, refusal: str = DB_INDEX) ->
     index = bounded_integer_argument(text, INT32_MIN, INT32_MAX)
     if not 0 <= index < len(context.keyspace.databases):
         raise CommandError(refusal)
-    return context.keyspace.databases[index]
+    # In a cluster, the running command has the database of its partition.
+    own = context.database
+    return own if index == own.index else context.keyspace.databases[index]
 
 
 def expiry_argument(text: bytes, *, unit_ms: int, base_ms: int, name: str) -> int:

@@ -244,6 +244,8 @@ def reset(context: Context, arguments: list[bytes]) -> Reply:
     session.protocol = 2
     session.name = b""
     session.consistency = ""
+    session.is_readonly = False
+    session.watch_requests.clear()
     session.reply_mode = ReplyMode.ON
     forget_user(session, context.settings)
     context.server.change_state(session)

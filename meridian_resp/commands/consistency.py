@@ -5,8 +5,8 @@
     CONSISTENCY SET level             sets it; CONSISTENCY level alone does too
     CONSISTENCY level command ...     runs one command at that level
 
-A single node provides every level. With LINEARIZABLE, a write is on disk before its reply is sent,
-whatever `appendfsync` says.
+A level is a name or a number of replicas (docs/consistency.md). A single node provides every named
+level. With LINEARIZABLE, a write is on disk before its reply is sent, whatever `appendfsync` says.
 
 Dispatch executes the last form: it removes the first two words and runs the rest, so that arity,
 keys and flags are those of the inner command.
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from cluster.metadata.values import REPLICAS_MAX
 from meridian_resp.commands.arguments import shown
 from meridian_resp.commands.declarations import word
 from meridian_resp.config.choices import ConsistencyLevel
@@ -27,10 +28,11 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 LEVELS: Final = tuple(level.value for level in ConsistencyLevel)
+ALL_LEVELS: Final = frozenset([*LEVELS, *map(str, range(1, REPLICAS_MAX + 1))])
 LEVEL: Final = Argument(
     "level",
     "oneof",
-    arguments=tuple(word(level.lower()) for level in LEVELS),
+    arguments=(*(word(level.lower()) for level in LEVELS), Argument("replicas", "integer")),
 )
 
 
@@ -42,7 +44,14 @@ def at_level(level: str, arguments: list[bytes]) -> list[bytes]:
 def parse_level(given: bytes) -> str | None:
     """The consistency level of that name in any case, or None."""
     name = given.upper().decode("latin-1")
-    return name if name in LEVELS else None
+    return name if name in ALL_LEVELS else None
+
+
+def refusal_of_level(context: Context, level: str) -> str | None:
+    """Returns the error for a level that a node without a cluster cannot meet."""
+    if level.isdigit() and level != "1" and context.server.cluster is None:
+        return f"NOQUORUM needed {level} replicas, but this is a single node; nothing was done"
+    return None
 
 
 @command(
@@ -74,8 +83,10 @@ def consistency(context: Context, arguments: list[bytes]) -> Reply:
     if level is None:
         raise CommandError(
             f"ERR unknown consistency level '{shown(given[:128])}', "
-            f"expected one of {', '.join(LEVELS)}"
+            f"expected one of {', '.join(LEVELS)}, or a number from 1 to {REPLICAS_MAX}"
         )
+    if refusal := refusal_of_level(context, level):
+        raise CommandError(refusal)
     context.session.consistency = level
     context.server.change_state(context.session)
     return OK

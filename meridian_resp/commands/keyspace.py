@@ -196,7 +196,7 @@ def dbsize(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def flushdb(context: Context, arguments: list[bytes]) -> Reply:
     """FLUSHDB [ASYNC | SYNC]: both are the same here, nothing has to be waited for."""
-    _check_flush_arguments(arguments)
+    check_flush_arguments(arguments)
     _flush(context, context.database)
     return OK
 
@@ -211,13 +211,14 @@ def flushdb(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def flushall(context: Context, arguments: list[bytes]) -> Reply:
     """FLUSHALL [ASYNC | SYNC]: both are the same here, nothing has to be waited for."""
-    _check_flush_arguments(arguments)
-    for database in context.keyspace.databases:
+    check_flush_arguments(arguments)
+    keyspace = context.keyspace
+    for database in keyspace.databases if keyspace.partitions is None else [context.database]:
         _flush(context, database)
     return OK
 
 
-def _check_flush_arguments(arguments: list[bytes]) -> None:
+def check_flush_arguments(arguments: list[bytes]) -> None:
     if len(arguments) > 2 or (
         len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC")
     ):
@@ -226,7 +227,7 @@ def _check_flush_arguments(arguments: list[bytes]) -> None:
 
 def _flush(context: Context, database: Database) -> None:
     # An empty database keeps its keyspace id: test suites flush all sixteen all the time.
-    if database.count:
+    if database.may_have_keys:
         context.keyspace.flush_database(database)
 
 

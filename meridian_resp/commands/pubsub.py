@@ -125,7 +125,7 @@ def _unsubscribe(context: Context, topics: Topics, arguments: list[bytes]) -> Re
 )  # fmt: skip
 def publish(context: Context, arguments: list[bytes]) -> Reply:
     """PUBLISH channel message: how many messages were sent."""
-    return integer(context.server.pubsub.publish(arguments[1], arguments[2]))
+    return _publish(context, arguments, is_for_shard=False)
 
 
 @command(
@@ -136,7 +136,16 @@ def publish(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def spublish(context: Context, arguments: list[bytes]) -> Reply:
     """SPUBLISH shardchannel message: how many messages were sent."""
-    return integer(context.server.pubsub.publish(arguments[1], arguments[2], is_for_shard=True))
+    return _publish(context, arguments, is_for_shard=True)
+
+
+def _publish(context: Context, arguments: list[bytes], *, is_for_shard: bool) -> Reply:
+    server, (_, channel, message) = context.server, arguments
+    awaits_commit = server.is_in_transaction or bool(context.session.needs)
+    count = server.pubsub.publish(
+        channel, message, is_for_shard=is_for_shard, awaits_commit=awaits_commit
+    )
+    return integer(count)
 
 
 @command(

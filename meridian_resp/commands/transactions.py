@@ -67,8 +67,7 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
     has_changed = session.watch_dirty or watches.has_expired(session)
     has_failed = session.queue_error
     # Before the commands run, so that they are not checked against this client's own watches.
-    watches.forget(session)
-    session.watch_dirty = False
+    _unwatch(context)
     if has_failed or has_changed:
         _end(context)
         if has_failed:
@@ -151,6 +150,7 @@ def give_up(context: Context) -> None:
 def _unwatch(context: Context) -> None:
     context.keyspace.watches.forget(context.session)
     context.session.watch_dirty = False
+    context.session.watch_requests.clear()
 
 
 def _end(context: Context) -> None:

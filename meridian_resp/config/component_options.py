@@ -12,6 +12,7 @@ from cluster.membership.node_metadata import TEXT_CHARACTERS_MAX, NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.phi import PhiOptions
 from cluster.options import ClusterOptions, TlsFiles
+from cluster.replication.options import ReplicationOptions
 from cluster.transport.network import family_of, is_numeric, own_address_towards
 from cluster.transport.options import TransportOptions
 from meridian_resp import __version__
@@ -198,4 +199,14 @@ def _control_options(settings: Parameters) -> ControlOptions:
         partition_bytes_max=settings.partition_bytes_max,
         is_auto_rebalance=settings.auto_rebalance,
         rebalance_settle_s=float(settings.rebalance_settle_s),
+    )
+
+
+def replication_options(settings: Parameters) -> ReplicationOptions:
+    election_timeout_s = settings.election_timeout_ms / 1000
+    return ReplicationOptions(
+        election_timeout_s=election_timeout_s,
+        keepalive_s=min(election_timeout_s / 4, 0.25),
+        quorum_timeout_s=settings.quorum_timeout_ms / 1000,
+        is_fsync_always=settings.appendfsync is AppendFsync.ALWAYS,
     )

@@ -388,6 +388,24 @@ class Parameters:
         "Consistency level of new connections. CONSISTENCY changes it for one connection. A"
         " single node meets every level.",
     )
+    write_quorum: int = integer(
+        "write-quorum", 2, 1, REPLICAS_MAX, Section.CONSISTENCY,
+        "Replicas that a write at QUORUM waits for: at least a majority, at most all.",
+    )
+    read_quorum: int = integer(
+        "read-quorum", 2, 1, REPLICAS_MAX, Section.CONSISTENCY,
+        "Replicas that confirm a read at QUORUM: at least a majority, at most all.",
+    )
+    quorum_timeout_ms: int = integer(
+        "quorum-timeout", 1000, 10, INT32_MAX, Section.CONSISTENCY,
+        "Time that a reply waits for other replicas. Then the client gets NOQUORUM.",
+        unit="ms", change=Change.NEVER,
+    )
+    election_timeout_ms: int = integer(
+        "election-timeout", 1000, 100, INT32_MAX, Section.CONSISTENCY,
+        "Time after which the partitions of a silent node elect other leaders. Use the same value"
+        " on all nodes.", unit="ms", change=Change.NEVER,
+    )
 
     # Cluster
 
@@ -515,13 +533,13 @@ class Parameters:
     )
     cluster_forward_timeout_ms: int = integer(
         "cluster-forward-timeout", 5000, 10, INT32_MAX, Section.CLUSTER,
-        "Time that another node has to answer a forwarded request. Then the client gets an"
-        " error.", unit="ms",
+        "Time that a request waits for a leader, and then for its answer. Afterwards the client"
+        " gets an error.", unit="ms",
     )
     peer_queue_max_bytes: int = memory(
         "peer-queue-max", 64 * _MEGABYTE, 16 * _MEGABYTE, Section.CLUSTER,
-        "Data that may wait to be sent to another node. Beyond it, requests for that node are"
-        " refused.", change=Change.NEVER,
+        "Data that may wait to be sent to another node. Beyond it, that node is disconnected"
+        " and catches up later.", change=Change.NEVER,
     )
     phi_threshold: float = row(
         "phi-threshold", DecimalType(1.0, 300.0), 8.0, Section.CLUSTER,

@@ -99,6 +99,11 @@ class Database:
         self.hot: list[dict[bytes, Live]] = [{} for _ in range(SHARDS)]
         self.cold: list[dict[bytes, Live]] = [{} for _ in range(SHARDS)]
 
+    @property
+    def may_have_keys(self) -> bool:
+        """False if there is certainly no key. After a split, `count` is an estimate."""
+        return self.count > 0
+
     def storage_key(self, key: bytes) -> bytes:
         """Returns the storage key of a key's metadata record."""
         return metadata_key(self.keyspace_id, key)

@@ -70,6 +70,7 @@ from meridian_resp.keyspace.values import (
 )
 from meridian_resp.keyspace.watches import Watches
 from storage import StorageError, WriteBatch
+from storage.entry_format import next_keyspace
 from storage.keys import (
     PACK_SHORT_KEY,
     SHORT_KEY_BYTES_MAX,
@@ -518,6 +519,11 @@ class Keyspace:
         """Makes `commit` undo this tick instead of logging it."""
         self._abandoned = reason
 
+    def take_abandonment(self) -> str:
+        """Returns why this tick must not be logged, and forgets it; empty if it may be."""
+        reason, self._abandoned = self._abandoned, ""
+        return reason
+
     def commit(self) -> int | None:
         """Appends all changes since the last commit to the log.
 
@@ -532,9 +538,8 @@ class Keyspace:
         if not batch.entries:
             return None
         if self._abandoned:
-            reason, self._abandoned = self._abandoned, ""
             self._undo_tick()
-            raise StorageError(reason)
+            raise StorageError(self.take_abandonment())
         changes = len(batch.entries)
         if self._counts_dirty:
             counts = {d.keyspace_id: (d.count, d.expiring) for d in self._numbered if d.count}
@@ -602,7 +607,7 @@ class Keyspace:
         """Empties a database by giving it a new keyspace id. Cached values are freed in slices."""
         if self.partitions is not None and database is self.partitions.whole:
             for part in self.partitions.led:
-                if part.count:
+                if part.may_have_keys:
                     self.flush_database(part)
             return
         for observer in self.observers or ():
@@ -610,7 +615,7 @@ class Keyspace:
         self.write_changes()
         if database.log is not None:
             # The new id is in the partition's next entry, with the key counts.
-            database.keyspace_id += 1
+            database.keyspace_id = next_keyspace(database.keyspace_id)
             database.is_flushed = True
             self._forget_all(database)
             database.count = database.expiring = 0

@@ -10,11 +10,11 @@ engine. A node that stops leading a partition drops its `Database`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Collection
-from meridian_resp.keyspace.database import Database
+from meridian_resp.keyspace.database import SHARDS, Database
 from meridian_resp.keyspace.values import NEVER, Live
 from storage import WriteBatch
 from storage.entry_format import KeyCounts
@@ -28,13 +28,36 @@ if TYPE_CHECKING:
 _NO_KEYSPACE: Final = 0xFFFFFFFF
 
 
-class PartitionWrite(NamedTuple):
-    """What a tick has changed in a partition."""
+#: What a tick has changed in a partition: its number, (storage key, record) pairs, new counts.
+PartitionWrite = tuple[int, list[tuple[bytes, bytes]], list[KeyCounts]]
 
-    database: Database
-    effects: list[tuple[bytes, bytes]]
-    """(storage key, record) pairs."""
-    counts: list[KeyCounts]
+
+class PartitionDatabase(Database):
+    """The keys of a partition. After a split, others have records with the same keyspace id."""
+
+    __slots__ = ("ranges",)
+
+    log: GroupLog
+
+    def __init__(
+        self, keyspace: Keyspace, log: GroupLog, ranges: Sequence[tuple[int, int]]
+    ) -> None:
+        counts = log.counts
+        super().__init__(keyspace, 0, counts.keyspace, WriteBatch(), log)
+        self.ranges = ranges
+        self.count, self.expiring = counts.keys, counts.expiring
+
+    @property
+    def may_have_keys(self) -> bool:
+        """See `Database.may_have_keys`."""
+        return self.count > 0 or self.log.is_estimate
+
+    def parts(self, start: bytes, end: bytes) -> Iterator[tuple[Database, bytes, bytes]]:
+        """See `Database.parts`."""
+        for first, last in self.ranges:
+            low, high = max(start, slot_range(first)[0]), min(end, slot_range(last)[1])
+            if low < high:
+                yield self, low, high
 
 
 class NodeDatabase(Database):
@@ -49,7 +72,7 @@ class NodeDatabase(Database):
     @property
     def count(self) -> int:
         """Number of keys."""
-        return sum([part.count for part in self._partitions.led])
+        return sum([max(part.count, 0) for part in self._partitions.led])
 
     @count.setter
     def count(self, value: int) -> None:
@@ -58,11 +81,16 @@ class NodeDatabase(Database):
     @property
     def expiring(self) -> int:
         """Number of keys that have an expiry."""
-        return sum([part.expiring for part in self._partitions.led])
+        return sum([max(part.expiring, part.log.is_estimate) for part in self._partitions.led])
 
     @expiring.setter
     def expiring(self, value: int) -> None:
         assert not value, "counted by the partitions"
+
+    @property
+    def may_have_keys(self) -> bool:
+        """See `Database.may_have_keys`."""
+        return any(part.may_have_keys for part in self._partitions.led)
 
     def load(self, key: bytes, storage_key: bytes | None = None) -> Live:
         """See `Database.load`. Keys of other nodes do not exist here."""
@@ -119,45 +147,52 @@ class Partitions:
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
         self.here: list[Database | None] = [None] * SLOT_COUNT
-        self.led: list[Database] = []
+        self.led: list[PartitionDatabase] = []
         self.whole = NodeDatabase(keyspace, self)
+        # It caches the keys of one command, so all shards can be the same dictionary.
+        self._copy = Database(keyspace, 0, _NO_KEYSPACE, WriteBatch())
+        self._copy.hot = self._copy.hot[:1] * SHARDS
+        self._could_log = True
 
-    def open(self, log: GroupLog, counts: KeyCounts) -> Database:
-        """Begins to lead a partition. All that was ever acknowledged is applied.
-
-        Args:
-            log: of the partition's group.
-            counts: those of its database.
-        """
+    def open(self, log: GroupLog, ranges: Sequence[tuple[int, int]]) -> PartitionDatabase:
+        """Begins to serve a partition with these slots. All entries of its log are applied."""
         keyspace = self._keyspace
-        database = Database(keyspace, 0, counts.keyspace, WriteBatch(), log)
-        database.count, database.expiring = counts.keys, counts.expiring
-        if log.version > keyspace.version:
-            keyspace.version = log.version
+        database = PartitionDatabase(keyspace, log, ranges)
+        keyspace.version = max(keyspace.version, log.version)
         self.led.append(database)
         keyspace.all_databases.append(database)
-        if counts.expiring:
+        self._set_slots(ranges, database)
+        if database.expiring or log.is_estimate:
             keyspace.expiry_index.ask_for_sweep()
         return database
 
-    def serve(self, database: Database | None, slots: Iterable[tuple[int, int]]) -> None:
-        """Lets commands for ranges of slots use a database; None if they must not run here."""
-        for first, last in slots:
+    def _set_slots(self, ranges: Sequence[tuple[int, int]], database: Database | None) -> None:
+        for first, last in ranges:
             self.here[first : last + 1] = [database] * (last - first + 1)
 
-    def close(self, database: Database, slots: Iterable[tuple[int, int]]) -> None:
-        """Forgets the cached values of a partition that this node does not lead any more.
-
-        Changes of this tick are dropped. Transactions of clients that watch its keys will fail.
-        """
+    def close(self, database: PartitionDatabase) -> None:
+        """Drops the cached values of a partition, and its changes in this tick."""
         keyspace = self._keyspace
-        self.serve(database, slots)  # it may have been paused
-        keyspace.watches.lose(database)
-        self.serve(None, slots)
+        self._set_slots(database.ranges, None)
         keyspace.forget_changes(database)
         keyspace.garbage.extend(database.drop_cache())
         self.led.remove(database)
         keyspace.all_databases.remove(database)
+
+    def begin_reading(self, log: GroupLog) -> Database:
+        """Returns the applied state of a replica for one command. Call `end_reading` afterwards.
+
+        Expired keys are absent, but not deleted.
+        """
+        self._could_log, self._keyspace.may_log = self._keyspace.may_log, False
+        self._copy.keyspace_id = log.counts.keyspace
+        return self._copy
+
+    def end_reading(self) -> None:
+        self._keyspace.may_log = self._could_log
+        self._keyspace.effects.clear()
+        self._keyspace.jobs.cancel(self._copy)
+        self._copy.hot[0].clear()
 
     def take_writes(self) -> list[PartitionWrite]:
         """Returns what this tick has changed, to be appended to the logs."""
@@ -171,9 +206,7 @@ class Partitions:
                 has_new_counts = counts != database.logged_counts
                 if keyspace.long_bytes:
                     effects = list(dict(effects).items())  # only the last change of each key
-                writes.append(
-                    PartitionWrite(database, effects, [counts] if has_new_counts else [])
-                )
+                writes.append((database.log.group, effects, [counts] if has_new_counts else []))
                 keyspace.changes += len(effects)
                 database.logged_counts = counts
                 database.is_flushed = False

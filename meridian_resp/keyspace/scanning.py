@@ -50,7 +50,7 @@ def _walk(database: Database, start: bytes) -> Iterator[tuple[bytes, bytes, int,
     that the caller can limit its work.
     """
     for part, first, end in database.parts(start, SYSTEM_PREFIX):
-        if part.count:  # do not read the records of a flushed database
+        if part.may_have_keys:  # do not read the records of a flushed database
             yield from _walk_part(part, first, end)
 
 
@@ -189,7 +189,7 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
     cached key may be returned. During CLIENT PAUSE, or while the log cannot be written, a key
     after ten thousand expired ones is not found.
     """
-    if database.count <= 0:
+    if not database.may_have_keys:
         return None
     start = rng.randrange(SLOT_COUNT)
     key = _key_near(database, rng, start, EXAMINED_MAX)
@@ -279,7 +279,7 @@ def _records(database: Database, start: bytes, end: bytes) -> Iterator[tuple[byt
     """
     keyspace = database.keyspace
     for part, first, last in database.parts(start, end):
-        if not part.count:
+        if not part.may_have_keys:
             continue  # do not read the records of a flushed database
         for storage_key, record in keyspace.scan(part, first, last):
             flags = record[0]

@@ -114,13 +114,6 @@ class Watches:
                 elif (is_there or comes) and not (mark in self._stale and comes_stale):
                     self._dirty(watcher)
 
-    def lose(self, database: Database) -> None:
-        """Marks the watchers of a database whose further changes are not known here."""
-        for place, watchers in list(self._watchers.items()):
-            if self._keyspace.find_database(*place) is database:
-                for watcher in list(watchers):
-                    self._dirty(watcher)
-
     def _dirty(self, watcher: Watcher) -> None:
         watcher.watch_dirty = True
         self.forget(watcher)

@@ -1,15 +1,15 @@
-"""Executes requests that other nodes have forwarded.
+"""Executes forwarded requests on the leader of their partition.
 
-A forwarded request is executed by dispatch like one of a local client, in the tick in which it
-arrives, with a `ProxySession`. Its reply is sent after the tick is logged, and after an fsync if
-the consistency level or `appendfsync` requires it. The reactor treats both kinds of sessions
-alike; only the outlet converts the replies to `ForwardReply` messages.
+Dispatch runs them like the commands of a local client, in a `ProxySession`. One such session
+serves all requests that are answered at once. A request that takes longer keeps the session, and
+opens a *lane*: the later requests of its client for the slot wait in it. A lane also holds
+requests while this node leads the partition but cannot run commands yet.
 
-Requests of one client are executed in order. If one takes several ticks, only the later requests
-of the same client wait. When the maximum time of a tick has passed, the remaining requests wait
-for the next tick. They also wait while many replies are queued for their node, because the queue
-of the link is limited. A transaction is executed as MULTI, its commands and EXEC. Before that, the
-versions of its watched keys are compared, and the keys are watched here until EXEC has run.
+A request is refused only if this node will never serve its slot in the group and term that it
+names. The order of requests depends on this (forwarding.py).
+
+Requests run without authentication, and the sender may be faulty. So only commands that have the
+same effect on every node are accepted (`is_portable`).
 """
 
 from __future__ import annotations
@@ -17,399 +17,375 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, Protocol
 
-from cluster.transport.frames import FRAME_BYTES_MAX
-from cluster.transport.messages import (
-    EndWait,
-    Forward,
-    ForwardReply,
-    KeyVersionsReply,
-    KeyVersionsRequest,
-)
+from meridian_resp import errors
+from meridian_resp.commands.consistency import ALL_LEVELS, split_level
+from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.watches import look_up_versions
-from meridian_resp.protocol.replies import NULL_ARRAY, encode, error
-from meridian_resp.routing.forward_checks import is_slot
-from meridian_resp.routing.forwarding import EXECUTED, NOT_LEADER, OVERHEAD_BYTES, REFUSED
-from meridian_resp.routing.proxy_session import Expected, ProxySession
-from meridian_resp.routing.routing import Elsewhere, Nowhere
+from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
+from meridian_resp.routing.messages import ANY_TERM, ForwardedReply, Kind, Status
+from meridian_resp.routing.routing import common_slot
+from meridian_resp.session.registry import Flag, Group
 from meridian_resp.session.replies import LongReply
+from meridian_resp.session.session import InternalSession
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
-    from cluster.control.data_handler import PeerLink
-    from cluster.identity import NodeId
-    from meridian_resp.keyspace.database import Database
-    from meridian_resp.routing.routing import Routing
+    from meridian_resp.routing.connections import Peer
+    from meridian_resp.routing.messages import ForwardedRequest
+    from meridian_resp.routing.replicas import Partition, Replicas
+    from meridian_resp.session.context import Context
+    from meridian_resp.session.registry import CommandSpec
     from meridian_resp.session.session import Session
 
-#: Maximum number of requests of a client that wait for an earlier one.
-DEFERRED_MAX: Final = 65536
-#: Size of queued replies for a node from which on its requests wait.
-LINK_BYTES_MAX: Final = 8 << 20
-#: Maximum number of such waiting requests from all nodes.
-STALLED_MAX: Final = 1 << 18
-#: Minimum number of requests of a node per tick, however long it takes, so that none starve.
-TURN_REQUESTS_MIN: Final = 32
-#: Maximum number of idle proxy sessions to keep for reuse.
-IDLE_MAX: Final = 64
-TOO_MANY: Final = "TRYAGAIN Too many requests of this client are waiting for an earlier one"
-TOO_LATE: Final = "CLUSTERDOWN The request was not executed before its timeout"
-
-TRANSACTION_LOST: Final = (
-    "EXECABORT Transaction discarded because of: the log could not be written"
+#: While this much waits to be sent to a node, its requests wait.
+PEER_BYTES_MAX: Final = 8 << 20
+#: Requests of a node between two checks of the clock. So many run in each tick in any case.
+_REQUESTS_PER_LOOK: Final = 32
+#: Commands without keys that a forwarded transaction may contain.
+_HARMLESS: Final = frozenset(
+    {"asking", "echo", "ping", "publish", "select", "spublish", "time", "unwatch", "wait"}
 )
+#: Commands that each leader executes for its partition.
+FOR_PARTITIONS: Final = frozenset({"flushall", "flushdb", "keys", "randomkey", "scan"})
+WAS_SPLIT: Final = "TRYAGAIN The partition is being split"
+NOT_READY: Final = "NOQUORUM the leader is still waiting for a majority; nothing was done"
+MALFORMED: Final = "ERR The forwarded request is malformed"
+_COMMAND: Final = Kind.COMMAND
 
 
-def reply_too_long(size: int) -> str:
-    """Returns the error for a reply that exceeds the maximum message size. The command was
-    executed.
-    """
-    return (
-        f"ERR The request was executed, but its reply of {size} bytes is too long to be "
-        f"forwarded. The limit is {FRAME_BYTES_MAX - OVERHEAD_BYTES} bytes. Connect to the node "
-        "that leads the key"
-    )
+def is_portable(spec: CommandSpec) -> bool:
+    """Returns whether a command has the same effect on the node that leads its keys."""
+    if not spec.keys or spec.group is Group.PUBSUB:
+        return spec.full_name in _HARMLESS
+    return spec.group is not Group.TRANSACTIONS and Flag.ADMIN not in spec.flags
 
 
 class Executor(Protocol):
-    """The functions of the reactor that are used here."""
+    """The part of the server that runs commands (`server.turns.Turns`)."""
 
-    def execute(self, session: Session, commands: list[list[bytes]]) -> None:
-        """Executes a session's commands, if necessary over several ticks."""
-
-    def run_soon(self, work: Callable[[], None]) -> None:
-        """Calls a function in the next tick."""
+    def execute_one(self, session: Session, arguments: list[bytes]) -> None:
+        """Executes a command, if necessary over several ticks."""
 
     def is_late(self) -> bool:
         """Returns whether the maximum time of the tick has passed."""
 
 
+class ProxySession(InternalSession):
+    """Runs one forwarded request at a time."""
+
+    __slots__ = ("partition", "peer", "request")
+
+    peer: Peer
+    request: ForwardedRequest
+    #: None for a read that any replica may answer.
+    partition: Partition | None
+
+
+class _Lane:
+    """Requests of a client for a slot that cannot run yet, with their times of arrival."""
+
+    def __init__(self) -> None:
+        self.running: ProxySession | None = None
+        self.requests: deque[tuple[ForwardedRequest, float]] = deque()
+
+
+class _Answer:
+    """A reply that waits for its quorum. Implements `Held`."""
+
+    __slots__ = ("_peer", "_reply")
+
+    def __init__(self, peer: Peer, reply: ForwardedReply) -> None:
+        self._peer = peer
+        self._reply = reply
+        peer.reply_bytes += len(reply.reply)
+
+    def release(self) -> None:
+        self._peer.reply_bytes -= len(self._reply.reply)
+        self._peer.replies.append(self._reply)
+
+    def fail(self, text: str, *, is_leadership_lost: bool) -> None:
+        self._peer.reply_bytes -= len(self._reply.reply)
+        status = Status.LEADERSHIP_LOST if is_leadership_lost else Status.ANSWERED
+        self._peer.replies.append(ForwardedReply(self._reply.number, error(text), status))
+
+
+_LaneKey = tuple["Peer", int, int]
+
+
 class ForwardExecution:
-    """Executes forwarded requests.
+    """Executes the requests of all peers. Implements `Outlet` for its sessions.
 
     Args:
-        routing: the leaders of slots.
-        executor: runs commands in ticks.
-        database: the only database of a cluster node.
-        refusal: returns the error for requests that must not be executed.
-        unblock: ends the blocking command of a session with an error or a null reply.
-        change_state: called after the consistency level of a session has changed.
-        monotonic: returns the time in seconds.
+        forget: stops whatever the server does for a session.
+
+    Attributes:
+        received: requests that were not looked at yet, by peer.
+        running: sessions whose request takes several ticks.
     """
 
     def __init__(
         self,
-        routing: Routing,
+        context: Context,
+        replicas: Replicas,
         executor: Executor,
-        database: Database,
         *,
-        refusal: Callable[[Forward], str | None],
-        unblock: Callable[[Session, str | None], bool],
-        change_state: Callable[[Session], None],
-        monotonic: Callable[[], float],
+        forget: Callable[[Session], None],
     ) -> None:
-        self._routing = routing
+        self._context = context
+        self._replicas = replicas
         self._executor = executor
-        self._database = database
-        self._refusal = refusal
-        self._unblock = unblock
-        self._change_state = change_state
-        self._monotonic = monotonic
-        self._by_client: dict[tuple[NodeId, int], ProxySession] = {}
-        self._idle: list[ProxySession] = []
-        #: Requests by link, in order, that wait for the next tick or until fewer replies are
-        #: queued for their node.
-        self._stalled: dict[PeerLink, deque[Forward | KeyVersionsRequest]] = {}
-        self._stalled_count = 0
-        #: Arrival times of requests that had to wait.
-        self._arrived: dict[tuple[PeerLink, int], float] = {}
-        #: Size of the replies of this tick by link, which are not queued yet.
-        self._made: dict[PeerLink, int] = {}
-        #: Replies that wait until the log is fsynced up to an offset, ordered by offset.
-        self._unsynced: deque[tuple[int, Expected, bytes]] = deque()
-        #: Number of requests executed, and refused because another node leads the slot.
-        self.executed = 0
-        self.refused = 0
+        self._forget = forget
+        #: Commands that need no further check. Most requests are one of them.
+        self._usual = frozenset(
+            name.encode("latin-1")
+            for lower, spec in context.commands.by_name.items()
+            if spec.keys and not spec.subcommands and is_portable(spec)
+            for name in (lower, lower.upper())
+        )
+        self.received: dict[Peer, deque[ForwardedRequest]] = {}
+        self.running: dict[ProxySession, _LaneKey] = {}
+        self._lanes: dict[_LaneKey, _Lane] = {}
+        #: Lanes without a running request.
+        self._held: dict[_LaneKey, _Lane] = {}
+        self._is_held_due = False
+        self._proxy = self._new_proxy()
 
-    def proxies(self) -> list[ProxySession]:
-        """Returns the sessions of clients of other nodes that have pending requests."""
-        return list(self._by_client.values())
+    def _new_proxy(self) -> ProxySession:
+        proxy = ProxySession(self._context.keyspace.databases[0], self, "cluster")
+        self._context.server.change_state(proxy)
+        return proxy
 
     # --- requests ---
 
-    def on_forward(self, link: PeerLink, forward: Forward) -> None:
-        """Executes a request of another node's client, now or after its earlier ones."""
-        refusal = self._refusal(forward)
-        if refusal is not None:
-            self._answer(link, forward.request, REFUSED, error(refusal))
-        elif not self._must_wait(link):
-            self._take(link, forward)
-        elif self._stalled_count < STALLED_MAX:
-            self._stall(link, forward)
-        else:
-            self._answer(link, forward.request, REFUSED, error(TOO_MANY))
+    def receive(self, peer: Peer, requests: list[ForwardedRequest]) -> None:
+        self.received.setdefault(peer, deque()).extend(requests)
 
-    def _must_wait(self, link: PeerLink) -> bool:
-        return link in self._stalled or self._executor.is_late() or self._is_full(link)
-
-    def _stall(self, link: PeerLink, request: Forward | KeyVersionsRequest) -> None:
-        self._stalled.setdefault(link, deque()).append(request)
-        self._arrived[link, request.request] = self._monotonic()
-        self._stalled_count += 1
-
-    def _is_full(self, link: PeerLink) -> bool:
-        return link.queued_bytes + self._made.get(link, 0) > LINK_BYTES_MAX
+    def retry_held(self) -> None:
+        """Lets `run` try the requests again that wait for their partition."""
+        self._is_held_due = bool(self._held)
 
     @property
-    def has_stalled(self) -> bool:
-        """Whether requests wait for the next tick or for room in the queue of their link."""
-        return bool(self._stalled)
+    def has_work(self) -> bool:
+        """Whether `run` can do something."""
+        return self._is_held_due or any(map(_has_room, self.received))
 
-    def relieve(self) -> None:
-        """Lets waiting requests continue if there is room for their replies."""
-        self._made.clear()
-        if self._stalled and not all(self._is_full(link) for link in self._stalled):
-            self._executor.run_soon(self._take_stalled)
-
-    def _take_stalled(self) -> None:
-        for link in list(self._stalled):
-            waiting = self._stalled[link]
-            taken = 0
-            while waiting and not self._is_full(link):
-                taken += 1
-                self._stalled_count -= 1
-                request = waiting.popleft()
-                if isinstance(request, Forward):
-                    self._take(link, request)
-                else:
-                    self._arrived.pop((link, request.request), None)
-                    self._tell_versions(link, request)
-                # Forwarded requests make progress even if local clients use up every tick.
-                if taken >= TURN_REQUESTS_MIN and self._executor.is_late():
+    def run(self) -> None:
+        """Executes requests until the time of the tick has passed."""
+        if self._is_held_due:
+            self._is_held_due = False
+            for key, lane in list(self._held.items()):
+                self._advance(key, lane)
+        for peer, requests in list(self.received.items()):
+            room = PEER_BYTES_MAX - peer.queued_bytes
+            count = 0
+            while requests and peer.reply_bytes < room:
+                self._take(peer, requests.popleft())
+                count += 1
+                if not count % _REQUESTS_PER_LOOK and self._executor.is_late():
                     break
-            if not waiting:
-                del self._stalled[link]
+            if not requests:
+                del self.received[peer]
 
-    def on_link_down(self, link: PeerLink) -> None:
-        """Drops the requests of a closed link that were not executed yet."""
-        self._stalled_count -= len(self._stalled.pop(link, ()))
-        self._arrived = {key: when for key, when in self._arrived.items() if key[0] is not link}
-        for proxy in self.proxies():
-            if proxy.is_blocked and proxy.expected[-1].link is link:
-                self._unblock(proxy, None)
-            if proxy.deferred:
-                proxy.deferred = deque(one for one in proxy.deferred if one[0] is not link)
-                self._retire(proxy)
+    def _take(self, peer: Peer, request: ForwardedRequest) -> None:
+        key = peer, request.client, request.slot
+        lane = self._lanes.get(key)
+        if request.refusal is not None and request.kind is Kind.CANCEL:
+            if lane is not None:
+                self._cancel(lane, request)
+        elif lane is not None or not self._start(peer, request):
+            if lane is None:
+                lane = self._lanes[key] = self._held[key] = _Lane()
+            lane.requests.append((request, self._context.server.monotonic()))
 
-    def on_end_wait(self, link: PeerLink, message: EndWait) -> None:
-        """Ends a blocking request, which may not have begun yet, or have ended."""
-        number = message.request
-        proxy = self._by_client.get((link.node, message.client))
-        if proxy is not None and proxy.is_blocked and proxy.expected[-1].number == number:
-            self._unblock(proxy, message.refusal or None)
-            return
-        stalled = self._stalled.get(link, deque())
-        waiting = [one for one in stalled if isinstance(one, Forward)]
-        if proxy is not None:
-            waiting += [forward for other, forward in proxy.deferred if other is link]
-        for forward in waiting:
-            if forward.request == number:
-                if forward in stalled:
-                    stalled.remove(forward)
-                    self._stalled_count -= 1
-                elif proxy is not None:
-                    proxy.deferred.remove((link, forward))
-                null = encode(NULL_ARRAY, forward.protocol)
-                reply = error(message.refusal) if message.refusal else null
-                self._answer(link, number, EXECUTED, reply)
+    def _advance(self, key: _LaneKey, lane: _Lane) -> None:
+        """Runs the requests of a lane until one must wait."""
+        peer = key[0]
+        # Answer before the sender gives up: it would not know that nothing was done.
+        patience_s = self._context.settings.cluster_forward_timeout_ms / 1000 * 0.8
+        while lane.requests and lane.running is None:
+            request, arrived_at = lane.requests[0]
+            if not _has_room(peer):
+                return
+            if not self._start(peer, request):
+                if self._context.server.monotonic() - arrived_at < patience_s:
+                    return
+                peer.replies.append(ForwardedReply(request.number, error(NOT_READY)))
+            lane.requests.popleft()
+        del self._held[key]
+        if lane.running is None:
+            del self._lanes[key]
 
-    def _take(self, link: PeerLink, forward: Forward) -> None:
-        client = (link.node, forward.client)
-        proxy = self._by_client.get(client)
-        if proxy is None:
-            proxy = self._by_client[client] = self._proxy_for(client, link)
-        if not (proxy.is_at_work or proxy.deferred):
-            self._begin(proxy, link, forward)
-        elif len(proxy.deferred) < DEFERRED_MAX:
-            proxy.deferred.append((link, forward))
-            self._arrived.setdefault((link, forward.request), self._monotonic())
-        else:
-            self._arrived.pop((link, forward.request), None)
-            self._answer(link, forward.request, REFUSED, error(TOO_MANY))
-
-    def _proxy_for(self, client: tuple[NodeId, int], link: PeerLink) -> ProxySession:
-        now_s = self._monotonic()
-        proxy = self._idle.pop() if self._idle else ProxySession(self._database, self, now_s)
-        proxy.client = client
-        proxy.identifier = client[1]
-        proxy.address = str(link.endpoint)
-        proxy.last_active_s = now_s
-        self._change_state(proxy)
-        return proxy
-
-    def _begin(self, proxy: ProxySession, link: PeerLink, forward: Forward) -> None:
-        if self._is_too_late(link, forward):
-            self.refused += 1
-            self._answer(link, forward.request, REFUSED, error(TOO_LATE))
-            self._retire(proxy)
-            return
-        decision = self._routing.decide(forward.slot, adds_keys=False)
-        if isinstance(decision, (Elsewhere, Nowhere)):
-            self.refused += 1
-            self._answer(link, forward.request, NOT_LEADER, b"")
-            self._retire(proxy)
-            return
-        self.executed += 1
-        if proxy.protocol != forward.protocol or proxy.consistency != forward.level:
-            proxy.protocol = forward.protocol
-            proxy.consistency = forward.level
-            self._change_state(proxy)
-        if not forward.is_transaction:
-            proxy.expected.append(Expected(link, forward.request, 0))
-            self._execute(proxy, link, forward.commands)
-        elif self._watch(proxy, link, forward):
-            commands = [[b"MULTI"], *forward.commands, [b"EXEC"]]
-            proxy.expected.append(Expected(link, forward.request, len(commands) - 1))
-            self._execute(proxy, link, commands)
-        else:
-            self._retire(proxy)
-
-    def _is_too_late(self, link: PeerLink, forward: Forward) -> bool:
-        """Returns whether the request has waited longer than its sender waits for the reply."""
-        arrived = self._arrived.pop((link, forward.request), None)
-        if arrived is None:
-            return False
-        return self._monotonic() - arrived > forward.deadline_ms / 1000
-
-    def _execute(self, proxy: ProxySession, link: PeerLink, commands: list[list[bytes]]) -> None:
-        ready = proxy.replies.ready
-        before = len(ready)
-        self._executor.execute(proxy, commands)
-        made = sum([len(reply) for reply in ready[before:]])
-        self._made[link] = self._made.get(link, 0) + made
-
-    def _watch(self, proxy: ProxySession, link: PeerLink, forward: Forward) -> bool:
-        """Watches the keys of a transaction; replies and returns False if one has changed."""
-        if not forward.watched:
+    def _start(self, peer: Peer, request: ForwardedRequest) -> bool:
+        """Executes or refuses a request; returns False if it must wait for its partition."""
+        if request.refusal is not None:
+            null = encode(NULL_ARRAY, request.protocol)
+            reply = error(request.refusal) if request.refusal else null
+            peer.replies.append(ForwardedReply(request.number, reply))
             return True
-        database = self._database
-        keys = [key for key, _ in forward.watched]
+        partition = self._replicas.by_slot[request.slot]
+        if (
+            partition is None
+            or partition.term != request.term
+            or partition.number != request.group
+        ):
+            if self._replicas.will_serve(request.group, request.term, request.slot):
+                return False
+            if request.term != ANY_TERM or self._replicas.find_copy(request.slot) is None:
+                peer.replies.append(ForwardedReply(request.number, b"", Status.NOT_LEADER))
+                return True
+            partition = None
+        elif partition.is_full:
+            return False
+        proxy = self._proxy
+        proxy.peer, proxy.request, proxy.partition = peer, request, partition
+        proxy.protocol, proxy.consistency = request.protocol, request.level
+        commands = request.commands
+        is_usual = request.kind is _COMMAND and commands and commands[0][0] in self._usual
+        if is_usual and partition is not None and request.level in ALL_LEVELS:
+            self._execute(proxy, commands[0])
+            return True
         try:
-            versions = look_up_versions(database, keys)
+            self._execute_unusual(proxy, request)
+        except CommandError as failure:
+            self._answer(proxy, error(failure.text))
         except StorageError as failure:
-            reply = error(f"ERR storage can't be read: {failure}")
-            self._answer(link, forward.request, REFUSED, reply)
-            return False
-        if versions != [version for _, version in forward.watched]:
-            self._answer(link, forward.request, EXECUTED, encode(NULL_ARRAY, forward.protocol))
-            return False
-        for key in keys:
-            database.keyspace.watches.watch(proxy, database, key)
+            self._context.effects.clear()
+            self._answer(proxy, error(f"ERR storage can't be read: {failure}"))
         return True
 
-    def on_versions_wanted(self, link: PeerLink, request: KeyVersionsRequest) -> None:
-        """Sends the versions of keys that another node's client watches, after its earlier
-        requests.
-        """
-        if not is_slot(request.slot):
-            link.send(KeyVersionsReply(request.request, REFUSED, []))
-        elif link in self._stalled and self._stalled_count < STALLED_MAX:
-            self._stall(link, request)
-        else:
-            self._tell_versions(link, request)
+    def _execute(self, proxy: ProxySession, arguments: list[bytes]) -> None:
+        self._executor.execute_one(proxy, arguments)
+        if proxy.replies.ready:
+            self._answer(proxy, proxy.replies.ready.pop())
+            return
+        self._proxy = self._new_proxy()
+        key = self.running[proxy] = proxy.peer, proxy.request.client, proxy.request.slot
+        self._lanes.setdefault(key, _Lane()).running = proxy
 
-    def _tell_versions(self, link: PeerLink, request: KeyVersionsRequest) -> None:
-        status, versions = EXECUTED, list[int]()
-        decision = self._routing.decide(request.slot, adds_keys=False)
-        if isinstance(decision, (Elsewhere, Nowhere)):
-            status = NOT_LEADER
+    def _execute_unusual(self, proxy: ProxySession, request: ForwardedRequest) -> None:
+        """Checks and executes any request. Raises CommandError or StorageError."""
+        kind, commands, partition = request.kind, request.commands, proxy.partition
+        has_one = len(commands) == 1
+        if request.level not in ALL_LEVELS:
+            raise CommandError(MALFORMED)
+        if kind is Kind.COMMAND and has_one:
+            spec = self._find(commands[0], is_portable)
+            if partition is None and Flag.READONLY not in spec.flags:
+                raise CommandError(NOT_READY)
+            self._execute(proxy, commands[0])
+        elif partition is None:
+            raise CommandError(MALFORMED)
+        elif kind is Kind.TRANSACTION:
+            queue = [(self._find(split_level(one)[1], is_portable), one) for one in commands]
+            proxy.queue, proxy.queue_error = queue, False
+            self._execute(proxy, [b"EXEC"])
+            # Return to the plain path of dispatch, which EXEC has left.
+            self._proxy.queue, self._proxy.consistency = None, ""
+            self._context.server.change_state(self._proxy)
+        elif kind is Kind.PARTITION and has_one:
+            self._find(commands[0], lambda spec: spec.full_name in FOR_PARTITIONS)
+            if request.count != len(partition.slots):
+                raise CommandError(WAS_SPLIT)
+            self._execute(proxy, commands[0])
+        elif kind is Kind.VERSIONS and has_one and common_slot(commands[0]) == request.slot:
+            self._replicas.use(proxy, partition, request.level, is_write=False)
+            self._answer(proxy, OK, look_up_versions(partition.database, commands[0]))
+        elif kind is Kind.CONFIRM and 0 < abs(request.count) <= len(partition.group.replicas):
+            proxy.needs.append((partition.group, request.count))
+            self._answer(proxy, OK)
         else:
-            try:
-                versions = look_up_versions(self._database, request.keys)
-            except StorageError:
-                status = REFUSED
-        link.send(KeyVersionsReply(request.request, status, versions))
+            raise CommandError(MALFORMED)
+
+    def _find(
+        self, arguments: list[bytes], is_allowed: Callable[[CommandSpec], bool]
+    ) -> CommandSpec:
+        table = self._context.commands
+        spec = table.find(arguments[0])
+        if spec is not None and spec.subcommands and len(arguments) > 1:
+            spec = table.find_subcommand(spec, arguments[1])
+        if spec is None:
+            raise CommandError(errors.unknown_command(arguments[0], arguments[1:]))
+        if not is_allowed(spec):
+            name = spec.full_name
+            raise CommandError(f"ERR '{name}' is not executed for clients of other nodes")
+        if len(arguments) < abs(spec.arity) or 0 < spec.arity < len(arguments):
+            raise CommandError(errors.wrong_arguments(spec.full_name))
+        return spec
 
     # --- replies ---
 
+    def _answer(
+        self, proxy: ProxySession, reply: bytes, versions: list[int] | None = None
+    ) -> None:
+        answer = ForwardedReply(proxy.request.number, reply, versions=versions)
+        if proxy.needs:
+            self._replicas.core.wait(_Answer(proxy.peer, answer), proxy.needs)
+            proxy.needs = []
+        else:
+            proxy.peer.replies.append(answer)
+
+    def collect(self, sessions: Iterable[Session]) -> None:
+        """Takes the replies of the long requests that have ended in this tick."""
+        for session in sessions:
+            if isinstance(session, ProxySession) and session.replies.ready:
+                reply = session.replies.ready.pop()
+                if isinstance(reply, LongReply):
+                    reply = b"".join(reply.parts)
+                self._answer(session, reply)
+                self._retire(session)
+
     def end_tick(self, session: Session, wait_offset: int | None) -> None:
-        """Sends the replies of a proxy session, or keeps them until the log is fsynced."""
-        proxy = session
-        assert isinstance(proxy, ProxySession)
-        ready = list(proxy.replies.ready)
-        proxy.replies.ready.clear()
-        for reply in ready:
-            expected = proxy.expected[0]
-            if expected.passed_over:
-                expected.passed_over -= 1
-                continue
-            proxy.expected.popleft()
-            if isinstance(reply, LongReply):
-                reply = reply.reply or b""  # a forwarded reply is one message
-            if wait_offset is None:
-                self._answer(expected.link, expected.number, EXECUTED, reply)
-            else:
-                self._unsynced.append((wait_offset, expected, reply))
-        if proxy.is_closing:
-            self._abandon(proxy)
-        elif proxy.is_idle:
-            self._retire(proxy)
-        elif proxy.deferred and not proxy.is_at_work:
-            self._executor.run_soon(lambda: self._go_on(proxy))
-
-    def _abandon(self, proxy: ProxySession) -> None:
-        """Ends a proxy session in a case where a client's connection would be closed.
-
-        This happens if the log fails during a transaction; the rest of it is not executed. Later
-        requests of the client get another proxy session.
-        """
-        if proxy.client is None:
-            return
-        del self._by_client[proxy.client]
-        proxy.client = None
-        self._database.keyspace.watches.forget(proxy)
-        proxy.take_backlog()
-        while proxy.expected:
-            expected = proxy.expected.popleft()
-            self._answer(expected.link, expected.number, EXECUTED, error(TRANSACTION_LOST))
-        deferred, proxy.deferred = proxy.deferred, deque()
-        if deferred:
-            self._executor.run_soon(lambda: self._take_all(deferred))
-
-    def _take_all(self, requests: deque[tuple[PeerLink, Forward]]) -> None:
-        for link, forward in requests:
-            self._take(link, forward)
-
-    def on_synced(self, offset: int) -> bool:
-        """Sends the replies that waited for an fsync up to this offset; returns whether there
-        were any.
-        """
-        unsynced = self._unsynced
-        before = len(unsynced)
-        while unsynced and unsynced[0][0] <= offset:
-            _, expected, reply = unsynced.popleft()
-            self._answer(expected.link, expected.number, EXECUTED, reply)
-        return len(unsynced) < before
-
-    def _go_on(self, proxy: ProxySession) -> None:
-        """Executes requests that waited for earlier ones of the same client."""
-        while proxy.deferred and not proxy.is_at_work:
-            link, forward = proxy.deferred.popleft()
-            self._begin(proxy, link, forward)
-            if proxy.expected and self._executor.is_late():
-                break  # the end of the tick requests the next one
+        """Does nothing: `collect` has taken the replies before the tick was appended."""
 
     def _retire(self, proxy: ProxySession) -> None:
-        """Makes a proxy session available for reuse if its client has no more requests."""
-        if not proxy.is_idle or proxy.client is None:
-            return
-        del self._by_client[proxy.client]
-        proxy.client = None
-        if len(self._idle) < IDLE_MAX:
-            self._idle.append(proxy)
+        proxy.is_gone = proxy.is_closing = True
+        self._forget(proxy)
+        key = self.running.pop(proxy)
+        lane = self._lanes[key]
+        lane.running = None
+        if lane.requests:
+            self._held[key] = lane
+            self._is_held_due = True
+        else:
+            del self._lanes[key]
 
-    def _answer(self, link: PeerLink, number: int, status: int, reply: bytes) -> None:
-        if len(reply) > FRAME_BYTES_MAX - OVERHEAD_BYTES:
-            reply = error(reply_too_long(len(reply)))
-        link.send(ForwardReply(number, status, reply, self._routing.epoch))
+    # --- requests that cannot go on ---
+
+    def _restart(self, proxy: ProxySession) -> None:
+        """Stops a request that has had no effect yet, and puts it back into its lane."""
+        lane = self._lanes[self.running[proxy]]
+        lane.requests.appendleft((proxy.request, self._context.server.monotonic()))
+        self._retire(proxy)
+
+    def _cancel(self, lane: _Lane, cancel: ForwardedRequest) -> None:
+        for request, _ in lane.requests:
+            if request.number == cancel.number:
+                request.refusal = cancel.refusal
+                self.retry_held()
+        proxy = lane.running
+        if proxy is not None and proxy.request.number == cancel.number:
+            proxy.request.refusal = cancel.refusal
+            if proxy.backlog:
+                self._restart(proxy)
+            else:
+                self._context.server.unblock(proxy, cancel.refusal or None)
+
+    def restart_orphans(self) -> None:
+        """Stops the long requests whose partitions were closed."""
+        for proxy in list(self.running):
+            if proxy.partition is not None and proxy.partition.is_closed:
+                self._restart(proxy)
+
+    def forget_peer(self, peer: Peer) -> None:
+        """Drops the requests of a connection that has ended."""
+        self.received.pop(peer, None)
+        for proxy in [proxy for proxy in self.running if proxy.peer is peer]:
+            self._retire(proxy)
+        for key in [key for key in self._held if key[0] is peer]:
+            del self._held[key], self._lanes[key]
+
+
+def _has_room(peer: Peer) -> bool:
+    return peer.reply_bytes + peer.queued_bytes < PEER_BYTES_MAX

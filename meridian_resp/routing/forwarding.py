@@ -1,102 +1,53 @@
-"""Forwards requests of this node's clients to other nodes.
+"""Sends requests of this node's clients to the leaders of their slots.
 
-A request for keys that another node leads is sent over the link to this node, and a `PendingReply`
-takes the place of its reply. The requests of one client to one node are sent over one link and
-executed in order. The client's other requests do not wait for them.
+A `Request` takes the place of its reply in the client's reply queue. It ends in one of these ways:
 
-A forwarded request has one of these outcomes, and the client always learns which one:
+* The leader answers.
+* No leader is found in time: NOQUORUM, and nothing was done.
+* It was sent, but no answer comes: UNKNOWN if it may have changed data. A read is sent again.
 
-* The other node has replied.
-* The request was not sent, because the node could not be reached: CLUSTERDOWN.
-* The other node has refused it, because it does not lead the slot any more. The request is sent
-  again according to a newer map, or the client gets MOVED. It is not sent again if a later request
-  of the same client for the same slot is pending or was executed, because that would change their
-  order.
-* There was no reply, because the link broke or the timeout has passed: UNKNOWN if the request may
-  have changed data, CLUSTERDOWN if it only reads. It is never repeated automatically.
+**Order.** The requests of a client for one slot take effect in order. A request is sent only on
+the route on which the one before it is in flight, or after that one has ended. Until then it is
+*parked*. A node that refuses a request also refuses all later ones for the slot on that route, so
+a refused request is never overtaken.
 
-Forwarding a small GET in a pipeline, without sockets, takes 9 us for sending, 9 us for executing
-and 8 us for the reply (one core of an AMD EPYC, 2026-11-25).
-
-The number and size of pending requests are limited per client and per node. Above a limit, the
-commands already read are still sent, but reading from the client stops (`Session.is_stopped`)
-until half of its requests are answered.
+**Limits.** Each request is charged with its size and with the expected size of its reply. Above
+`CLIENT_BYTES_MAX` the client's input is not read.
 """
 
 from __future__ import annotations
 
 import math
-from collections import deque
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from attrs import define, field, frozen
+import trio
+from attrs import frozen
+from msgspec.structs import replace
 
-from cluster.transport.frames import FRAME_BYTES_MAX
-from cluster.transport.messages import (
-    EndWait,
-    Forward,
-    ForwardReply,
-    KeyVersionsReply,
-    KeyVersionsRequest,
-)
-from meridian_resp.protocol.replies import OK, error
-from meridian_resp.routing.forwarding_clients import ForwardingClients
-from meridian_resp.routing.routing import Elsewhere, Here, Nowhere
+from meridian_resp.errors import CommandError
+from meridian_resp.protocol.replies import NULL_ARRAY, error
+from meridian_resp.routing.messages import ForwardedRequest, Kind, Status
+from meridian_resp.routing.replicas import ONE, note_write
+from meridian_resp.session.outcomes import NotYet, with_less_time
 from meridian_resp.session.replies import PendingReply
 
 if TYPE_CHECKING:
-    from cluster.control.data_handler import PeerLink
-    from cluster.identity import Endpoint, NodeId
-    from meridian_resp.routing.routing import Routing
-    from meridian_resp.session.cluster_port import ClusterPort
+    from collections.abc import Callable
+
+    from meridian_resp.config.settings import Settings
+    from meridian_resp.routing.connections import Peer
+    from meridian_resp.routing.messages import ForwardedReply
+    from meridian_resp.routing.routing import Route, Routing
+    from meridian_resp.session.registry import CommandSpec
     from meridian_resp.session.session import Session
 
-#: Limits for pending requests to one node. Above them, reading from the clients that send there
-#: stops.
-NODE_REQUESTS_MAX: Final = 65536
-NODE_BYTES_MAX: Final = 32 << 20
-#: Maximum overhead of a request with its frame, of an encoded argument, and of a key with its
-#: version.
-OVERHEAD_BYTES: Final = 4096
-ARGUMENT_BYTES: Final = 5
-VERSION_BYTES: Final = 15
-#: How long a refused request waits for a newer map before it is sent again.
-RETRY_AFTER_S: Final = 0.3
-#: Values of `status` in replies.
-EXECUTED: Final = 0
-NOT_LEADER: Final = 1
-REFUSED: Final = 2
-#: In place of the reply to a blocking request: nothing was done, and it must start again.
-RUN_AGAIN: Final = b""
-
-
-def unreachable(target: Elsewhere) -> str:
-    """Returns the error for a request that was not sent."""
-    return f"CLUSTERDOWN {target.named} cannot be reached"
-
-
-def unknown_outcome(target: Elsewhere, why: str) -> str:
-    """Returns the error for a request without a reply that may have changed data."""
-    return f"UNKNOWN {target.named} {why}. The request may have been executed"
-
-
-def not_answered(target: Elsewhere, why: str) -> str:
-    """Returns the error for a request without a reply that only reads."""
-    return f"CLUSTERDOWN {target.named} {why}"
-
-
-def moved_here(slot: int) -> str:
-    """Returns the error for a refused request for a slot that this node leads now."""
-    return f"TRYAGAIN Slot {slot} has just moved to this node"
-
-
-def too_long(size: int) -> str:
-    """Returns the error for a request that exceeds the maximum message size."""
-    return (
-        f"ERR The request of {size} bytes is too long to be forwarded to another node. "
-        f"The limit is {FRAME_BYTES_MAX - OVERHEAD_BYTES} bytes"
-    )
+CLIENT_BYTES_MAX: Final = 4 << 20
+#: Size of the requests in flight to one node. Further ones are parked.
+PEER_BYTES_MAX: Final = 16 << 20
+#: The least charge of a request, which limits the number of requests of a client.
+_REQUEST_BYTES: Final = 1024
+_ANSWERED: Final = Status.ANSWERED
+STOPPING: Final = "CLUSTERDOWN This node is stopping; nothing was done"
 
 
 @frozen
@@ -104,431 +55,341 @@ class ForwardingStatistics:
     """Counters of forwarded requests since the start.
 
     Attributes:
-        sent: requests queued on a link.
-        answered: requests with a reply.
-        retried: requests sent a second time.
-        unreachable: requests for a node that could not be reached.
-        moved: requests refused by a node that does not lead the slot, and not sent again.
-        lost: requests with an unknown outcome, because the link broke or the timeout has passed.
+        answered: requests with a reply of a leader.
+        retried: how often a request had to wait for another leader.
+        unreachable: requests for which no leader was found.
+        lost: requests that were sent, but not answered.
         waiting: pending requests.
         waiting_bytes: size of their arguments.
         stopped_clients: clients whose input is paused until some requests are answered.
     """
 
-    sent: int
     answered: int
     retried: int
     unreachable: int
-    moved: int
     lost: int
     waiting: int
     waiting_bytes: int
     stopped_clients: int
 
 
-@define(eq=False)
-class Request:
-    """A pending request.
+class Request(PendingReply):
+    """A forwarded request. Defaults are class attributes, which cost nothing per request.
 
     Attributes:
-        message: the message, to send it again if necessary.
-        watch: keys whose versions it requests; None for a forwarded command.
-        is_write: it may change data.
-        size: size of its arguments.
-        is_blocking: it has no deadline, and is sent again if the other node loses the slot.
-        refused_at: when the other node refused it because it does not lead the slot; 0 if it did
-            not.
+        since: when it began to wait for a leader or, after it was sent, for the reply.
+        previous: the client's pending request for the same slot before this one.
+        route: where it is in flight; None while it is parked.
+        refused_on: a route that will never execute it.
+        may_repeat: it only reads, and no later request for the slot can have taken effect.
+        blocking: the command, if it may wait for keys without a time limit.
+        versions: the answer to `Kind.VERSIONS`.
     """
 
-    number: int
     session: Session
-    pending: PendingReply
-    target: Elsewhere
-    message: Forward | KeyVersionsRequest
+    message: ForwardedRequest
     is_write: bool
+    may_repeat: bool
     size: int
-    expires_at: float
-    watch: tuple[bytes, ...] | None = None
-    has_retried: bool = False
-    refused_at: float = 0.0
-    is_blocking: bool = False
+    charge: int
+    since: float
+    previous: Request | None
+    route: Route | None = None
+    refused_on: Route | None = None
+    blocking: CommandSpec | None = None
+    versions: list[int] | None = None
 
+    def find_previous(self) -> Request | None:
+        """Returns the newest earlier request for the slot that has not ended."""
+        previous = self.previous
+        while previous is not None and previous.is_settled:
+            previous = previous.previous
+        self.previous = previous
+        return previous
 
-@define(eq=False)
-class Destination:
-    """The pending requests to one endpoint."""
-
-    requests: dict[int, Request] = field(factory=dict)
-    size: int = 0
+    def forbid_repeating_earlier(self) -> None:
+        previous = self.find_previous()
+        while previous is not None and previous.may_repeat:
+            previous.may_repeat = False
+            previous = previous.find_previous()
 
 
 class Forwarding:
-    """All requests that this node has forwarded.
+    """All pending requests of this node's clients.
 
     Args:
-        port: the cluster, which sends messages.
-        routing: the leaders of slots, for second attempts.
-        monotonic: returns the time in seconds.
         mark_dirty: called with a session that has got a reply.
-        request_tick: requests a tick, at the end of which messages are sent.
+        request_tick: asks for a tick, at the end of which requests are sent.
+
+    Attributes:
+        must_retry: parked requests may be able to go on.
     """
 
     def __init__(
         self,
-        port: ClusterPort,
         routing: Routing,
+        settings: Settings,
         *,
         monotonic: Callable[[], float],
         mark_dirty: Callable[[Session], None],
         request_tick: Callable[[], None],
     ) -> None:
-        self._port = port
         self._routing = routing
+        self._routes = routing.by_slot
+        self._settings = settings
         self._monotonic = monotonic
         self._mark_dirty = mark_dirty
-        self.request_tick = request_tick
-        self.timeout_s = 5.0
-        #: At most the size of a link's queue. Otherwise requests would be refused instead of
-        #: waiting.
-        self.node_bytes_max = NODE_BYTES_MAX
-        self.clients = ForwardingClients()
-        self._destinations: dict[Endpoint, Destination] = {}
-        self._by_number: dict[int, Request] = {}
-        #: In order of sending. This is also the order of deadlines while the timeout is unchanged.
-        self._deadlines: deque[tuple[float, int]] = deque()
-        #: Refused requests that wait for a newer map, in order.
+        self._request_tick = request_tick
+        self._in_flight: dict[int, Request] = {}
         self._parked: dict[int, Request] = {}
-        #: Whether a message was queued since this was set to False.
-        self.has_sent = False
-        #: Nodes considered unreachable. Requests for them fail immediately.
-        self.silent: frozenset[NodeId] = frozenset()
-        #: The blocking requests of clients, one at most for each.
         self._blocking: dict[Session, Request] = {}
+        #: Clients whose next command waits until they have no pending request.
+        self._waiting: set[Session] = set()
+        self.must_retry = False
         self._last_number = 0
-        self._sent = self._answered = self._retried = 0
-        self._unreachable = self._moved = self._lost = 0
+        self._answered = self._retried = self._unreachable = self._lost = 0
 
     # --- sending ---
 
     def forward(
         self,
         session: Session,
-        target: Elsewhere,
+        slot: int,
         commands: list[list[bytes]],
-        *,
+        level: str,
         is_write: bool,
-        is_transaction: bool = False,
-        watched: list[tuple[bytes, int]] | None = None,
-        level: str | None = None,
-        is_blocking: bool = False,
-    ) -> bytes:
-        """Forwards a command or a transaction; returns a pending reply.
-
-        If the request cannot be sent, returns an error immediately. The consistency level is that
-        of the session, unless one is given.
-        """
-        sizes = [len(argument) + ARGUMENT_BYTES for command in commands for argument in command]
-        size = sum(sizes) + ARGUMENT_BYTES * len(commands)
-        if watched:
-            size += sum([len(key) + VERSION_BYTES for key, _ in watched])
-        if size > FRAME_BYTES_MAX - OVERHEAD_BYTES:
-            return error(too_long(size))
-        self._last_number += 1
-        message = Forward(
-            request=self._last_number,
-            client=session.identifier,
-            epoch=self._routing.epoch,
-            deadline_ms=int(self.timeout_s * 1000),
-            protocol=session.protocol,
-            level=session.consistency if level is None else level,
-            commands=commands,
-            is_transaction=is_transaction,
-            watched=watched or [],
-            slot=target.slot,
+        kind: Kind = Kind.COMMAND,
+    ) -> Request:
+        """Starts a request. Its message may be completed until the end of the tick."""
+        number = self._last_number = self._last_number + 1
+        request = Request()
+        request.message = ForwardedRequest(
+            number,
+            session.identifier,
+            slot,
+            3 if session.protocol == 3 else 2,
+            level,
+            commands,
+            kind,
         )
-        return self._begin(
-            session, target, message,
-            is_write=is_write, size=size, watch=None, is_blocking=is_blocking,
-        )  # fmt: skip
-
-    def end_wait(self, session: Session, refusal: str = "") -> bool:
-        """Ends a client's blocking request; returns False if there is none. Its reply comes."""
-        request = self._blocking.get(session)
-        if request is None:
-            return False
-        message = EndWait(request.number, session.identifier, refusal)
-        self._port.send(request.target.endpoint, message)
-        self.request_tick()
-        return True
-
-    def ask_versions(self, session: Session, target: Elsewhere, keys: list[bytes]) -> bytes:
-        """Requests the versions of keys that a client watches; returns the pending reply of
-        WATCH.
-        """
-        size = sum([len(key) + VERSION_BYTES for key in keys])
-        if size > FRAME_BYTES_MAX - OVERHEAD_BYTES:
-            return error(too_long(size))
-        self._last_number += 1
-        message = KeyVersionsRequest(self._last_number, target.slot, keys)
-        return self._begin(session, target, message, is_write=False, size=size, watch=tuple(keys))
-
-    def _begin(
-        self,
-        session: Session,
-        target: Elsewhere,
-        message: Forward | KeyVersionsRequest,
-        *,
-        is_write: bool,
-        size: int,
-        watch: tuple[bytes, ...] | None,
-        is_blocking: bool = False,
-    ) -> bytes:
-        expires_at = math.inf if is_blocking else self._monotonic() + self.timeout_s
-        request = Request(
-            number=self._last_number,
-            session=session,
-            pending=PendingReply(),
-            target=target,
-            message=message,
-            is_write=is_write,
-            size=size + OVERHEAD_BYTES // 16,
-            expires_at=expires_at,
-            watch=watch,
-            is_blocking=is_blocking,
-        )
-        client = self.clients.of(session)
-        if client.has_parked(target.slot):
-            # An earlier request for the same slot waits for a newer map, so this one must wait as
-            # well.
-            request.refused_at = self._monotonic()
-            self._parked[request.number] = request
-            client.park(target.slot)
-        elif not self._send(request):
-            self._unreachable += 1
-            return error(unreachable(target))
-        self._by_number[request.number] = request
-        client.begin(request.number, target.slot, request.size)
-        if is_blocking:
-            self._blocking[session] = request
+        size = 0
+        for command in commands:
+            size += sum(map(len, command))
+        request.session = session
+        request.size = size
+        request.charge = charge = size + session.reply_bytes + _REQUEST_BYTES
+        request.is_write = is_write
+        request.may_repeat = not is_write
+        request.since = self._monotonic()
+        previous = request.previous = session.forwarded.get(slot)
+        session.forwarded[slot] = request
+        session.forwarded_bytes += charge
+        if session.forwarded_bytes > CLIENT_BYTES_MAX:
+            session.is_stopped = True
+        session.replies.has_places = True
+        route = self._routes[slot]
+        if route and previous is None and route.peer.request_bytes < PEER_BYTES_MAX:
+            self._send(request, route)
         else:
-            self._deadlines.append((expires_at, request.number))
-        if watch is not None:
-            client.watch(watch, request.pending)
-        self._stop_if_much(session, request)
-        return request.pending
-
-    def _send(self, request: Request) -> bool:
-        target = request.target
-        if target.node in self.silent or not self._port.send(target.endpoint, request.message):
-            return False
-        destination = self._destinations.get(request.target.endpoint)
-        if destination is None:
-            destination = self._destinations[request.target.endpoint] = Destination()
-        destination.requests[request.number] = request
-        destination.size += request.size
-        self.has_sent = True
-        self._sent += 1
-        return True
-
-    def _stop_if_much(self, session: Session, request: Request) -> None:
-        destination = self._destinations.get(request.target.endpoint)
-        is_much = destination is not None and (
-            len(destination.requests) > NODE_REQUESTS_MAX or destination.size > self.node_bytes_max
-        )
-        if is_much or self.clients.of(session).has_much:
-            self.clients.stop(session)
-
-    # --- what comes back ---
-
-    def on_reply(self, reply: ForwardReply) -> None:
-        """Handles the reply to a forwarded request."""
-        request = self._take(reply.request)
-        if request is None or request.watch is not None:
-            return
-        if request.is_blocking and (
-            reply.status == NOT_LEADER or reply.reply.startswith(b"-TRYAGAIN")
-        ):
-            self._settle(request, RUN_AGAIN)
-            return
-        if reply.status == NOT_LEADER:
-            self._refused(request)
-            return
-        self._answered += 1
-        self._settle(request, reply.reply)
-
-    def on_versions(self, reply: KeyVersionsReply) -> None:
-        """Handles the versions of keys that a client watches."""
-        request = self._take(reply.request)
-        if request is None or request.watch is None:
-            return
-        if reply.status == NOT_LEADER:
-            self._refused(request)
-            return
-        self._answered += 1
-        if reply.status != EXECUTED or len(reply.versions) != len(request.watch):
-            self._settle(request, error(not_answered(request.target, "cannot read these keys")))
-            return
-        client = self.clients.of(request.session)
-        client.learn(request.watch, request.pending, reply.versions)
-        self._settle(request, OK)
-
-    def _take(self, number: int) -> Request | None:
-        """Removes a request from those of its destination; returns None if it is not pending
-        any more.
-        """
-        request = self._by_number.get(number)
-        if request is None or not self._leave(request):
-            return None
-        if self.clients.find(request.session) is None:
-            del self._by_number[number]
-            return None
+            self._parked[number] = request
+            self._try_parked(request, request.since)
         return request
 
-    def _leave(self, request: Request) -> bool:
-        """Removes a request from those of its destination; returns False if it was not there."""
-        destination = self._destinations.get(request.target.endpoint)
-        if destination is None or destination.requests.pop(request.number, None) is None:
+    def _send(self, request: Request, route: Route) -> None:
+        message = request.message
+        peer, message.group, message.term = request.route = route
+        peer.requests.append(message)
+        peer.request_bytes += request.size
+        self._in_flight[message.number] = request
+        if request.is_write:
+            note_write(request.session, message.group, message.term, message.level)
+
+    def _try_parked(self, request: Request, now: float) -> None:
+        """Sends a parked request, ends it with an error, or leaves it parked."""
+        message = request.message
+        try:
+            route = self._routes[message.slot]
+            may_be_stale = message.level in ONE and not request.is_write
+            if route is None and may_be_stale and message.kind is Kind.COMMAND:
+                route = self._routing.find_copy(message.slot)
+            if route is None or route == request.refused_on:
+                route = None
+                self._routing.expect_leader(message.slot, now)
+            if now - request.since >= self._settings.cluster_forward_timeout_ms / 1000:
+                raise CommandError(self._routing.no_leader(message.slot))
+        except CommandError as failure:
+            self._unreachable += 1
+            self._end_parked(request, error(failure.text))
+            return
+        previous = request.find_previous()
+        if route is None or (previous is not None and previous.route != route):
+            return
+        if route.peer.request_bytes < PEER_BYTES_MAX:
+            del self._parked[message.number]
+            if request.is_write:
+                request.forbid_repeating_earlier()
+            self._restart_clock(request, now)
+            self._send(request, route)
+
+    def _restart_clock(self, request: Request, now: float) -> None:
+        if request.blocking is not None:
+            commands = request.message.commands
+            commands[0] = with_less_time(request.blocking, commands[0], now - request.since)
+        request.since = now
+
+    def retry_parked(self) -> None:
+        now = self._monotonic()
+        for number in sorted(self._parked):
+            self._try_parked(self._parked[number], now)
+        self.must_retry = False
+
+    # --- waiting ---
+
+    async def wait_reply(self, request: Request) -> bytes:
+        """Returns the reply of a request, which may have been started between two ticks."""
+        if not request.is_settled:
+            self._request_tick()
+            event = trio.Event()
+            request.on_settled = event.set
+            await event.wait()
+        return request.parts[0]
+
+    def require_idle(self, session: Session) -> None:
+        """Raises NotYet while a client has pending requests. Its command then runs again."""
+        if session.forwarded:
+            self._waiting.add(session)
+            raise NotYet
+
+    def block(self, request: Request, spec: CommandSpec) -> None:
+        """Lets a request wait at its leader without a time limit, until `end_wait`."""
+        if not request.is_settled:
+            request.blocking = spec
+            self._blocking[request.session] = request
+
+    def end_wait(self, session: Session, refusal: str = "") -> bool:
+        """Ends a client's blocking request with an error or null; returns False if it has none."""
+        request = self._blocking.pop(session, None)
+        if request is None:
             return False
-        destination.size -= request.size
-        if not destination.requests:
-            del self._destinations[request.target.endpoint]
+        request.message.refusal = refusal
+        request.since = self._monotonic()
+        if request.route is None:
+            self._end_parked(request, error(refusal) if refusal else session.encode(NULL_ARRAY))
+        else:
+            cancel = replace(request.message, kind=Kind.CANCEL, commands=[])
+            request.route.peer.requests.append(cancel)
+        self._request_tick()
         return True
 
-    def _refused(self, request: Request) -> None:
-        """Handles a refusal because the other node does not lead the slot."""
-        client = self.clients.of(request.session)
-        if request.has_retried or not client.may_retry(request.number, request.target.slot):
-            self._give_up_moved(request)
-            return
-        request.has_retried = True
-        request.refused_at = self._monotonic()
-        self._parked[request.number] = request
-        client.park(request.target.slot)
+    # --- replies ---
 
-    @property
-    def has_requests(self) -> bool:
-        """Returns whether requests wait for a reply or a newer map."""
-        return bool(self._by_number)
+    def on_replies(self, peer: Peer, replies: list[ForwardedReply]) -> None:
+        """Handles replies. Those to requests that are not in flight to this peer are ignored."""
+        in_flight = self._in_flight
+        for answer in replies:
+            request = in_flight.get(answer.number)
+            if request is None or request.route is None or request.route.peer is not peer:
+                continue
+            del in_flight[answer.number]
+            peer.request_bytes -= request.size
+            if answer.status is not _ANSWERED and (
+                request.may_repeat or answer.status is Status.NOT_LEADER
+            ):
+                self._park_again(request)
+                continue
+            self._answered += 1
+            if answer.versions is not None:
+                request.versions = answer.versions
+            self._settle(request, answer.reply)
+        if self._parked:
+            self.must_retry = True
 
-    def retry_parked(self, *, after_s: float = 0.0) -> None:
-        """Sends refused requests again that have waited for at least this time."""
-        if not self._parked:
-            return
-        limit = self._monotonic() - after_s
-        for request in sorted(self._parked.values(), key=lambda one: one.number):
-            if request.refused_at <= limit:
-                self._retry(request)
+    def _park_again(self, request: Request) -> None:
+        self._retried += 1
+        request.refused_on, request.route = request.route, None
+        self._restart_clock(request, self._monotonic())
+        self._parked[request.message.number] = request
 
-    def _retry(self, request: Request) -> None:
-        slot = request.target.slot
-        del self._parked[request.number]
-        self.clients.of(request.session).unpark(slot)
-        decision = self._routing.decide(slot, adds_keys=False)
-        if isinstance(decision, Nowhere):
-            self._settle(request, error(decision.text))
-        elif isinstance(decision, Here):
-            self._moved += 1
-            self._settle(request, RUN_AGAIN if request.is_blocking else error(moved_here(slot)))
-        else:
-            request.target = decision
-            if self._send(request):
-                self._retried += 1
-            else:
-                self._unreachable += 1
-                self._settle(request, error(unreachable(decision)))
-
-    def _give_up_moved(self, request: Request) -> None:
-        self._moved += 1
-        decision = self._routing.decide(request.target.slot, adds_keys=False)
-        target = decision if isinstance(decision, Elsewhere) else request.target
-        text = moved_here(target.slot) if isinstance(decision, Here) else target.moved
-        self._settle(request, error(text))
+    def _end_parked(self, request: Request, reply: bytes) -> None:
+        del self._parked[request.message.number]
+        self._settle(request, reply)
 
     def _settle(self, request: Request, reply: bytes) -> None:
-        """Sets the reply, unless the client has disconnected."""
-        del self._by_number[request.number]
-        session = request.session
-        if request.is_blocking:
+        session, slot = request.session, request.message.slot
+        if request.previous is not None:
+            request.forbid_repeating_earlier()
+        if session.forwarded[slot] is request:
+            if request.previous is None:
+                del session.forwarded[slot]
+            else:
+                session.forwarded[slot] = request.previous
+        session.forwarded_bytes -= request.charge
+        expected = session.reply_bytes * 7 >> 3
+        session.reply_bytes = len(reply) if len(reply) > expected else expected
+        if session.is_stopped and session.forwarded_bytes <= CLIENT_BYTES_MAX // 2:
+            session.is_stopped = False
+        if request.blocking is not None:
             self._blocking.pop(session, None)
-        if self.clients.end(session, request.size, len(reply)):
-            session.replies.settle(request.pending, reply)
+        if session.is_waiting and not session.forwarded and session in self._waiting:
+            self._waiting.remove(session)
+            session.is_waiting = False
+        session.replies.settle(request, reply)
+        if not session.is_gone:
             self._mark_dirty(session)
 
-    # --- what goes wrong ---
+    # --- failures ---
 
-    def on_link_down(self, link: PeerLink) -> None:
-        """Handles the end of a link. Its pending requests may have been executed."""
-        if link.is_outgoing:
-            self._lose(link.endpoint, "closed the connection before it replied")
-
-    def on_endpoint_failed(self, endpoint: Endpoint) -> None:
-        """Handles an endpoint that could not be reached. No request was sent."""
-        destination = self._destinations.pop(endpoint, None)
-        for request in list(destination.requests.values()) if destination else ():
-            self._unreachable += 1
-            self._settle(request, error(unreachable(request.target)))
-
-    def _lose(self, endpoint: Endpoint, why: str) -> None:
-        destination = self._destinations.pop(endpoint, None)
-        for request in list(destination.requests.values()) if destination else ():
-            self._lost += 1
-            self._settle(request, _lost_reply(request, why))
-
-    def expire(self) -> None:
-        """Ends requests whose timeout has passed, and sends refused ones again after their
-        pause.
-        """
+    def check(self) -> None:
+        """Gives up the requests that will get no answer, and tries the parked ones again."""
         now = self._monotonic()
-        while self._deadlines:
-            expires_at, number = self._deadlines[0]
-            request = self._by_number.get(number)
-            if request is not None and expires_at > now:
-                break
-            self._deadlines.popleft()
-            if request is None:
-                continue
-            if self._parked.pop(request.number, None) is not None:
-                self.clients.of(request.session).unpark(request.target.slot)
-                self._give_up_moved(request)
-            else:
-                self._leave(request)
-                self._lost += 1
-                self._settle(request, _lost_reply(request, "did not answer in time"))
-        self.retry_parked(after_s=RETRY_AFTER_S)
+        timeout_s = self._settings.cluster_forward_timeout_ms / 1000
+        for request in list(self._in_flight.values()):
+            assert request.route is not None
+            peer, route = request.route.peer, self._routes[request.message.slot]
+            is_blocked = request.blocking is not None and request.message.refusal is None
+            if peer.is_closed:
+                self._lose(request, "has closed the connection")
+            elif peer.is_silent and route is not None and route != request.route:
+                self._lose(request, "has stopped answering and was replaced")
+            elif now - request.since >= (math.inf if is_blocked else timeout_s):
+                request.may_repeat = False
+                self._lose(request, f"did not answer within {timeout_s * 1000:.0f} ms")
+        self.retry_parked()
 
-    def give_up_all(self, why: str) -> None:
-        """Ends all pending requests, because this server is stopping."""
-        for endpoint in list(self._destinations):
-            self._lose(endpoint, why)
+    def _lose(self, request: Request, why: str) -> None:
+        assert request.route is not None
+        del self._in_flight[request.message.number]
+        request.route.peer.request_bytes -= request.size
+        if request.may_repeat:
+            self._park_again(request)
+            return
+        self._lost += 1
+        text = f"The leader of slot {request.message.slot} {why}"
+        if request.is_write:
+            self._settle(request, error(f"UNKNOWN {text}. The request may have been executed"))
+        else:
+            self._settle(request, error(f"CLUSTERDOWN {text}"))
+
+    def stop(self) -> None:
+        """Ends the requests that could wait for long, because this server is stopping."""
+        for session in list(self._blocking):
+            self.end_wait(session, STOPPING)
         for request in list(self._parked.values()):
-            del self._parked[request.number]
-            self.clients.of(request.session).unpark(request.target.slot)
-            self._give_up_moved(request)
+            self._end_parked(request, error(STOPPING))
 
     def forget(self, session: Session) -> None:
-        """Must be called when a client disconnects. Its replies will be ignored."""
+        """Must be called when a client disconnects. Only its blocking request is cancelled."""
         self.end_wait(session)
-        self._blocking.pop(session, None)
-        self.clients.forget(session)
-        for number, request in list(self._parked.items()):
-            if request.session is session:
-                del self._parked[number], self._by_number[number]
+        self._waiting.discard(session)
 
     def statistics(self) -> ForwardingStatistics:
-        waiting = self._by_number.values()
+        pending = [*self._in_flight.values(), *self._parked.values()]
         return ForwardingStatistics(
-            sent=self._sent,
             answered=self._answered,
             retried=self._retried,
             unreachable=self._unreachable,
-            moved=self._moved,
             lost=self._lost,
-            waiting=len(waiting),
-            waiting_bytes=sum([request.size for request in waiting]),
-            stopped_clients=len(self.clients.stopped),
+            waiting=len(pending),
+            waiting_bytes=sum([request.size for request in pending]),
+            stopped_clients=len({one.session for one in pending if one.session.is_stopped}),
         )
-
-
-def _lost_reply(request: Request, why: str) -> bytes:
-    make = unknown_outcome if request.is_write else not_answered
-    return error(make(request.target, why))

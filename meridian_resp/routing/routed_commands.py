@@ -1,473 +1,440 @@
 """Routes commands by the slots of their keys: executes, forwards or refuses them.
 
-On a cluster node, the handler of each command with keys is wrapped. The wrapper computes the slot,
-looks it up and calls the handler. The rest of dispatch is unchanged, and a server without a
-cluster uses the handlers directly. For the cost see `_route_one_key`. FLUSHALL and FLUSHDB are
-executed by all nodes. Other commands without keys, such as SCAN, KEYS and DBSIZE, apply to the
-keys of this node; cluster clients send them to each node.
+On a cluster node, the handler of each command with keys is wrapped. If this node serves the slot,
+the wrapper gives the handler the partition's database, and records which quorum the reply needs.
+Otherwise it forwards the command. A server without a cluster uses the handlers directly.
 
-As in Redis, all keys of a transaction must have the same slot. A transaction for another node is
-forwarded as a whole, with the versions of its watched keys. It must not contain commands that
-change the connection, since they would change the wrong one.
+All keys of a transaction, and the keys that it watches, must have the same slot. WATCH fetches
+their versions from the leader, and EXEC compares them there, so it also works across a change of
+leader. gathering.py has the commands that need several leaders.
 """
 
 from __future__ import annotations
 
 from binascii import crc_hqx
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import trio
-
 from cluster.slots import slot_of
-from meridian_resp.commands.consistency import at_level
+from meridian_resp.commands.consistency import at_level, split_level
 from meridian_resp.commands.key_extraction import keys_of
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.values import NotInMemory
 from meridian_resp.keyspace.watches import look_up_versions
-from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
-from meridian_resp.routing.forward_checks import FLUSHES, is_portable
-from meridian_resp.routing.forwarding import RETRY_AFTER_S, RUN_AGAIN
-from meridian_resp.routing.proxy_session import ProxySession
-from meridian_resp.routing.routing import CROSS_SLOT, Elsewhere, Nowhere, common_slot
-from meridian_resp.session.outcomes import Later, Outcome, RunAgain
+from meridian_resp.routing.forward_execution import (
+    FOR_PARTITIONS,
+    NOT_READY,
+    ProxySession,
+    is_portable,
+)
+from meridian_resp.routing.gathering import SPLIT_COMMANDS
+from meridian_resp.routing.messages import Kind
+from meridian_resp.routing.replicas import ONE
+from meridian_resp.routing.routing import common_slot
+from meridian_resp.session.outcomes import (
+    Later,
+    Outcome,
+    RunAgain,
+    Slices,
+    WaitForKeys,
+    run_to_end,
+)
 from meridian_resp.session.registry import WRITING, Flag, Group
-from meridian_resp.session.replies import JointReply, PendingReply
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Generator, Sequence
 
+    from meridian_resp.keyspace.database import Database
+    from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.forwarding import Forwarding
+    from meridian_resp.routing.gathering import Gathering
+    from meridian_resp.routing.replicas import Partition, Replicas
     from meridian_resp.routing.routing import Routing
     from meridian_resp.session.context import Context
-    from meridian_resp.session.registry import CommandSpec, Handler, Keys
+    from meridian_resp.session.registry import CommandSpec, Handler
     from meridian_resp.session.runnable import Runnable, Runnables
     from meridian_resp.session.session import Session
 
 _OPEN_BRACE: Final = ord("{")
 _EVAL_NAMES: Final = {"evalsha": b"EVAL", "evalsha_ro": b"EVAL_RO"}
-PARTIAL_FLUSH: Final = (
-    "ERR A transaction cannot delete the keys of other nodes. Use FLUSHALL outside of MULTI"
-)
-MOVED_MEANWHILE: Final = "TRYAGAIN The slot has just moved to another node"
+#: Commands without keys that must not overtake the client's forwarded requests.
+_ORDERED: Final = frozenset({"publish", "spublish", "wait", "waitaof"})
 
 
-def not_handed_on(name: str) -> str:
-    """Returns the error for a command that makes it impossible to forward a transaction."""
-    return (
-        f"EXECABORT Transaction discarded because of: its keys are on another node, and "
-        f"'{name}' applies only to this node or connection"
-    )
+class _Command:
+    """What routing needs of a command, in a form that is fast to read."""
+
+    __slots__ = ("handler", "is_blocking", "is_for_replicas", "is_script", "is_write", "spec")
+
+    def __init__(self, runnable: Runnable) -> None:
+        spec = self.spec = runnable.spec
+        self.handler = runnable.handler
+        self.is_write = bool(spec.flags & WRITING)
+        self.is_blocking = Flag.BLOCKING in spec.flags
+        self.is_script = Flag.SCRIPT in spec.flags
+        self.is_for_replicas = Flag.READONLY in spec.flags and not self.is_script
 
 
 class RoutedCommands:
-    """Wraps handlers so that each request is executed by the node that leads its slot.
+    """Wraps handlers so that each request is executed by the node that leads its slot."""
 
-    Attributes:
-        forwarding: sends requests to other nodes.
-        redirects: return MOVED instead of forwarding requests.
-    """
-
-    def __init__(self, routing: Routing, forwarding: Forwarding) -> None:
+    def __init__(
+        self, replicas: Replicas, routing: Routing, forwarding: Forwarding, gathering: Gathering
+    ) -> None:
+        self._replicas = replicas
+        self._served = replicas.by_slot
         self._routing = routing
-        self.forwarding = forwarding
-        self.redirects = False
+        self._forwarding = forwarding
+        self._gathering = gathering
 
     def install(self, runnables: Runnables) -> None:
-        """Wraps the handlers of all commands with keys, and of EXEC."""
-        for runnable in runnables.by_full_name.values():
-            if runnable.name == "exec":
-                runnable.handler = self._route_exec(runnable.handler)
-            elif runnable.name == "watch":
-                runnable.handler = self._route_watch(runnable.handler)
-            elif runnable.name in FLUSHES:
-                runnable.handler = self._route_flush(runnable.handler)
-            elif runnable.spec.keys and runnable.spec.group is not Group.PUBSUB:
-                runnable.handler = self._routed(runnable)
+        """Wraps the handlers."""
+        for name, runnable in runnables.by_full_name.items():
+            command, keys = _Command(runnable), runnable.spec.keys
+            if name == "exec":
+                runnable.handler = partial(self._exec, command)
+            elif name == "watch":
+                runnable.handler = partial(self._watch, command)
+            elif name in FOR_PARTITIONS:
+                runnable.handler = partial(self._route_all_keys, command)
+            elif name in _ORDERED:
+                runnable.handler = partial(self._run_in_order, command)
+            elif keys and runnable.spec.group is not Group.PUBSUB:
+                first = keys[0]
+                is_fixed = first.keyword is None and first.count_at is None
+                if len(keys) == 1 and is_fixed and first.last == 0:
+                    runnable.handler = self._route_one_key(command, first.first)
+                else:
+                    runnable.handler = partial(self._route_keys, command)
 
-    def _routed(self, runnable: Runnable) -> Handler:
-        keys = runnable.spec.keys
-        if len(keys) == 1 and _is_one_place(keys[0]):
-            return self._route_one_key(runnable, keys[0].first)
-        return self._route_many_keys(runnable)
+    # --- commands with keys ---
 
-    def _route_one_key(self, runnable: Runnable, place: int) -> Handler:
-        """Wraps a handler with a single key, as most commands have.
-
-        For a key of this node this costs 0.3 us: 1.15 us per pipelined GET instead of 0.85 us (in
-        memory, without sockets; one core of an AMD EPYC, 2026-11-25).
-        """
-        handler, here, elsewhere = runnable.handler, self._routing.here, self._elsewhere
-        spec = runnable.spec
+    def _route_one_key(self, command: _Command, place: int) -> Handler:
+        route = self._route
 
         def routed(context: Context, arguments: list[bytes]) -> Outcome:
             key = arguments[place]
             slot = slot_of(key) if _OPEN_BRACE in key else crc_hqx(key, 0) & 16383
-            if here[slot]:
-                return handler(context, arguments)
-            return elsewhere(context, spec, handler, arguments, slot)
+            return route(command, context, arguments, slot)
 
         return routed
 
-    def _route_many_keys(self, runnable: Runnable) -> Handler:
-        handler, here, elsewhere = runnable.handler, self._routing.here, self._elsewhere
-        spec = runnable.spec
-        alone = spec.keys[0].first if _is_list(spec.keys) else -1
+    def _route_keys(self, command: _Command, context: Context, arguments: list[bytes]) -> Outcome:
+        spec = command.spec
+        try:
+            slot = common_slot(keys_of(spec, arguments))
+        except CommandError:
+            is_plain_client = not (context.settings.cluster_redirects or _must_run_here(context))
+            if spec.name not in SPLIT_COMMANDS or not is_plain_client:
+                raise
+            level = self._replicas.level_of(context.session, command.is_write)
+            return self._gathering.split(context.session, spec, arguments, level)
+        if slot is None:
+            # A script without keys, or an invalid call for which the handler returns an error.
+            return command.handler(context, arguments)
+        return self._route(command, context, arguments, slot)
 
-        def routed(context: Context, arguments: list[bytes]) -> Outcome:
-            if len(arguments) == alone + 1:
-                # DEL, EXISTS or MGET with a single key.
-                slot: int | None = slot_of(arguments[alone])
-            else:
-                slot = common_slot(keys_of(spec, arguments))
-            # Without keys the call is invalid, and the handler returns an error.
-            if slot is None or here[slot]:
-                return handler(context, arguments)
-            return elsewhere(context, spec, handler, arguments, slot)
+    def _route(
+        self, command: _Command, context: Context, arguments: list[bytes], slot: int
+    ) -> Outcome:
+        session, replicas = context.session, self._replicas
+        level = session.consistency or replicas.level_of(session, command.is_write)
+        partition = self._served[slot]
+        if self._routing.is_down:
+            self._routing.partition_of(slot)
+        if partition is None or (
+            (partition.is_full or slot in session.forwarded) and not _must_run_here(context)
+        ):
+            return self._run_elsewhere(command, context, arguments, slot, level)
+        replicas.use(session, partition, level, command.is_write)
+        context.database = partition.database
+        try:
+            outcome = command.handler(context, arguments)
+        finally:
+            context.database = session.database
+        if outcome.__class__ is not bytes and isinstance(outcome, (Slices, Later)):
+            self._watch_over(outcome, command, context, arguments, [partition], partition.database)
+        return outcome
 
-        return routed
-
-    def _elsewhere(
+    def _watch_over(
         self,
+        outcome: Slices | Later,
+        command: _Command,
         context: Context,
-        spec: CommandSpec,
-        handler: Handler,
         arguments: list[bytes],
-        slot: int,
-    ) -> Outcome:
-        """Handles a request for a slot that is not simply served here."""
-        target = self._target(slot, adds_keys=Flag.DENYOOM in spec.flags)
-        if target is None:
-            return handler(context, arguments)
+        partitions: Sequence[Partition],
+        database: Database,
+    ) -> None:
+        """Starts a long command again if it loses a partition, and holds its reply back."""
         session = context.session
-        if isinstance(session, ProxySession) or context.server.is_in_transaction:
-            # The request was already forwarded, or checked at the start of EXEC, so the map has
-            # changed since.
-            raise CommandError(MOVED_MEANWHILE)
-        self._require_forwarding(target)
-        if Flag.BLOCKING in spec.flags:
-            return self._forward_blocking(session, target, arguments)
-        command = _with_source(context, spec, arguments)
-        reply = self.forwarding.forward(
-            session, target, [command], is_write=bool(spec.flags & WRITING)
-        )
-        return self._placed(session, reply)
+        level = self._replicas.level_of(session, command.is_write)
 
-    def _forward_blocking(
-        self, session: Session, target: Elsewhere, arguments: list[bytes]
+        def check() -> None:
+            if any(partition.is_closed for partition in partitions):
+                raise RunAgain(at_level(level, arguments))
+
+        def hold_reply() -> None:
+            check()
+            for partition in partitions:
+                self._replicas.use(session, partition, level, command.is_write)
+
+        def run(steps: Generator[None, None, Reply]) -> Generator[None, None, Reply]:
+            try:
+                while True:
+                    check()
+                    context.database = database
+                    next(steps)
+                    yield
+            except StopIteration as stop:
+                reply: Reply = stop.value
+                hold_reply()
+                return reply
+            finally:
+                steps.close()
+
+        if isinstance(outcome, Slices):
+            outcome.steps = run(outcome.steps)
+        else:
+            outcome.before_reply = hold_reply
+
+    def _run_elsewhere(
+        self, command: _Command, context: Context, arguments: list[bytes], slot: int, level: str
     ) -> Outcome:
-        """Lets another node execute a command that may wait. The client's next commands wait."""
-        place = self.forwarding.forward(
-            session, target, [arguments], is_write=True, is_blocking=True
-        )
-        if not isinstance(place, PendingReply):
-            return place
-        again = at_level(session.consistency, arguments)
+        session = context.session
+        if level in ONE and command.is_for_replicas and slot not in session.forwarded:
+            outcome = self._read_copy(command, context, arguments, slot)
+            if outcome is not None:
+                return outcome
+        if _must_run_here(context):
+            raise CommandError(NOT_READY)
+        if context.settings.cluster_redirects:
+            self._routing.redirect(slot)
+        if command.is_script:
+            arguments = _with_source(context, command.spec, arguments)
+        request = self._forwarding.forward(session, slot, [arguments], level, command.is_write)
+        if not command.is_blocking:
+            return request
+        self._forwarding.block(request, command.spec)
         session.is_blocked = True
+        return Later(partial(self._forwarding.wait_reply, request))
 
-        async def work() -> Reply:
-            reply = await reply_of(place)
-            if reply == RUN_AGAIN:
-                await trio.sleep(RETRY_AFTER_S)  # until this node has the newer map, too
-                raise RunAgain(again)
-            return reply
+    def _read_copy(
+        self, command: _Command, context: Context, arguments: list[bytes], slot: int
+    ) -> bytes | Later | None:
+        """Answers a read from this node's replica; returns None if the leader should do it.
 
-        return Later(work)
+        A replica that is not in sync, or would need long work, answers only without a leader.
+        """
+        group, session = self._replicas.find_copy(slot), context.session
+        has_leader = self._routing.by_slot[slot] is not None and not _must_run_here(context)
+        if group is None or (has_leader and group.follows is None):
+            return None
+        partitions = self._replicas.partitions
+        context.database = partitions.begin_reading(group.log)
+        outcome: Outcome = None
+        try:
+            while True:
+                try:
+                    outcome = command.handler(context, arguments)
+                    break
+                except NotInMemory as missing:
+                    if has_leader:
+                        missing.load.close()
+                        return None
+                    for _ in missing.load:
+                        pass
+            if isinstance(outcome, Slices):
+                return None if has_leader else session.encode(run_to_end(outcome))
+            assert not isinstance(outcome, WaitForKeys)
+            return outcome if isinstance(outcome, Later) else session.encode(outcome)
+        finally:
+            partitions.end_reading()
+            context.database = session.database
 
-    def _target(self, slot: int, *, adds_keys: bool) -> Elsewhere | None:
-        """Returns the node that leads a slot; None if it is this one.
+    # --- commands without keys ---
+
+    def _run_in_order(
+        self, command: _Command, context: Context, arguments: list[bytes]
+    ) -> Outcome:
+        if not _must_run_here(context):
+            self._forwarding.require_idle(context.session)
+        return command.handler(context, arguments)
+
+    def _route_all_keys(
+        self, command: _Command, context: Context, arguments: list[bytes]
+    ) -> Outcome:
+        """Routes a command such as KEYS. With `cluster-redirects` it covers this node only."""
+        session, replicas = context.session, self._replicas
+        level = replicas.level_of(session, command.is_write)
+        if not _must_run_here(context):
+            self._forwarding.require_idle(session)
+        database: Database
+        if isinstance(session, ProxySession) and session.partition is not None:
+            partitions, database = [session.partition], session.partition.database
+        elif replicas.map is None and replicas.key_count():
+            raise CommandError("CLUSTERDOWN This node has keys, but does not serve them yet")
+        elif context.settings.cluster_redirects or replicas.serves_all:
+            partitions, database = list(replicas.served.values()), session.database
+        elif context.server.is_in_transaction:
+            raise CommandError(
+                f"ERR A transaction or script cannot reach the keys of other nodes. Send "
+                f"{command.spec.name.upper()} on its own"
+            )
+        else:
+            return self._gathering.cover(session, command.spec, arguments, level)
+        for partition in partitions:
+            replicas.use(session, partition, level, command.is_write)
+        context.database = database
+        try:
+            outcome = command.handler(context, arguments)
+        finally:
+            context.database = session.database
+        if isinstance(outcome, Slices):
+            self._watch_over(outcome, command, context, arguments, partitions, database)
+        return outcome
+
+    # --- scripts ---
+
+    def check_call(
+        self, client: Session, spec: CommandSpec, arguments: list[bytes], slot: int | None
+    ) -> None:
+        """Checks a command of a script whose declared keys have this slot, or that has none.
 
         Raises:
-            CommandError: the slot is not served at present.
+            CommandError: its keys are in another slot, or on another node.
         """
-        decision = self._routing.decide(slot, adds_keys=adds_keys)
-        if isinstance(decision, Nowhere):
-            raise CommandError(decision.text)
-        return decision if isinstance(decision, Elsewhere) else None
-
-    def _require_forwarding(self, target: Elsewhere) -> None:
-        if self.redirects:
-            raise CommandError(target.moved)
-
-    def _placed(self, session: Session, reply: bytes) -> bytes:
-        if isinstance(reply, PendingReply):
-            session.replies.has_places = True
-        return reply
-
-    # --- all keys ---
-
-    def _route_flush(self, handler: Handler) -> Handler:
-        """Wraps FLUSHALL and FLUSHDB so that one call deletes the keys of all nodes.
-
-        With `redirects`, clients must call it on each node, as with Redis.
-        """
-
-        def flush(context: Context, arguments: list[bytes]) -> Outcome:
-            session = context.session
-            others = self._routing.other_nodes()
-            if not others or self.redirects or isinstance(session, ProxySession):
-                return handler(context, arguments)
-            if context.server.is_in_transaction:
-                raise CommandError(PARTIAL_FLUSH)
-            handler(context, arguments)
-            replies = [
-                self.forwarding.forward(session, target, [arguments], is_write=True)
-                for target in others
-            ]
-            return self._placed(session, _first_error(session, replies))
-
-        return flush
+        keys = [] if spec.group is Group.PUBSUB else keys_of(spec, arguments)
+        called = common_slot(keys)
+        is_write = bool(spec.flags & WRITING)
+        if spec.full_name in FOR_PARTITIONS:
+            partitions = list(self._replicas.served.values())
+        elif called is None or called == slot:
+            return
+        elif slot is None and (partition := self._served[called]) is not None:
+            partitions = [partition]
+        else:
+            raise CommandError(_foreign_key(keys[0], called, slot))
+        for one in partitions:
+            self._replicas.use(client, one, self._replicas.level_of(client, is_write), is_write)
 
     # --- transactions ---
 
     def check_queued(self, runnable: Runnable, arguments: list[bytes]) -> None:
-        """Refuses commands that could not be executed before MULTI queues them, as Redis does.
+        """Refuses a command that could not be executed before MULTI queues it, as Redis does.
 
         Raises:
             CommandError: the keys have several slots, or a slot that is not served.
         """
-        spec = runnable.spec
-        slot = common_slot(keys_of(spec, arguments))
-        if slot is None or self._routing.here[slot]:
-            return
-        target = self._target(slot, adds_keys=Flag.DENYOOM in spec.flags)
-        if target is not None:
-            self._require_forwarding(target)
+        self._check_slot(common_slot(keys_of(runnable.spec, arguments)))
 
-    def slot_of_script(self, keys: Sequence[bytes]) -> int | None:
-        """Returns the slot of the declared keys of a script; None if there are none."""
-        return common_slot(keys)
-
-    def check_call(self, spec: CommandSpec, arguments: list[bytes], slot: int | None) -> None:
-        """Refuses a command of a script whose keys are not in the script's slot.
-
-        Raises:
-            CommandError: they are in another slot, or on another node.
-        """
-        keys = keys_of(spec, arguments)
-        called = common_slot(keys)
-        if called is None or called == slot:
-            return
-        name = keys[0].decode("utf-8", "backslashreplace")
+    def _check_slot(self, slot: int | None) -> None:
         if slot is not None:
-            raise CommandError(
-                f"CROSSSLOT Script attempted to access the key '{name}' of slot {called}, but its "
-                f"declared keys are in slot {slot}"
-            )
-        if not self._routing.here[called]:
-            raise CommandError(
-                f"ERR Script attempted to access a non local key in a cluster node: '{name}' of "
-                f"slot {called}. Declare it, and the script runs where the key is"
-            )
+            self._routing.partition_of(slot)
+            self._routing.redirect(slot)
 
-    def _route_watch(self, handler: Handler) -> Handler:
-        here = self._routing.here
+    def _watch(self, command: _Command, context: Context, arguments: list[bytes]) -> Outcome:
+        session, keys = context.session, arguments[1:]
+        try:
+            self._check_slot(common_slot(keys))
+        except CommandError:
+            # WATCH is not allowed in MULTI anyway, but this error also makes EXEC fail.
+            session.queue_error = session.queue is not None
+            raise
+        if session.queue is not None:
+            return command.handler(context, arguments)
+        # At any level the versions must be committed, or a later leader could use them again.
+        slot = slot_of(keys[0])
+        request = self._forwarding.forward(session, slot, [keys], "QUORUM", False, Kind.VERSIONS)
+        session.watch_requests.append(request)
+        return request
 
-        def watch(context: Context, arguments: list[bytes]) -> Outcome:
-            session = context.session
-            target = None
-            try:
-                slot = common_slot(arguments[1:])
-                assert slot is not None, "WATCH without keys passed the arity check"
-                if not here[slot]:
-                    target = self._target(slot, adds_keys=False)
-                if target is not None:
-                    self._require_forwarding(target)
-            except CommandError:
-                # WATCH is not allowed in MULTI anyway, but this error also makes EXEC fail.
-                session.queue_error = session.queue is not None
-                raise
-            if session.queue is not None:
-                return handler(context, arguments)
-            return self._watch(context, handler, arguments, target)
-
-        return watch
-
-    def _watch(
-        self,
-        context: Context,
-        handler: Handler,
-        arguments: list[bytes],
-        target: Elsewhere | None,
-    ) -> Outcome:
-        """Watches keys on this node or on another. As in Redis, the first WATCH of a key
-        counts.
-        """
+    def _exec(self, command: _Command, context: Context, arguments: list[bytes]) -> Outcome:
         session = context.session
-        watched = {key for _, key in session.watched}
-        new = [key for key in dict.fromkeys(arguments[1:]) if key not in watched]
-        client = self.forwarding.clients.find(session)
-        if client is not None:
-            client.forget_versions(None if not watched else new)
-        if target is None:
-            return handler(context, arguments)
-        known = {} if client is None else client.versions
-        if any(key in watched and key not in known for key in arguments[1:]):
-            # The key was watched here, and its slot has moved since. Treat it as changed.
-            session.watch_dirty = True
-        if session.watch_dirty or not new:
-            return OK
-        for key in new:
-            # The key is never changed here. This makes EXEC, UNWATCH and others remove it.
-            context.keyspace.watches.watch(session, context.database, key)
-        return self._placed(session, self.forwarding.ask_versions(session, target, new))
-
-    def _route_exec(self, handler: Handler) -> Handler:
-        def execute(context: Context, arguments: list[bytes]) -> Outcome:
-            session = context.session
-            queue = session.queue
-            if queue is None or session.queue_error or session.watch_dirty:
-                return handler(context, arguments)
+        if session.queue is not None and not session.queue_error:
             try:
-                target = self._exec_target(session, queue)
-                if target is not None:
-                    _require_portable(session, queue)
-            except CommandError:
+                forwarded = self._route_transaction(context, session.queue)
+            except (CommandError, StorageError):
                 give_up(context)
                 raise
-            if target is None:
-                try:
-                    session.watch_dirty = self._has_changed(context, session)
-                except StorageError:
-                    give_up(context)
-                    raise
-                return handler(context, arguments)
-            return self._forward_exec(context, session, queue, target)
+            if forwarded is not None:
+                give_up(context)
+                return forwarded
+        return command.handler(context, arguments)
 
-        return execute
-
-    def _exec_target(
-        self, session: Session, queue: list[tuple[CommandSpec, list[bytes]]]
-    ) -> Elsewhere | None:
-        """Returns the other node that must execute a transaction; None if it is this one.
-
-        Raises:
-            CommandError: the keys have several slots, or a slot that is not served.
-        """
-        keys = [key for spec, given in queue for key in _queued_keys(spec, given)]
-        slot = common_slot(keys)
-        versions = self._versions_of(session)
+    def _route_transaction(
+        self, context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
+    ) -> bytes | None:
+        """Forwards a transaction, or prepares its execution here and returns None."""
+        session = context.session
+        local = next((spec for spec, _ in queue if not is_portable(spec)), None)
+        keys = [key for spec, given in queue for key in keys_of(spec, split_level(given)[1])]
+        if local or not keys or not all(one.is_settled for one in session.watch_requests):
+            self._forwarding.require_idle(session)
+        watched = _watched_versions(session)
+        if watched is None:
+            session.watch_dirty = True
+            return None
+        slot = common_slot([*keys, *watched])
         if slot is None:
-            # Only the watched keys can determine the node.
-            slot = common_slot(list(versions))
-            if slot is None:
-                return None
-        adds_keys = any(Flag.DENYOOM in spec.flags for spec, _ in queue)
-        target = self._target(slot, adds_keys=adds_keys)
-        watched = [key for _, key in session.watched]
-        if target is not None and any(slot_of(key) != slot for key in watched):
-            raise CommandError(CROSS_SLOT)
-        if target is not None:
-            self._require_forwarding(target)
-        return target
-
-    def _versions_of(self, session: Session) -> dict[bytes, int | PendingReply]:
-        """Returns the versions of watched keys on other nodes; a pending reply if not known
-        yet.
-        """
-        client = self.forwarding.clients.find(session)
-        if client is None:
-            return {}
-        watched = {key for _, key in session.watched}
-        return {key: version for key, version in client.versions.items() if key in watched}
-
-    def _has_changed(self, context: Context, session: Session) -> bool:
-        """Returns whether watched keys have changed that are or were on other nodes.
-
-        Raises:
-            CommandError: some are still on another node, so no single node can compare all
-                versions.
-        """
-        versions = self._versions_of(session)
-        if any(self._is_lost(key) for _, key in session.watched if key not in versions):
-            # The key was watched here, and its slot has moved since. Treat it as changed.
-            return True
-        if not versions:
-            return False
-        if not all(self._routing.here[slot_of(key)] for key in versions):
-            give_up(context)
-            raise CommandError(CROSS_SLOT)
-        return look_up_versions(context.database, versions) != list(versions.values())
-
-    def _is_lost(self, key: bytes) -> bool:
-        slot = slot_of(key)
-        if self._routing.here[slot]:
-            return False
-        decision = self._routing.decide(slot, adds_keys=False)
-        return isinstance(decision, (Elsewhere, Nowhere))
-
-    def _forward_exec(
-        self,
-        context: Context,
-        session: Session,
-        queue: list[tuple[CommandSpec, list[bytes]]],
-        target: Elsewhere,
-    ) -> Outcome:
-        """Forwards a transaction. The client has left MULTI afterwards."""
-        versions = self._versions_of(session)
-        has_moved = any(key not in versions for _, key in session.watched)
+            return None
         is_write = any(spec.flags & WRITING for spec, _ in queue)
+        level = self._replicas.level_of(session, is_write)
+        partition, must_run_here = self._served[slot], _must_run_here(context)
+        if partition is not None and (
+            must_run_here or local or not (partition.is_full or slot in session.forwarded)
+        ):
+            self._replicas.use(session, partition, level, is_write)
+            if watched and look_up_versions(partition.database, watched) != [*watched.values()]:
+                session.watch_dirty = True
+            return None
+        if must_run_here:
+            raise CommandError(NOT_READY)
+        self._check_slot(slot)
+        if local is not None:
+            raise CommandError(
+                "EXECABORT Transaction discarded because of: its keys are on another node, and "
+                f"'{local.full_name}' applies only to this node or connection"
+            )
         commands = [_with_source(context, spec, given) for spec, given in queue]
-        level = session.consistency  # the level of this EXEC, which applies only now
-        give_up(context)
-        if has_moved:
-            # The key was watched here, and its slot has moved since. Treat it as changed.
-            return NULL_ARRAY
-        pending = {one for one in versions.values() if isinstance(one, PendingReply)}
-
-        def forward() -> bytes:
-            watched = [(key, one) for key, one in versions.items() if isinstance(one, int)]
-            return self.forwarding.forward(
-                session, target, commands,
-                is_write=is_write, is_transaction=True, watched=watched, level=level,
-            )  # fmt: skip
-
-        if not pending:
-            return self._placed(session, forward())
-
-        async def work() -> Reply:
-            for one in pending:
-                await reply_of(one)
-            client = self.forwarding.clients.find(session)
-            for key in versions:
-                known = None if client is None else client.versions.get(key)
-                if not isinstance(known, int):
-                    return NULL_ARRAY  # WATCH has returned an error
-                versions[key] = known
-            reply = forward()
-            self.forwarding.request_tick()
-            return await reply_of(reply) if isinstance(reply, PendingReply) else reply
-
-        return Later(work)
+        kind = Kind.TRANSACTION
+        request = self._forwarding.forward(session, slot, commands, level, is_write, kind)
+        request.message.watched = watched
+        return request
 
 
-def _first_error(session: Session, replies: list[bytes]) -> bytes:
-    """Returns one pending reply for several: the first error among them, or OK."""
-    pending = [reply for reply in replies if isinstance(reply, PendingReply)]
-    whole = JointReply()
-
-    def look() -> None:
-        if not all(one.is_settled for one in pending):
-            return
-        texts = [one.reply if isinstance(one, PendingReply) else one for one in replies]
-        errors = [text for text in texts if text is not None and text.startswith(b"-")]
-        session.replies.settle(whole, errors[0] if errors else OK)
-
-    for one in pending:
-        one.on_settled = look
-    if not pending:
-        look()
-    return whole
+def _must_run_here(context: Context) -> bool:
+    """Returns whether the running command is part of a request that was routed already."""
+    session = context.session
+    is_forwarded = session.__class__ is ProxySession
+    return is_forwarded or context.server.is_in_transaction or session.is_blocked
 
 
-async def reply_of(pending: PendingReply) -> bytes:
-    """Waits for a pending reply."""
-    if not pending.is_settled:
-        event = trio.Event()
-        pending.on_settled = event.set
-        await event.wait()
-    assert pending.reply is not None
-    return pending.reply
+def _watched_versions(session: Session) -> dict[bytes, int] | None:
+    """Returns the version of each key at its first WATCH; None if a WATCH has failed."""
+    if isinstance(session, ProxySession):
+        return session.request.watched or {}
+    watched: dict[bytes, int] = {}
+    for request in reversed(session.watch_requests):
+        keys = request.message.commands[0]
+        if request.versions is None or len(request.versions) != len(keys):
+            return None
+        watched.update(zip(keys, request.versions, strict=True))
+    return watched
+
+
+def _foreign_key(key: bytes, called: int, declared: int | None) -> str:
+    name = key.decode("utf-8", "backslashreplace")
+    if declared is not None:
+        return (
+            f"CROSSSLOT Script attempted to access the key '{name}' of slot {called}, but its "
+            f"declared keys are in slot {declared}"
+        )
+    return (
+        f"ERR Script attempted to access a non local key in a cluster node: '{name}' of "
+        f"slot {called}. Declare it, and the script runs where the key is"
+    )
 
 
 def _with_source(context: Context, spec: CommandSpec, given: list[bytes]) -> list[bytes]:
@@ -475,39 +442,6 @@ def _with_source(context: Context, spec: CommandSpec, given: list[bytes]) -> lis
     other = _EVAL_NAMES.get(spec.name)
     if other is None:
         return given
-    place = next(at for at, word in enumerate(given) if word.lower() == spec.name.encode())
-    source = context.server.scripts.source(given[place + 1])
-    return given if source is None else [*given[:place], other, source, *given[place + 2 :]]
-
-
-def _is_one_place(keys: Keys) -> bool:
-    return keys.keyword is None and keys.count_at is None and keys.last == 0
-
-
-def _is_list(keys: tuple[Keys, ...]) -> bool:
-    """Returns whether all arguments from a position on are keys."""
-    if len(keys) != 1:
-        return False
-    one = keys[0]
-    is_plain = one.keyword is None and one.count_at is None and not one.limit
-    return is_plain and one.last == -1 and one.step == 1
-
-
-def _queued_keys(spec: CommandSpec, given: list[bytes]) -> list[bytes]:
-    """Returns the keys of a queued command, which may have a consistency level as prefix."""
-    is_at_level = given[0].lower() == b"consistency" and spec.name != "consistency"
-    return keys_of(spec, given[2:] if is_at_level else given)
-
-
-def _require_portable(session: Session, queue: list[tuple[CommandSpec, list[bytes]]]) -> None:
-    """Checks that all commands of a transaction can be executed by another node.
-
-    Raises:
-        CommandError: a command applies to this node or connection, or the transaction was already
-            forwarded.
-    """
-    if isinstance(session, ProxySession):
-        raise CommandError(MOVED_MEANWHILE)
-    for spec, _ in queue:
-        if not is_portable(spec):
-            raise CommandError(not_handed_on(spec.full_name))
+    level, arguments = split_level(given)
+    source = context.server.scripts.source(arguments[1])
+    return given if source is None else at_level(level, [other, source, *arguments[2:]])

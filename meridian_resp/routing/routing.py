@@ -1,213 +1,164 @@
-"""Decides which node serves a request: this one, another one, or none.
+"""The routing table: where requests for a slot are sent.
 
-This module has no I/O. The plain path of dispatch reads only the list `here`, which tells whether
-this node serves a slot unconditionally. It is False for slots of other nodes, slots without an
-owner, and slots that are about to move; `decide` distinguishes these cases. So a request for a key
-of this node needs one slot computation and one lookup.
-
-The checks have the order of Redis Cluster: whether all keys have one slot, whether the slot has an
-owner, whether the cluster serves requests at all, and then who the owner is.
+The cluster map says which partition has a slot, and the replication core which node leads it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final, Union
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from attrs import frozen
-
-from cluster.metadata.values import ClusterMap
-from cluster.slots import SLOT_COUNT, SlotSet, slot_of
+from cluster.identity import NodeId
+from cluster.slots import SLOT_COUNT, slot_of
 from meridian_resp.errors import CommandError
+from meridian_resp.routing.messages import ANY_TERM
 
 if TYPE_CHECKING:
-    from cluster.identity import Endpoint, NodeId
-    from cluster.metadata.views import SlotView
+    from collections.abc import Iterable
+
+    from cluster.metadata.values import MapPartition
+    from meridian_resp.config.settings import Settings
+    from meridian_resp.routing.connections import Connections, Peer
+    from meridian_resp.routing.replicas import Replicas
 
 CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
 CLUSTER_DOWN: Final = "CLUSTERDOWN The cluster is down"
+#: Up to this many members all connect to each other, and so each one knows all leaders. In larger
+#: clusters, nodes connect if they share a partition or have a request.
+FULL_MESH_MEMBERS_MAX: Final = 32
 
 
-def slot_held(slot: int) -> str:
-    """Returns the error for adding a key to a slot that is about to move."""
-    return f"TRYAGAIN Slot {slot} is about to move to another node"
+class Route(NamedTuple):
+    """A leadership that can be reached."""
+
+    peer: Peer
+    group: int
+    term: int
 
 
-@frozen
-class Here:
-    """This node serves the slot."""
-
-
-@frozen
-class Elsewhere:
-    """Another node serves the slot. Has its addresses for nodes and for clients."""
-
-    slot: int
-    node: NodeId
-    endpoint: Endpoint
-    client_port: int
-
-    @property
-    def moved(self) -> str:
-        """The error with which Redis Cluster redirects clients to this node."""
-        return f"MOVED {self.slot} {self.endpoint.host}:{self.client_port}"
-
-    @property
-    def named(self) -> str:
-        """A description of the node for error messages."""
-        return f"The node that serves slot {self.slot} ({self.endpoint.host}:{self.client_port})"
-
-
-@frozen
-class Nowhere:
-    """The slot is not served at present. Has the error for the client."""
-
-    text: str
-
-
-Decision = Union[Here, Elsewhere, Nowhere]
-HERE: Final = Here()
-
-
-def common_slot(keys: Sequence[bytes]) -> int | None:
-    """Returns the common slot of all keys; None if there are no keys.
+def common_slot(keys: Iterable[bytes]) -> int | None:
+    """Returns the slot of all keys; None if there are no keys.
 
     Raises:
         CommandError: CROSSSLOT, the keys have several slots.
     """
-    slot: int | None = None
-    for key in keys:
-        found = slot_of(key)
-        if slot is None:
-            slot = found
-        elif found != slot:
-            raise CommandError(CROSS_SLOT)
-    return slot
+    slots = set(map(slot_of, keys))
+    if len(slots) > 1:
+        raise CommandError(CROSS_SLOT)
+    return slots.pop() if slots else None
 
 
 class Routing:
-    """The leaders of slots according to the newest map.
+    """The routes of all slots.
 
     Attributes:
-        here: for each slot, whether this node serves all its requests unconditionally. The list
-            object never changes.
-        epoch: epoch of the map, 0 without one.
+        by_slot: None while no leader can be reached. The list object never changes.
+        leaders: the last known leader of each partition.
+        leaderless: since when partitions have had no route.
+        wanted: the nodes to which this one needs a connection.
+        is_down: all requests are refused, because of `cluster-require-full-coverage`.
     """
 
-    def __init__(self) -> None:
-        self.here = [False] * SLOT_COUNT
-        self.epoch = 0
-        self._own: NodeId | None = None
-        self._map: ClusterMap | None = None
-        self._view: SlotView | None = None
-        self._needs_coverage = False
-        #: Cached decisions about slots of other nodes.
-        self._elsewhere: dict[int, Elsewhere] = {}
-        #: Slots to which the current step of a move forbids adding keys.
-        self._held: frozenset[int] = frozenset()
-        #: Slots blocked by `hold`, with the epoch of the map at that time.
-        self._held_at: dict[int, int] = {}
+    def __init__(self, replicas: Replicas, connections: Connections, settings: Settings) -> None:
+        self._replicas = replicas
+        self._connections = connections
+        self._settings = settings
+        self.by_slot: list[Route | None] = [None] * SLOT_COUNT
+        self._partitions: list[MapPartition | None] = [None] * SLOT_COUNT
+        self.leaders: dict[int, NodeId] = {}
+        self.leaderless: dict[int, float] = {}
+        self.wanted: set[NodeId] = set()
+        self.is_down = False
 
-    # --- what is known ---
+    def change_map(self) -> None:
+        """Reads the map again. Call `update` afterwards."""
+        cluster_map = self._replicas.map
+        self.by_slot[:] = [None] * SLOT_COUNT
+        self._partitions = [None] * SLOT_COUNT
+        if cluster_map is None:
+            self.leaders, self.leaderless, self.wanted = {}, {}, set()
+            return
+        covered = 0
+        for partition in cluster_map.partitions.values():
+            for first, last in partition.slots.ranges:
+                self._partitions[first : last + 1] = [partition] * (last - first + 1)
+                covered += last - first + 1
+        self.is_down = self._settings.cluster_require_full_coverage and covered < SLOT_COUNT
+        self.wanted.intersection_update(cluster_map.members)
+        if len(cluster_map.members) <= FULL_MESH_MEMBERS_MAX:
+            self.wanted.update(cluster_map.members)
 
-    def change_map(
-        self, own: NodeId, cluster_map: ClusterMap | None, view: SlotView | None
-    ) -> None:
-        """Replaces the map."""
-        self._own, self._map, self._view = own, cluster_map, view
-        self.epoch = 0 if cluster_map is None else cluster_map.epoch
-        self._keep_holds()
-        self._elsewhere.clear()
-        self._derive()
+    def update(self, now: float) -> None:
+        """Derives the routes from the known leaders and the connections."""
+        cluster_map, known = self._replicas.map, self._replicas.core.leaders
+        if cluster_map is None:
+            return
+        self.wanted.update(map(NodeId, self._replicas.core.peers))
+        leaderless = {}
+        for number, partition in cluster_map.partitions.items():
+            group = number
+            if partition.parent is not None and not (partition.voters or known[number][0]):
+                group = partition.parent  # it has the slots until the split is in its log
+            term, leader = known[group]
+            peer = self._connections.find(leader)
+            route = None if peer is None else Route(peer, group, term)
+            if peer is not None:
+                self.leaders[number] = peer.node
+            elif self.wanted.issuperset(partition.voters):
+                leaderless[number] = self.leaderless.get(number, now)
+            for first, last in partition.slots.ranges:
+                if self.by_slot[first] != route:
+                    self.by_slot[first : last + 1] = [route] * (last - first + 1)
+        self.leaderless = leaderless
 
-    def require_coverage(self, needs_coverage: bool) -> None:
-        """Sets whether all requests are refused while some slots have no owner."""
-        self._needs_coverage = needs_coverage
-        self._elsewhere.clear()
-        self._derive()
+    def partition_of(self, slot: int) -> MapPartition:
+        """Returns the partition of a slot. Raises CommandError if the map does not serve it."""
+        partition = self._partitions[slot]
+        if partition is None:
+            raise CommandError(NOT_SERVED)
+        if self.is_down:
+            raise CommandError(CLUSTER_DOWN)
+        return partition
 
-    def hold(self, slots: Iterable[int], epoch: int) -> None:
-        """Refuses to add keys to these slots until their partitions have a newer epoch.
+    def find_copy(self, slot: int) -> Route | None:
+        """Returns the route to any replica, for a read at ONE. Raises CommandError."""
+        partition = self.partition_of(slot)
+        peer = next(filter(None, map(self._connections.find, partition.voters)), None)
+        return None if peer is None else Route(peer, partition.number, ANY_TERM)
 
-        A newer map alone is not sufficient, because it may have other changes, and the command
-        that moves the slots may follow. Nor is a timeout, because this command may be late.
+    def expect_leader(self, slot: int, now: float) -> None:
+        """Prepares to wait for the leader of a slot.
+
+        Raises:
+            CommandError: there has been none for `cluster-forward-timeout` already.
         """
-        for slot in slots:
-            self._held_at[slot] = max(epoch, self._held_at.get(slot, epoch))
-            self.here[slot] = False
+        partition = self.partition_of(slot)
+        if not self.wanted.issuperset(partition.voters):
+            self.wanted.update(partition.voters)
+            self._connections.connect(partition.voters, now)
+            self._connections.has_changed = True
+        since = self.leaderless.get(partition.number, now)
+        if now - since >= self._settings.cluster_forward_timeout_ms / 1000:
+            raise CommandError(self.no_leader(slot))
 
-    def _keep_holds(self) -> None:
-        cluster_map, view = self._map, self._view
-        if cluster_map is None or view is None:
-            self._held_at = {}
+    def no_leader(self, slot: int) -> str:
+        """Returns the error for a request that has waited in vain. Raises CommandError."""
+        partition = self.partition_of(slot)
+        voters = len(partition.voters)
+        return (
+            f"NOQUORUM no leader within {self._settings.cluster_forward_timeout_ms} ms: slot "
+            f"{slot} needs {voters // 2 + 1} of {voters} replicas, and "
+            f"{self.count_reachable(partition)} can be reached; nothing was done"
+        )
+
+    def count_reachable(self, partition: MapPartition) -> int:
+        return sum([self._connections.find(node) is not None for node in partition.voters])
+
+    def redirect(self, slot: int) -> None:
+        """Raises MOVED if another node leads the slot and clients want to be redirected."""
+        route, cluster_map = self.by_slot[slot], self._replicas.map
+        if not self._settings.cluster_redirects or route is None or cluster_map is None:
             return
-        kept = {}
-        for slot, epoch in self._held_at.items():
-            number = view.partition_of[slot]
-            if number is None or view.leaders[slot] != self._own:
-                continue
-            if cluster_map.partitions[number].epoch <= epoch:
-                kept[slot] = epoch
-        self._held_at = kept
-
-    def _derive(self) -> None:
-        self.here[:] = [False] * SLOT_COUNT
-        if self._map is None or self._view is None or self._own is None:
-            return
-        if self._is_down(self._view):
-            return
-        for first, last in self._view.ranges_of(self._own).ranges:
-            self.here[first : last + 1] = [True] * (last - first + 1)
-        for slot in (*self._held, *self._held_at):
-            self.here[slot] = False
-
-    def _is_down(self, view: SlotView) -> bool:
-        return self._needs_coverage and not view.is_covered
-
-    # --- decisions ---
-
-    def decide(self, slot: int, *, adds_keys: bool) -> Decision:
-        """Returns which node serves requests for keys of a slot."""
-        if self.here[slot]:
-            return HERE
-        known = self._elsewhere.get(slot)
-        if known is not None:
-            return known
-        if self._map is None or self._view is None:
-            return Nowhere(NOT_SERVED)
-        leader = self._view.leaders[slot]
-        if leader is None:
-            return Nowhere(NOT_SERVED)
-        if self._is_down(self._view):
-            return Nowhere(CLUSTER_DOWN)
-        if leader != self._own:
-            member = self._map.members[leader]
-            made = Elsewhere(slot, leader, member.endpoint, member.client_port)
-            self._elsewhere[slot] = made
-            return made
-        if adds_keys and (slot in self._held_at or slot in self._held):
-            return Nowhere(slot_held(slot))
-        return HERE
-
-    def other_nodes(self) -> list[Elsewhere]:
-        """Returns all other nodes that lead slots, each with one of its slots."""
-        found: dict[NodeId, Elsewhere] = {}
-        for entry in self._view.ranges if self._view is not None else ():
-            if entry.leader != self._own and entry.leader not in found:
-                decision = self.decide(entry.first, adds_keys=False)
-                if isinstance(decision, Elsewhere):
-                    found[entry.leader] = decision
-        return list(found.values())
-
-    def other_members(self) -> list[Endpoint]:
-        """Endpoints of all other nodes of the cluster, also of those without slots."""
-        members = {} if self._map is None else self._map.members
-        return [member.endpoint for node, member in members.items() if node != self._own]
-
-    @property
-    def own_slots(self) -> SlotSet:
-        """The slots that this node leads according to the map."""
-        if self._view is None or self._own is None:
-            return SlotSet()
-        return self._view.ranges_of(self._own)
+        member = cluster_map.members.get(route.peer.node)
+        if member is not None and route.peer is not self._connections.own:
+            raise CommandError(f"MOVED {slot} {member.endpoint.host}:{member.client_port}")

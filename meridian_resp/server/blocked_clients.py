@@ -20,6 +20,7 @@ import attrs
 
 from meridian_resp.commands.consistency import at_level
 from meridian_resp.keyspace.values import Kind
+from meridian_resp.session.outcomes import with_timeout
 from storage import StorageError
 
 if TYPE_CHECKING:
@@ -44,10 +45,13 @@ class BlockedCommand:
     database: Database
     wait: WaitForKeys
 
-    @property
-    def full_arguments(self) -> list[bytes]:
-        """The arguments, with the level in front."""
-        return at_level(self.level, self.arguments)
+    def remainder(self, now_ms: int) -> list[bytes]:
+        """Returns the command that waits for the rest of the time, at the same level."""
+        arguments = self.arguments
+        if self.wait.until_ms:
+            left_s = (self.wait.until_ms - now_ms) / 1000
+            arguments = with_timeout(self.runnable.spec, arguments, left_s)
+        return at_level(self.level, arguments)
 
 
 class BlockedClients:
@@ -95,16 +99,13 @@ class BlockedClients:
                     command.database.awaited.remove(key)
         return command
 
-    def take_foreign(self, is_here: Callable[[bytes], bool]) -> list[BlockedCommand]:
-        """Ends and returns the waits for keys that are not on this node."""
-        foreign = [
-            command
-            for command in self._commands.values()
-            if not all(map(is_here, command.wait.keys))
-        ]
-        for command in foreign:
+    def take_orphans(self) -> list[BlockedCommand]:
+        """Removes and returns the commands whose databases no longer exist."""
+        existing = set(self._keyspace.all_databases)
+        orphans = [one for one in self._commands.values() if one.database not in existing]
+        for command in orphans:
             self.remove(command.session)
-        return foreign
+        return orphans
 
     def take_due(self, now_ms: int) -> list[BlockedCommand]:
         """Removes and returns the commands whose timeout has passed."""

@@ -167,7 +167,7 @@ FORWARDING_ROWS: Final[tuple[MetricRow[ForwardingStatistics], ...]] = (
     _Forwarding(
         "meridian_forwarded_retries_total",
         _COUNTER,
-        "Requests forwarded a second time, because the map had changed.",
+        "Requests that were sent again, because the leader had changed.",
         lambda forwarding: forwarding.retried,
     ),
     _Forwarding(
@@ -331,13 +331,12 @@ def _outcomes(statistics: ClusterStatistics) -> dict[str, float]:
 def _forwarding(forwarding: ForwardingStatistics) -> Iterator[Metric]:
     yield _counters(
         "meridian_forwarded_requests_total",
-        "Forwarded requests by outcome: answered, unreachable (the node could not"
-        " be reached), moved (it did not lead the slot), lost (the outcome is unknown).",
+        "Forwarded requests by outcome: answered, unreachable (no leader was found),"
+        " lost (the outcome is unknown).",
         "outcome",
         {
             "answered": forwarding.answered,
             "unreachable": forwarding.unreachable,
-            "moved": forwarding.moved,
             "lost": forwarding.lost,
         },
     )

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp import errors
-from meridian_resp.commands.consistency import split_level
+from meridian_resp.commands.consistency import refusal_of_level, split_level
 from meridian_resp.commands.server.monitor import format_monitor_line
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
@@ -26,6 +26,7 @@ from meridian_resp.server.conditions import Conditions, has_writes, needs_memory
 from meridian_resp.session.latency import LatencyMonitor
 from meridian_resp.session.outcomes import (
     Later,
+    NotYet,
     Outcome,
     RunAgain,
     Slices,
@@ -40,8 +41,6 @@ from meridian_resp.session.slow_log import SlowLog
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.routed_commands import RoutedCommands
     from meridian_resp.server.long_commands import LongCommands
@@ -138,6 +137,8 @@ class Dispatcher:
         except NotInMemory as missing:
             context.effects.pending.clear()
             missing.load.close()
+            return False
+        except NotYet:
             return False
         except Exception as failure:
             reply = self.fail(runnable, failure)
@@ -269,10 +270,11 @@ class Dispatcher:
         self._long_commands.end(session, reply)
         return True
 
-    def restart_foreign(self, is_here: Callable[[bytes], bool]) -> None:
-        """Starts the blocked commands again whose keys another node has now. Their time, too."""
-        for command in self.blocked.take_foreign(is_here):
-            self._long_commands.end(command.session, RunAgain(command.full_arguments))
+    def restart_orphans(self) -> None:
+        """Starts the blocked commands again whose partitions were closed."""
+        for command in self.blocked.take_orphans():
+            again = RunAgain(command.remainder(self._context.now_ms))
+            self._long_commands.end(command.session, again)
             self._output.request_tick()
 
     def _run_again(self, command: BlockedCommand) -> bool:
@@ -283,6 +285,7 @@ class Dispatcher:
         context.enter(session)
         context.command = runnable.spec, command.arguments
         started = time.perf_counter()
+        usual, session.consistency = session.consistency, command.level
         try:
             outcome = runnable.handler(context, command.arguments)
             if context.effects.pending:
@@ -293,6 +296,8 @@ class Dispatcher:
             return False
         except Exception as failure:
             outcome = self.fail(runnable, failure)
+        finally:
+            session.consistency = usual
         if isinstance(outcome, WaitForKeys):
             return False
         assert not isinstance(outcome, (Slices, Later)), f"{runnable.name} blocks and is long"
@@ -403,6 +408,8 @@ class Dispatcher:
         self, session: Session, runnable: Runnable, arguments: list[bytes], level: str
     ) -> Outcome:
         """Executes one command with its own consistency level."""
+        if refusal := refusal_of_level(self._context, level):
+            return self._refuse(session, runnable, refusal)
         usual = session.consistency
         session.consistency = level
         try:
@@ -450,7 +457,9 @@ class Dispatcher:
         if isinstance(outcome, WaitForKeys):
             if context.server.is_in_transaction:
                 return NULL_ARRAY
-            level, database = session.consistency, session.database
+            level = session.consistency
+            database = self._keyspace.find_database(session.database.index, outcome.keys[0])
+            assert database is not None
             self.blocked.add(
                 BlockedCommand(session, runnable, arguments, level, database, outcome)
             )
@@ -575,6 +584,9 @@ class Dispatcher:
         cannot wait, it is already loaded.
         """
         self._context.effects.pending.clear()
+        if isinstance(failure, NotYet):
+            self._context.session.is_waiting = True
+            return None
         if isinstance(failure, NotInMemory):
             if self._context.server.is_in_transaction:
                 for _ in failure.load:

@@ -148,7 +148,7 @@ class LongCommands:
         context.enter(session)
         if work.command is not None:
             context.command = work.command
-        reply: Reply = None
+        reply: Reply | RunAgain = None
         has_more = True
         started = time.perf_counter()
         try:
@@ -162,7 +162,7 @@ class LongCommands:
         except Exception as failure:
             context.effects.clear()
             work.steps.close()
-            reply = _error_of(failure)
+            reply = failure if isinstance(failure, RunAgain) else _error_of(failure)
             has_more = False
         work.took_s += time.perf_counter() - started
         if not has_more:
@@ -215,21 +215,31 @@ class LongCommands:
                 nursery.start_soon(self._run_task, turns, session, later)
 
     async def _run_task(self, turns: Turns, session: Session, later: Later) -> None:
-        reply: Reply | RunAgain = None
+        reply: Reply = None
         with trio.CancelScope() as scope:
             if session.is_gone:
                 return
             self._scopes[session] = scope
             try:
                 reply = await later.work()
-            except RunAgain as again:
-                reply = again
             except Exception as failure:
                 reply = _error_of(failure)
         self._scopes.pop(session, None)
         if not scope.cancelled_caught:
             # The session's next commands run immediately, which is allowed only within a tick.
-            turns.run_soon(lambda: self._complete(turns, session, reply))
+            turns.run_soon(lambda: self._complete_task(turns, session, later, reply))
+
+    def _complete_task(
+        self, turns: Turns, session: Session, later: Later, reply: Reply | RunAgain
+    ) -> None:
+        if later.before_reply is not None:
+            try:
+                later.before_reply()
+            except RunAgain as again:
+                reply = again
+            except CommandError as failure:
+                reply = error(failure.text)
+        self._complete(turns, session, reply)
 
     def _complete(self, turns: Turns, session: Session, reply: Reply | RunAgain) -> None:
         """Adds the reply and lets the session's next commands run."""

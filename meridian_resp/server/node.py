@@ -18,18 +18,18 @@ from meridian_resp.config.component_options import CHANGEABLE_STORAGE_OPTIONS, s
 from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.protocol.request_limits import RequestLimits
-from meridian_resp.routing.forward_checks import ForwardChecks
 from meridian_resp.routing.forward_execution import ForwardExecution
-from meridian_resp.routing.forwarding import Forwarding
+from meridian_resp.routing.publications import PUBLICATION_BYTES_MAX
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.scripting.scripts import Scripts
 from meridian_resp.server.beats import REST_S, Beats, next_beat
 from meridian_resp.server.busy_serving import BusyServing
 from meridian_resp.server.cluster_serving import (
-    PUBLICATION_BYTES_MAX,
     ClusterParts,
     ClusterServing,
+    DataPlane,
 )
+from meridian_resp.server.cluster_settings import follow_settings
 from meridian_resp.server.collecting import collect_statistics
 from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.dispatch import Dispatcher
@@ -44,7 +44,7 @@ from meridian_resp.server.script_calls import ScriptCalls
 from meridian_resp.server.sessions import Sessions
 from meridian_resp.server.turns import Turns
 from meridian_resp.server.value_loading import ValueLoading
-from meridian_resp.session.cluster_port import SlotMarks
+from meridian_resp.session.cluster_port import ReplicationStatus, SlotMarks
 from meridian_resp.session.context import Context
 from meridian_resp.session.latency import LatencyMonitor
 from meridian_resp.session.notifications import Notifications
@@ -139,15 +139,10 @@ class Node:
         """Creates the parts that run commands."""
         io, output = self.io, self.output
         self._router: RoutedCommands | None = None
+        plane = None
         if cluster is not None:
-            forwarding = Forwarding(
-                cluster.port,
-                cluster.routing,
-                monotonic=io.monotonic,
-                mark_dirty=output.mark_dirty,
-                request_tick=output.request_tick,
-            )
-            self._router = RoutedCommands(cluster.routing, forwarding)
+            plane = DataPlane(cluster, self.engine, self.context, output, io.monotonic)
+            self._router = plane.commands
             self._router.install(self.runnables)
         self.dispatcher = Dispatcher(
             self.context,
@@ -162,32 +157,34 @@ class Node:
         self.turns = Turns(io, self.dispatcher, output, self.settings)
         #: None without a cluster.
         self.serving: ClusterServing | None = None
-        if cluster is not None and self._router is not None:
-            execution = ForwardExecution(
-                cluster.routing,
-                self.turns,
-                self.keyspace.databases[0],
-                refusal=ForwardChecks(self.context.commands).refusal,
-                unblock=self.dispatcher.unblock,
-                change_state=self.conditions.change_state,
-                monotonic=io.monotonic,
-            )
+        if cluster is not None and plane is not None:
+            follow_settings(cluster.port, self.settings)
             self.serving = ClusterServing(
                 cluster,
-                self._router,
-                execution,
+                plane,
+                ForwardExecution(self.context, plane.replicas, self.turns, forget=self._forget),
                 output,
                 self.pubsub,
                 self.settings,
-                restart_blocked=self.dispatcher.restart_foreign,
+                monotonic=io.monotonic,
+                on_partitions_changed=self._follow_partitions,
             )
+
+    def _forget(self, session: Session) -> None:
+        """Stops the long or blocked command of a session."""
+        self.long_commands.forget(session)
+        self.dispatcher.blocked.remove(session)
+
+    def _follow_partitions(self) -> None:
+        self.dispatcher.restart_orphans()
+        if self.keyspace.memory_limit.bytes_max:
+            self.value_loading.wake()
 
     def _build_reactor(self) -> None:
         """Creates the parts that own the sockets."""
         io, keyspace, settings = self.io, self.keyspace, self.settings
         forgetting = [
-            self.long_commands.forget,
-            self.dispatcher.blocked.remove,
+            self._forget,
             self.conditions.remove_monitor,
             keyspace.watches.forget,
             self.pubsub.forget,
@@ -307,6 +304,8 @@ class Node:
             nursery.start_soon(self.value_loading.run)
             nursery.start_soon(self.beats.run)
             nursery.start_soon(self._sync_on_request)
+            if self.serving is not None:
+                nursery.start_soon(self.serving.run)
             task_status.started()
             await self.reactor.run()
 
@@ -379,7 +378,7 @@ class Node:
             self.reactor.end_tick()
 
     def _wake_waiting(self) -> None:
-        proxies = () if self.serving is None else self.serving.execution.proxies()
+        proxies = () if self.serving is None else self.serving.execution.running
         for session in (*self.registry.all(), *proxies):
             if session.is_waiting:
                 self.turns.queue_to_run(session)
@@ -459,6 +458,26 @@ class Node:
             return self.dispatcher.execute_queued(session)
         finally:
             self.is_in_transaction = False
+
+    def replication(self) -> ReplicationStatus | None:
+        """See `ServerPort.replication`."""
+        return None if self.serving is None else self.serving.health.status(self.io.monotonic())
+
+    async def wait_copies(
+        self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool
+    ) -> int:
+        """See `ServerPort.wait_copies`."""
+        if self.serving is not None:
+            gathering = self.serving.gathering
+            return await gathering.wait_copies(session, wanted, timeout_s, is_fsynced=is_fsynced)
+        copies = 0
+        with trio.move_on_after(timeout_s):
+            if is_fsynced:
+                await self.engine.sync()
+            copies = 1
+            if wanted > copies:
+                await trio.sleep_forever()
+        return copies
 
     def statistics(self) -> ServerStatistics:
         """See `ServerPort.statistics`."""

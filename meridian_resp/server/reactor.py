@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -37,6 +37,7 @@ from storage import StorageError
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.server.beats import Beats
+    from meridian_resp.server.cluster_serving import ClusterServing
     from meridian_resp.server.dispatch import Dispatcher
     from meridian_resp.server.listeners import Listeners
     from meridian_resp.server.long_commands import LongCommands
@@ -53,28 +54,8 @@ logger = logging.getLogger(__name__)
 _YIELD_AFTER_S: Final = 0.002
 #: A longer pause applies to all clients, because flushes are at their limit.
 _PAUSE_ALL_S: Final = 0.02
-
-
-class ClusterTraffic(Protocol):
-    """The links to other nodes, which are read and written in the same ticks."""
-
-    def serve(self, number: int, events: int) -> bool:
-        """Reads or writes a ready socket; returns False if it does not belong to a link."""
-
-    def end_tick(self, wait_offset: int | None) -> None:
-        """Sends queued messages, after the tick was logged and its replies were sent.
-
-        What clients have published waits until the log is fsynced up to an offset.
-        """
-
-    def fail_tick(self) -> None:
-        """Drops queued published messages, because the tick could not be logged."""
-
-    def on_synced(self, offset: int) -> None:
-        """Must be called when the log is fsynced up to an offset."""
-
-    def stop(self) -> None:
-        """Replies to requests that are pending on other nodes, because this server is stopping."""
+#: Longest time between two ticks of a stopping server, whose timers no longer run.
+_DRAIN_TICK_S: Final = 0.1
 
 
 class Reactor:
@@ -101,7 +82,7 @@ class Reactor:
         *,
         beats: Beats,
         sync_wanted: Wakeup,
-        cluster: ClusterTraffic | None,
+        cluster: ClusterServing | None,
     ) -> None:
         self._io = io
         self._engine = engine
@@ -176,6 +157,8 @@ class Reactor:
         """Sets the time for everything in the tick."""
         self._turns.started_s = self._io.monotonic()
         self._context.begin_tick(self._io.wall_ms())
+        if self._cluster is not None:
+            self._cluster.refresh()
 
     def tick(self, events: list[tuple[int, int]]) -> None:
         """Runs a tick: turns of waiting and ready sessions, then the end of the tick."""
@@ -187,6 +170,9 @@ class Reactor:
         self._keyspace.may_log = self._engine.refusal is None
         self.ticks += 1
         turns.pressure_s = self._engine.delay_s()
+        if self._cluster is not None:
+            events = self._cluster.begin_tick(events)
+            deadline = monotonic() + length_s
         if turns.parked:
             turns.release_parked(started)
         for _ in range(len(turns.run_queue)):
@@ -221,7 +207,7 @@ class Reactor:
         for number, event in events:
             session = by_number.get(number)
             if session is None:
-                self._serve_other(number, event)
+                self._listeners.accept(number, self._turns.started_s)
                 continue
             if event & WRITABLE:
                 self._output.send_waiting(session)
@@ -264,13 +250,6 @@ class Reactor:
                 events.append((number, event))
         self._receive(events)
 
-    def _serve_other(self, number: int, event: int) -> None:
-        """Serves a ready socket that does not belong to a client, or was closed in the
-        meantime.
-        """
-        if self._cluster is None or not self._cluster.serve(number, event):
-            self._listeners.accept(number, self._turns.started_s)
-
     def _read_on(self, session: Session, data: bytes) -> bytes:
         """Reads the rest of a turn after a full read, and increases the size of the next read."""
         session.read_bytes = most = self._settings.turn_bytes_max
@@ -307,8 +286,6 @@ class Reactor:
         if must_sync:
             must_sync.clear()
             self._sync_wanted.ring()
-        if self._cluster is not None:
-            self._cluster.end_tick(wait_offset)
         if dispatcher.touched:
             dispatcher.end_tick(self._io.monotonic() - self._turns.started_s)
         if output.closing:
@@ -317,6 +294,10 @@ class Reactor:
 
     def _commit(self) -> int | None:
         """Appends to the log; returns the offset that replies must wait for, or None."""
+        if self._cluster is not None:
+            self._dispatcher.must_sync.clear()  # quorum waits include the fsync
+            self._cluster.commit()
+            return None
         try:
             has_written = self._keyspace.commit() is not None
         except StorageError as failure:
@@ -340,15 +321,13 @@ class Reactor:
         first.
         """
         must_sync = self._dispatcher.must_sync or self._wait_offset is not None
-        return bool(must_sync or self._keyspace.has_changes)
+        return bool(must_sync or self._cluster is not None or self._keyspace.has_changes)
 
     def _fail_tick(self, failure: StorageError) -> None:
         """Replaces all replies of the tick by errors. The keyspace has already undone it."""
         logger.error(
             "The log could not be written, and the last commands were undone: %s", failure
         )
-        if self._cluster is not None:
-            self._cluster.fail_tick()
         refusal = error(writes_refused(str(failure)))
         for session in self._output.dirty:
             session.replies.fail_tick(refusal)
@@ -363,7 +342,7 @@ class Reactor:
         for session in self._output.on_synced(synced):
             self._turns.queue_to_run(session)
         if self._cluster is not None:
-            self._cluster.on_synced(synced)
+            self._output.request_tick()
         if self._output.closing:
             self._close_now()
 
@@ -385,7 +364,7 @@ class Reactor:
         rest. Raises StorageError if replies wait for an fsync that fails.
         """
         if self._cluster is not None:
-            self._cluster.stop()
+            self._cluster.forwarding.stop()
         self.begin_tick()
         for session in self._sessions.all():
             self._output.close_after_output(session, "server is stopping")
@@ -395,13 +374,18 @@ class Reactor:
             self.on_synced()
         by_number = self._sessions.by_number
         while by_number:
-            await self._io.wait()
+            with trio.move_on_after(_DRAIN_TICK_S):
+                await self._io.wait()
             self.begin_tick()
-            for number, event in self._io.poll():
+            events = self._io.poll()
+            if self._cluster is not None:
+                events = self._cluster.begin_tick(events)
+                self._long_commands.complete_ended(self._turns)
+            for number, event in events:
                 ready = by_number.get(number)
                 if ready is None:
-                    self._serve_other(number, event)
-                elif event & HANGUP:
+                    continue
+                if event & HANGUP:
                     self._output.close_later(ready, "client closed connection")
                 else:
                     self._output.send_waiting(ready)

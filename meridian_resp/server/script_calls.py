@@ -12,12 +12,10 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp import errors
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY
-from meridian_resp.protocol.request_limits import RequestLimits
-from meridian_resp.protocol.requests import RequestParser
-from meridian_resp.routing.proxy_session import NoSocket
+from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import Later, Slices, WaitForKeys
 from meridian_resp.session.registry import NO_FLAGS, WRITING, Flag
-from meridian_resp.session.session import Session
+from meridian_resp.session.session import InternalSession, Session
 
 if TYPE_CHECKING:
     from meridian_resp.routing.routed_commands import RoutedCommands
@@ -76,25 +74,14 @@ class ScriptCalls:
         self._was_in_transaction = False
         #: The slot of the declared keys; None without keys or without a cluster.
         self._slot: int | None = None
-        self._session = Session(
-            0,
-            NoSocket(),
-            RequestParser(RequestLimits()),
-            context.keyspace.databases[0],
-            busy.output,
-            address="lua",
-            local_address="lua",
-            is_unix=False,
-            now_s=0.0,
-        )
-        self._session.is_authenticated = True
+        self._session = InternalSession(context.keyspace.databases[0], busy.output, "lua")
 
     def begin(self, run: Run) -> None:
         """See `Caller.begin`."""
         context, session = self._context, self._session
         self._run = run
         self._client = context.session
-        self._slot = None if self._router is None else self._router.slot_of_script(run.keys)
+        self._slot = None if self._router is None else common_slot(run.keys)
         self._was_in_transaction = context.server.is_in_transaction
         context.server.is_in_transaction = True
         session.database = self._client.database
@@ -205,7 +192,7 @@ class ScriptCalls:
             return errors.writes_refused(refusal)
         if self._router is not None:
             try:
-                self._router.check_call(runnable.spec, arguments, self._slot)
+                self._router.check_call(self._client, runnable.spec, arguments, self._slot)
             except CommandError as failure:
                 return failure.text
         return None

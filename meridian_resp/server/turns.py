@@ -139,6 +139,11 @@ class Turns:
 
     # --- commands ---
 
+    def execute_one(self, session: Session, arguments: list[bytes]) -> None:
+        """Executes a command whose reply the caller takes."""
+        if not self._dispatcher.run_one(session, arguments):
+            self.execute(session, [arguments])
+
     def execute(self, session: Session, commands: list[list[bytes]], at: int = 0) -> None:
         """Executes commands from `at` on, up to the limit of a turn. The rest waits for later
         turns.

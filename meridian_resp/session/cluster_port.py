@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from attrs import frozen
+
 if TYPE_CHECKING:
     from collections.abc import Collection
 
@@ -107,6 +109,37 @@ class ClusterPort(Protocol):
 
     def drop(self, link: PeerLink, reason: str) -> None:
         """Ends a link, because it cannot be used any more."""
+
+
+@frozen
+class ReplicationStatus:
+    """The state of all partitions, as far as this node can tell.
+
+    Attributes:
+        leaderless: partitions whose leader cannot be reached, or that have none.
+        degraded: other partitions with a replica that cannot be reached or is catching up.
+        connected: the other nodes that answer on a data connection.
+    """
+
+    partitions: int
+    leaderless: tuple[int, ...]
+    degraded: tuple[int, ...]
+    connected: tuple[NodeId, ...]
+
+    @property
+    def unserved(self) -> list[str]:
+        """A sentence about the partitions without a leader, if there are any."""
+        return self._describe(self.leaderless, "have no leader, so only reads at ONE work")
+
+    @property
+    def troubles(self) -> list[str]:
+        """All problems, one sentence each, the worst first."""
+        return self.unserved + self._describe(self.degraded, "have too few copies in sync")
+
+    def _describe(self, numbers: Sequence[int], what: str) -> list[str]:
+        listed = ", ".join(map(str, numbers[:8])) + (", ..." if numbers[8:] else "")
+        text = f"{len(numbers)} of {self.partitions} partitions {what} ({listed})"
+        return [text] if numbers else []
 
 
 class SlotMarks:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
-    from meridian_resp.session.cluster_port import ClusterPort, SlotMarks
+    from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus, SlotMarks
     from meridian_resp.session.latency import LatencyMonitor
     from meridian_resp.session.notifications import Notifications
     from meridian_resp.session.pubsub import PubSub
@@ -88,6 +88,17 @@ class ServerPort(Protocol):
 
     def execute_queued(self, session: Session) -> bytes:
         """Runs the queued commands of the session as a transaction; returns the reply of EXEC."""
+
+    def replication(self) -> ReplicationStatus | None:
+        """Returns the state of all partitions; None without a cluster."""
+
+    async def wait_copies(
+        self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool
+    ) -> int:
+        """Waits until this many replicas, including the leader, have all writes of a client.
+
+        Returns how many are known to have them. Raises StorageError.
+        """
 
     def statistics(self) -> ServerStatistics:
         """Returns the current statistics of the server."""

@@ -7,6 +7,7 @@ records the running command in the context.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.config.redis_values import KeyspaceEvents
@@ -95,8 +96,9 @@ class Notifications:
         events = self._events
         if not events & event_class:
             return
-        # As in Redis, only subscribers on the node of the key get them.
-        name, publish = event.encode(), self._context.server.pubsub.deliver
+        # Clients that follow redirects subscribe on each node, as with Redis Cluster.
+        name, is_local = event.encode(), self._context.settings.cluster_redirects
+        publish = partial(self._context.server.pubsub.notify, is_local=is_local)
         if events & KeyspaceEvents.KEYSPACE:
             publish(b"__keyspace@%d__:%b" % (database.index, key), name)
         if events & KeyspaceEvents.KEYEVENT:

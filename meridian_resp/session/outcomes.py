@@ -41,13 +41,22 @@ class Slices:
 
 @attrs.define(eq=False)
 class Later:
-    """Asynchronous work. It is cancelled when the client disconnects or the server stops."""
+    """Asynchronous work. It is cancelled when the client disconnects or the server stops.
+
+    Attributes:
+        before_reply: called in the tick that adds the reply. It may raise `RunAgain`.
+    """
 
     work: Callable[[], Awaitable[Reply]]
+    before_reply: Callable[[], None] | None = None
+
+
+class NotYet(Exception):
+    """The command has done nothing, and runs again when `Session.is_waiting` is reset."""
 
 
 class RunAgain(Exception):
-    """A blocked command must start again, because another node now has its keys.
+    """A long or blocked command must start again, because its partition was closed.
 
     Args:
         arguments: of the command.
@@ -84,3 +93,23 @@ def run_to_end(outcome: Slices) -> Reply:
         except StopIteration as stop:
             reply: Reply = stop.value
             return reply
+
+
+def with_timeout(spec: CommandSpec, arguments: list[bytes], seconds: float) -> list[bytes]:
+    """Returns a blocking command with another timeout, of at least a millisecond."""
+    changed = list(arguments)
+    changed[_timeout_place(spec)] = b"%.3f" % max(seconds, 0.001)
+    return changed
+
+
+def with_less_time(spec: CommandSpec, arguments: list[bytes], passed_s: float) -> list[bytes]:
+    """Returns a blocking command with a shorter timeout, if it has a valid one."""
+    try:
+        seconds = float(arguments[_timeout_place(spec)])
+    except ValueError:
+        return arguments
+    return with_timeout(spec, arguments, seconds - passed_s) if seconds > 0 else arguments
+
+
+def _timeout_place(spec: CommandSpec) -> int:
+    return 1 if spec.name.endswith("mpop") else -1

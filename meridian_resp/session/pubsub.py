@@ -7,7 +7,7 @@ because a transaction may have published changes that were undone.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.glob import Matcher, matcher
@@ -15,9 +15,24 @@ from meridian_resp.protocol.replies import Push, Reply, bulk, encode, integer
 from meridian_resp.session.replies import PublishedMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
     from meridian_resp.session.session import Session
+
+
+class Publication(NamedTuple):
+    """A message on a cluster node, until the end of its tick.
+
+    Attributes:
+        awaits_commit: it may tell of changes in this tick.
+        is_local: it is not for the subscribers on other nodes.
+    """
+
+    is_for_shard: bool
+    channel: bytes
+    text: bytes
+    awaits_commit: bool
+    is_local: bool = False
 
 
 class Topics:
@@ -76,7 +91,7 @@ class PubSub:
         forwarded_bytes_max: limit of messages to other nodes; None without a cluster.
 
     Attributes:
-        outgoing: messages of this tick for other nodes: (is for a shard channel, channel, text).
+        outgoing: on a cluster node, the messages of this tick. They come back to `receive`.
     """
 
     def __init__(
@@ -84,7 +99,7 @@ class PubSub:
     ) -> None:
         self._mark_dirty = mark_dirty
         self._forwarded_bytes_max = forwarded_bytes_max
-        self.outgoing: list[tuple[bool, bytes, bytes]] = []
+        self.outgoing: list[Publication] = []
         self.channels = Topics(b"", lambda session: session.channels, _count_common)
         self.patterns = Topics(b"p", lambda session: session.patterns, _count_common)
         self.shard_channels = Topics(
@@ -95,21 +110,41 @@ class PubSub:
         #: Matchers of the current patterns, and of some former ones.
         self._matchers: dict[bytes, Matcher] = {}
 
-    def publish(self, channel: bytes, text: bytes, *, is_for_shard: bool = False) -> int:
+    def publish(
+        self,
+        channel: bytes,
+        text: bytes,
+        *,
+        is_for_shard: bool = False,
+        awaits_commit: bool = False,
+    ) -> int:
         """Sends a message to the subscribers on all nodes; returns how many this node has.
 
         Raises:
             CommandError: the message is too long for other nodes.
         """
         most = self._forwarded_bytes_max
-        if most is not None:
-            if len(channel) + len(text) > most:
-                raise CommandError(f"ERR A message to other nodes has at most {most} bytes")
-            self.outgoing.append((is_for_shard, channel, text))
-        return (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
+        if most is None:
+            return (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
+        if len(channel) + len(text) > most:
+            raise CommandError(f"ERR A message to other nodes has at most {most} bytes")
+        self.outgoing.append(Publication(is_for_shard, channel, text, awaits_commit))
+        if is_for_shard:
+            return len(self.shard_channels.subscribers.get(channel, ()))
+        by_pattern = [len(subscribers) for _, subscribers in self._matching(channel)]
+        return len(self.channels.subscribers.get(channel, ())) + sum(by_pattern)
+
+    def notify(self, channel: bytes, text: bytes, *, is_local: bool) -> None:
+        """Publishes a keyspace notification."""
+        most = self._forwarded_bytes_max
+        if most is None:
+            self.deliver(channel, text)
+        else:
+            is_local = is_local or len(channel) + len(text) > most
+            self.outgoing.append(Publication(False, channel, text, True, is_local))
 
     def receive(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
-        """Delivers what clients of another node have published."""
+        """Delivers messages of a cluster, as (is for a shard channel, channel, text)."""
         for is_for_shard, channel, text in messages:
             (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
 
@@ -118,6 +153,12 @@ class PubSub:
         returns their number.
         """
         sent = self._send(self.channels.subscribers.get(channel, ()), b"message", channel, text)
+        for pattern, subscribers in self._matching(channel):
+            sent += self._send(subscribers, b"pmessage", pattern, channel, text)
+        return sent
+
+    def _matching(self, channel: bytes) -> Iterator[tuple[bytes, dict[Session, None]]]:
+        """Yields the patterns that match a channel, with their subscribers."""
         patterns = self.patterns.subscribers
         if len(self._matchers) > 2 * len(patterns):
             self._matchers.clear()
@@ -126,8 +167,7 @@ class PubSub:
             if fits is None:
                 fits = self._matchers[pattern] = matcher(pattern)
             if fits(channel):
-                sent += self._send(subscribers, b"pmessage", pattern, channel, text)
-        return sent
+                yield pattern, subscribers
 
     def deliver_to_shard(self, channel: bytes, text: bytes) -> int:
         """Sends a message to this node's subscribers of a shard channel; returns their number."""

@@ -7,16 +7,14 @@ moved to `waiting`.
 A reply is pending in two cases:
 
 * Another node executes the request. A `PendingReply` is queued in place of the reply.
-* The log must be fsynced first. `hold_tick` queues one `PendingReply` in place of all replies of
-  the tick.
-
-Waiting for a quorum will work like the second case, with one pending reply per session and tick.
+* The log must be fsynced first, or other replicas must have the tick. `hold_tick` queues one
+  `PendingReply` in place of all replies of the tick.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 
 class PushedMessage(bytes):
@@ -42,18 +40,11 @@ class PendingReply(bytes):
         on_settled: called once when `is_settled` becomes true.
     """
 
-    parts: list[bytes]
-    is_settled: bool
-    is_queued: bool
-    on_settled: Callable[[], None] | None
-
-    def __new__(cls, parts: Iterable[bytes] = ()) -> PendingReply:
-        """Creates a pending reply for these replies, or for one that is not known yet."""
-        made = super().__new__(cls)
-        made.parts = list(parts)
-        made.is_settled = made.is_queued = False
-        made.on_settled = None
-        return made
+    # Defaults of the class cost nothing per object.
+    parts: Sequence[bytes] = ()
+    is_settled = False
+    is_queued = False
+    on_settled: Callable[[], None] | None = None
 
     def settle(self, reply: bytes | None = None) -> None:
         """Allows sending the replies, or sets the one that was not known yet."""
@@ -79,13 +70,6 @@ class PendingReply(bytes):
         return self is not other
 
 
-class JointReply(PendingReply):
-    """A pending reply that is computed by this node and others together.
-
-    Unlike a reply of another node alone, it becomes an error if the tick cannot be logged here.
-    """
-
-
 class LongReply(PendingReply):
     """A reply in pieces, which are sent without joining them.
 
@@ -93,8 +77,8 @@ class LongReply(PendingReply):
     """
 
     def __new__(cls, parts: Iterable[bytes]) -> LongReply:
-        made = super().__new__(cls, parts)
-        assert isinstance(made, LongReply)
+        made = super().__new__(cls)
+        made.parts = list(parts)
         made.is_settled = True
         return made
 
@@ -143,11 +127,18 @@ class ReplyQueue:
 
     def hold_tick(self) -> PendingReply:
         """Holds back the replies of this tick until the returned pending reply is settled."""
-        held = PendingReply(self.ready)
+        held = PendingReply()
+        held.parts = self.ready.copy()
         self.ready.clear()
         self.has_places = False
         self._append(held)
         return held
+
+    def fail_held(self, held: PendingReply, error: bytes) -> None:
+        """Replaces the replies of an earlier tick by errors, because it has not got its quorum."""
+        self.size -= _size(held)
+        held.parts = [reply if _is_independent(reply) else error for reply in held.parts]
+        self.size += _size(held)
 
     def _append(self, reply: bytes) -> None:
         self.waiting.append(reply)
@@ -200,7 +191,7 @@ class ReplyQueue:
 
 
 def _is_independent(reply: bytes) -> bool:
-    if isinstance(reply, (LongReply, JointReply)):
+    if isinstance(reply, LongReply):
         return False
     return isinstance(reply, (PendingReply, PushedMessage))
 
@@ -210,4 +201,4 @@ def _size(reply: bytes) -> int:
     if not isinstance(reply, PendingReply):
         return len(reply)
     reply.is_queued = True
-    return sum([_size(part) for part in reply.parts])
+    return sum(map(_size, reply.parts))

@@ -6,14 +6,17 @@ A session is passive: the reactor reads and sends for it, and dispatch executes 
 from __future__ import annotations
 
 import enum
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from meridian_resp.protocol.replies import Parts, Reply, encode
+from meridian_resp.protocol.request_limits import RequestLimits
+from meridian_resp.protocol.requests import RequestParser
 from meridian_resp.session.replies import LongReply, ReplyQueue
 
 if TYPE_CHECKING:
+    from cluster.replication.group import Group
     from meridian_resp.keyspace.database import Database
-    from meridian_resp.protocol.requests import ProtocolError, RequestParser
+    from meridian_resp.protocol.requests import ProtocolError
     from meridian_resp.session.registry import CommandSpec
     from meridian_resp.session.runnable import Runnable
 
@@ -78,6 +81,8 @@ class Session:
         "created_at_s",
         "database",
         "fd",
+        "forwarded",
+        "forwarded_bytes",
         "identifier",
         "info",
         "input_failure",
@@ -94,6 +99,7 @@ class Session:
         "is_parked",
         "is_queued_to_run",
         "is_reading",
+        "is_readonly",
         "is_stopped",
         "is_unix",
         "is_waiting",
@@ -104,6 +110,7 @@ class Session:
         "library_version",
         "local_address",
         "name",
+        "needs",
         "outlet",
         "parser",
         "patterns",
@@ -112,13 +119,16 @@ class Session:
         "queue_error",
         "read_bytes",
         "replies",
+        "reply_bytes",
         "reply_mode",
         "shard_channels",
         "soft_limit_since_s",
         "table",
         "user",
         "watch_dirty",
+        "watch_requests",
         "watched",
+        "written",
     )  # fmt: skip
 
     def __init__(
@@ -148,6 +158,7 @@ class Session:
         self._begin_protocol()
         self._begin_input()
         self._begin_output()
+        self._begin_routing()
 
     def _begin_protocol(self) -> None:
         """Initializes the protocol state."""
@@ -216,6 +227,23 @@ class Session:
         self.is_gone = False
         self.close_reason = ""
 
+    def _begin_routing(self) -> None:
+        """Initializes the state that only cluster nodes use."""
+        #: After READONLY, any replica may answer reads.
+        self.is_readonly = False
+        #: The quorums that the replies of this tick need, as in `Replicator.wait`.
+        self.needs: list[tuple[Group, int]] = []
+        #: The newest pending request of each slot (`routing.forwarding.Request`).
+        self.forwarded: dict[int, Any] = {}
+        #: Size of all pending requests, with their expected replies.
+        self.forwarded_bytes = 0
+        #: Expected size of a reply. It starts high, and then follows the real replies.
+        self.reply_bytes = 1 << 16
+        #: The requests of WATCH for the versions of keys.
+        self.watch_requests: list[Any] = []
+        #: Written partitions, for WAIT: the term of the first write without a majority, or 0.
+        self.written: dict[int, int] = {}
+
     def put(self, reply: Reply) -> None:
         """Adds the reply of a long command."""
         if isinstance(reply, Parts):
@@ -250,3 +278,30 @@ class Session:
 
     def __repr__(self) -> str:
         return f"<Session {self.identifier} {self.address}>"
+
+
+class InternalSession(Session):
+    """The session of a script or of a forwarded request. It has no socket."""
+
+    __slots__ = ()
+
+    def __init__(self, database: Database, outlet: Outlet, name: str) -> None:
+        super().__init__(
+            0, _NoSocket(), RequestParser(RequestLimits()), database, outlet,
+            address=name, local_address=name, is_unix=False, now_s=0.0,
+        )  # fmt: skip
+        self.is_authenticated = True
+
+
+class _NoSocket:
+    def fileno(self) -> int:
+        return -1
+
+    def recv(self, size: int, /) -> bytes:
+        raise BlockingIOError
+
+    def send(self, data: bytes | memoryview, /) -> int:
+        raise BlockingIOError
+
+    def close(self) -> None:
+        pass

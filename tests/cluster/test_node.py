@@ -30,7 +30,7 @@ from cluster.control.requests import (
     RequestRefused,
 )
 from cluster.errors import ClusterStopped
-from cluster.identity import ClusterId, Endpoint, Generation
+from cluster.identity import ClusterId, Generation
 from cluster.journal.records import Record, RecordKind
 from cluster.journal.state_directory import open_state
 from cluster.membership.messages import MemberStatus
@@ -39,7 +39,7 @@ from cluster.metadata.values import ClusterMap, InitialCluster, MapMember
 from cluster.metadata.views import SlotView
 from cluster.options import ShellOptions
 from cluster.transport.hello import PeerIdentity
-from cluster.transport.messages import ForwardReply, NodeStateRequest
+from cluster.transport.messages import GroupMessages, NodeStateRequest
 from cluster.transport.seal import Opened
 from cluster.waiting_requests import LATE, RENEWED, STOPPED
 from tests.cluster.scripted_node import (
@@ -215,17 +215,9 @@ class Handler:
         """Remember."""
         self.calls.append(message)
 
-    def on_link_up(self, link: PeerLink) -> None:
-        """Remember."""
-        self.calls.append(("up", link.node))
-
     def on_link_down(self, link: PeerLink) -> None:
         """Remember."""
         self.calls.append(("down", link.node))
-
-    def on_endpoint_failed(self, endpoint: Endpoint, *, is_refused: bool) -> None:
-        """Remember."""
-        self.calls.append(("failed", endpoint))
 
     def on_map_changed(self) -> None:
         """Remember."""
@@ -236,7 +228,7 @@ async def test_messages_about_data_go_to_their_handler(
     desk: ScriptedNode, autojump_clock: trio.testing.MockClock
 ) -> None:
     """At once, within the tick, and not to the plane; links and maps are told as well."""
-    reply = ForwardReply(1, 0, b"+OK\r\n", 1)
+    reply = GroupMessages(b"+OK\r\n")
     link = ScriptedLink()
     desk.peers.on_message(link, reply)
     assert desk.node.statistics().messages_unclaimed == 1
@@ -246,7 +238,7 @@ async def test_messages_about_data_go_to_their_handler(
     desk.peers.on_message(link, reply)
     desk.peers.on_link_down(link, "gone")
     desk.peers.on_dial_failed(OWN, "refused")
-    assert handler.calls == [("up", PEER_ID), reply, ("down", PEER_ID), ("failed", OWN)]
+    assert handler.calls == [reply, ("down", PEER_ID)]
     desk.say(outputs.MapChanged(None))
     await trio.sleep(1)
     assert handler.calls[-1] == "map"

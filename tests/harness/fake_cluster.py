@@ -1,19 +1,13 @@
-"""A cluster in memory: `ClusterPort` without a control plane, and a network that joins several.
-
-A test writes the map by hand and hands it to every node it likes. Links between nodes carry
-messages only when the test says `deliver`, one message at a time and in order; a link can break
-before or after a message was delivered, and an endpoint can be out of reach.
-"""
+"""`ClusterPort` without a control plane: the test writes the map."""
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
 import attrs
 import trio
 
-from cluster.control.data_handler import DATA_MESSAGES, DataHandler, PeerLink
+from cluster.control.data_handler import DataHandler
 from cluster.control.heartbeats import PhiReading
 from cluster.control.requests import (
     Answer,
@@ -33,7 +27,6 @@ from cluster.metadata.views import SlotView
 from cluster.replication.messages import JournalRecord
 from cluster.slots import SlotSet
 from cluster.statistics import ClusterStatistics
-from cluster.transport.messages import PeerMessage, decode_message, encode_message
 from cluster.transport.statistics import DatagramStatistics, LinkView, PeerStatistics
 from tests.harness.told_cluster import METADATA, STATISTICS
 
@@ -128,7 +121,7 @@ class FakeStatistics:
 class FakeCluster:
     """`ClusterPort` of the node with a number."""
 
-    def __init__(self, number: int, network: FakeNetwork | None = None) -> None:
+    def __init__(self, number: int) -> None:
         self.number = number
         self.own_id = node_id(number)
         self.endpoint = gossip_endpoint(number)
@@ -143,15 +136,10 @@ class FakeCluster:
         self.answer: Answer = Done()
         self.on_request: Callable[[Request], None] = lambda request: None
         self.handler: DataHandler | None = None
-        #: Hands a message over; a server does that within a tick.
-        self.in_tick: Callable[[Callable[[], None]], None] = lambda work: work()
-        self.network = network
         self.saved_groups: dict[int, JournalRecord] = {}
         self.actual_leaders: Mapping[int, NodeId] = {}
         self._map: ClusterMap | None = None
         self._view: SlotView | None = None
-        if network is not None:
-            network.add(self)
 
     def set_map(self, cluster_map: ClusterMap | None) -> None:
         """Let the node hold this map from now on."""
@@ -179,12 +167,6 @@ class FakeCluster:
         """See `ClusterPort`."""
         self.saved_groups.update({record.group: record for record in records})
         on_saved()
-
-    def drop(self, link: PeerLink, reason: str) -> None:
-        """See `ClusterPort`."""
-        assert self.network is not None and isinstance(link, FakeLink)
-        source, target = (link.owner, link.peer) if link.is_outgoing else (link.peer, link.owner)
-        self.network.break_link(source, target)
 
     def announce(self, host: str, port: int) -> None:
         self.announced.append((host, port))
@@ -235,115 +217,3 @@ class FakeCluster:
 
     def attach(self, handler: DataHandler) -> None:
         self.handler = handler
-
-    def send(self, endpoint: Endpoint, message: PeerMessage) -> bool:
-        assert self.network is not None, "no network to send to"
-        return self.network.send(self, endpoint, message)
-
-
-class FakeLink:
-    """One end of a link of a `FakeNetwork`; what is sent waits until it is delivered."""
-
-    def __init__(self, network: FakeNetwork, owner: FakeCluster, peer: FakeCluster) -> None:
-        self._network = network
-        self.owner = owner
-        self.peer = peer
-        self.node, self.start = peer.own_id, 1
-        self.endpoint = peer.endpoint
-        self.is_outgoing = False
-        self.is_up = True
-        #: The other end; set by the network.
-        self.other: FakeLink = self
-        self.queue: deque[bytes] = deque()
-
-    @property
-    def queued_bytes(self) -> int:
-        """See `PeerLink.queued_bytes`."""
-        return sum([len(message) for message in self.queue])
-
-    def send(self, message: PeerMessage) -> bool:
-        """See `PeerLink.send`."""
-        if not self.is_up or len(self.queue) >= self._network.queue_max:
-            return False
-        self.queue.append(encode_message(message))
-        return True
-
-
-class FakeNetwork:
-    """Links between nodes in memory."""
-
-    def __init__(self) -> None:
-        self.by_endpoint: dict[Endpoint, FakeCluster] = {}
-        self.links: dict[tuple[Endpoint, Endpoint], FakeLink] = {}
-        #: Endpoints that no new link reaches: they fail at the next delivery, or at once.
-        self.unreachable: set[Endpoint] = set()
-        self.resting: set[Endpoint] = set()
-        self.queue_max = 1_000_000
-        self._dialled: set[tuple[Endpoint, Endpoint]] = set()
-
-    def add(self, node: FakeCluster) -> None:
-        """Let a node take part."""
-        self.by_endpoint[node.endpoint] = node
-
-    def send(self, source: FakeCluster, endpoint: Endpoint, message: PeerMessage) -> bool:
-        """Queue a message on the outgoing link, which is opened if need be."""
-        place = (source.endpoint, endpoint)
-        link = self.links.get(place)
-        if link is None:
-            if endpoint in self.resting:
-                return False
-            peer = self.by_endpoint[endpoint]
-            link, back = FakeLink(self, source, peer), FakeLink(self, peer, source)
-            link.is_outgoing = True
-            link.other, back.other = back, link
-            self.links[place] = link
-            self._dialled.add(place)
-        return link.send(message)
-
-    def deliver(self) -> int:
-        """Deliver all that is queued, also what deliveries queue; how many messages that was."""
-        count = 0
-        while self.deliver_one():
-            count += 1
-        return count
-
-    def deliver_one(self) -> bool:
-        """Deliver the first message of the first link that has one; whether there was one."""
-        for place, link in list(self.links.items()):
-            if place in self._dialled:
-                self._dialled.discard(place)
-                if place[1] in self.unreachable:
-                    self._fail(place, link)
-                    return True
-                for end in (link, link.other):
-                    _handler_of(end.owner).on_link_up(end)
-            for end in (link, link.other):
-                if end.queue:
-                    self._hand_over(end.other, decode_message(end.queue.popleft()))
-                    return True
-        return False
-
-    def _hand_over(self, end: FakeLink, message: PeerMessage) -> None:
-        """Let the node at an end of a link have a message that arrived there."""
-        assert isinstance(message, DATA_MESSAGES)
-        handler = _handler_of(end.owner)
-        end.owner.in_tick(lambda: handler.on_message(end, message))
-
-    def _fail(self, place: tuple[Endpoint, Endpoint], link: FakeLink) -> None:
-        link.is_up = False
-        del self.links[place]
-        _handler_of(link.owner).on_endpoint_failed(place[1], is_refused=True)
-
-    def break_link(self, source: FakeCluster, target: FakeCluster) -> None:
-        """End the link that one node opened to the other; what is queued is lost."""
-        link = self.links.pop((source.endpoint, target.endpoint))
-        for end in (link, link.other):
-            end.is_up = False
-            end.queue.clear()
-        for end in (link, link.other):
-            _handler_of(end.owner).on_link_down(end)
-
-
-def _handler_of(node: FakeCluster) -> DataHandler:
-    assert node.handler is not None, f"node {node.number} takes no messages"
-    return node.handler

@@ -57,6 +57,15 @@ class FakeServer:
         await trio.lowlevel.checkpoint()
         self.slept.append(seconds)
 
+    def replication(self) -> None:
+        return None
+
+    async def wait_copies(
+        self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool
+    ) -> int:
+        await trio.lowlevel.checkpoint()
+        return 1
+
     async def compute(self, work: Callable[[], bytes]) -> bytes:
         await trio.lowlevel.checkpoint()
         return work()

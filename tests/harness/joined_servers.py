@@ -1,121 +1,290 @@
-"""Several whole servers in one process, joined by a network in memory to a cluster.
+"""Whole servers that replicate to each other, with disks, network and clock in memory.
 
-Each is a `SimulatedServer` with a map written by the test; messages between them are handed over
-one by one, each in a tick of its receiver, in the order of `settle`.
+All their tasks run under Trio's virtual clock (the fixture `autojump_clock`). There is no control
+plane: the test writes the map.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from random import Random
 from typing import Any
 
+import hiredis
+import trio
+import trio.testing
+from msgspec.structs import replace
+
+from cluster.identity import Endpoint
 from cluster.metadata.values import ClusterMap
 from cluster.slots import slot_of
+from cluster.transport.messages import PeerMessage, decode_message, encode_message
 from meridian_resp.keyspace.keyspace import Keyspace
-from meridian_resp.routing.routing import Routing
-from meridian_resp.routing.slot_data import SlotData
 from meridian_resp.server.cluster_serving import ClusterParts, ClusterServing
-from tests.harness.fake_cluster import FakeCluster, FakeNetwork, map_of
-from tests.harness.memory_io import MemoryClient
+from storage.wakeup import Wakeup
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.fake_cluster import FakeCluster, gossip_endpoint, map_of, node_id
+from tests.harness.memory_io import MemoryIo
 from tests.harness.simulated_server import SimulatedServer, line
 
-#: Keys of each third of the slots, in the map of three servers.
+#: The slots of partitions 1 to 3. Each prefers the server with its number as leader.
 THIRDS = {1: "0-5460", 2: "5461-10922", 3: "10923-16383"}
-_ROUNDS_MAX = 100_000
+_STEP_S = 0.05
+_PATIENCE_S = 30
 
 
 def key_in(slots: range, prefix: str = "k") -> str:
-    """A key whose slot is one of these."""
-    return next(
-        f"{prefix}{number}"
-        for number in range(1_000_000)
-        if slot_of(f"{prefix}{number}".encode()) in slots
-    )
+    """Returns a key whose slot is one of these."""
+    keys = (f"{prefix}{number}" for number in range(1_000_000))
+    return next(key for key in keys if slot_of(key.encode()) in slots)
 
 
-#: A key of each of the three servers.
-KEYS = {
-    1: key_in(range(5461)),
-    2: key_in(range(5461, 10923)),
-    3: key_in(range(10923, 16384)),
-}
+#: A key of each partition.
+KEYS = {1: key_in(range(5461)), 2: key_in(range(5461, 10923)), 3: key_in(range(10923, 16384))}
+
+
+def replicated_map(count: int = 3) -> ClusterMap:
+    """Returns a map with three partitions on servers 1 to 3. Further servers have no data."""
+    plain = map_of({number: THIRDS.get(number, "") for number in range(1, count + 1)})
+    partitions = {}
+    for number, partition in plain.partitions.items():
+        nodes = tuple(node_id((number - 1 + step) % 3 + 1) for step in range(3))
+        partitions[number] = replace(partition, placements=(("dc1", nodes),), voters=nodes)
+    return replace(plain, replicas=3, partitions=partitions)
+
+
+class Error(str):
+    """An error reply."""
+
+
+class Client:
+    """A connection that decodes replies. Strings become `str`."""
+
+    def __init__(self, server: JoinedServer) -> None:
+        self.server = server
+        self.socket = server.io.connect(buffer_bytes=1 << 24)
+        self._reader = hiredis.Reader(encoding="utf-8", replyError=Error, notEnoughData=...)
+
+    def send(self, *commands: str | bytes) -> None:
+        self.socket.send(b"".join(map(line, commands)))
+
+    async def take(self) -> list[Any]:
+        """Returns the replies that arrive without any time passing."""
+        await trio.testing.wait_all_tasks_blocked()
+        self._reader.feed(self.socket.take())
+        return list(iter(self._reader.gets, ...))
+
+    async def replies(self, count: int) -> list[Any]:
+        """Waits for replies. If the server is killed, the missing ones are UNKNOWN."""
+        found = await self.take()
+        with trio.fail_after(_PATIENCE_S):
+            while len(found) < count and not (self.server.is_killed or self.socket.is_closed):
+                await trio.sleep(_STEP_S)
+                found += await self.take()
+        return found + [Error("UNKNOWN the connection has ended")] * (count - len(found))
+
+    async def pipeline(self, *commands: str | bytes) -> list[Any]:
+        self.send(*commands)
+        return await self.replies(len(commands))
+
+    async def ask(self, *commands: str | bytes) -> Any:
+        """Returns the reply of the last command."""
+        return (await self.pipeline(*commands))[-1]
+
+
+class Link:
+    """One end of a link. Implements `PeerLink`."""
+
+    def __init__(self, owner: JoinedServer, peer: JoinedServer, other: Link | None = None) -> None:
+        self.owner, self.peer = owner, peer
+        self.node, self.endpoint, self.start = peer.cluster.own_id, peer.cluster.endpoint, id(peer)
+        self.is_outgoing = other is None
+        self.other: Link = other or Link(peer, owner, self)
+        self.queue: deque[bytes] = deque()
+        self.queued_bytes = 0
+        self.is_up = True
+
+    def send(self, message: PeerMessage) -> bool:
+        if self.is_up:
+            self.queue.append(encode_message(message))
+            self.queued_bytes += len(self.queue[-1])
+            self.owner.servers.wakeup.ring()
+        return self.is_up
+
+
+class _Port(FakeCluster):
+    """`ClusterPort` and `PeerIo` of a server."""
+
+    def __init__(self, server: JoinedServer) -> None:
+        super().__init__(server.number)
+        self._server = server
+
+    def send(self, endpoint: Endpoint, message: PeerMessage) -> bool:
+        source, servers = self._server, self._server.servers
+        target = servers.running.get(endpoint.port - gossip_endpoint(0).port)
+        if target is None or source.is_killed:
+            return False
+        place = source.number, target.number
+        if place not in servers.links:
+            servers.links[place] = Link(source, target)
+        return servers.links[place].send(message)
+
+    def drop(self, link: Link, reason: str) -> None:
+        link.is_up = link.other.is_up = False
+        self._server.servers.wakeup.ring()
+
+    def handles(self, number: int) -> bool:
+        return False
+
+    def flush(self) -> None:
+        pass
 
 
 class JoinedServer(SimulatedServer):
-    """One of them."""
+    """One run of a server."""
 
-    def __init__(self, number: int, network: FakeNetwork, **options: Any) -> None:
-        super().__init__(cluster_enabled=True, **options)
-        self.cluster = FakeCluster(number, network)
-        self.cluster.in_tick = self._in_tick
-        self.open()
+    def __init__(
+        self, servers: JoinedServers, number: int, files: CrashableFileSystem | None, boot: int
+    ) -> None:
+        io = MemoryIo(trio.current_time)
+        super().__init__(files=files, io=io, cluster_enabled=True, **servers.options)
+        self.servers, self.number, self.boot = servers, number, boot
+        self.cluster = _Port(self)
+        self.scope = trio.CancelScope()
+        self.is_killed = False
 
     def cluster_parts(self, keyspace: Keyspace) -> ClusterParts:
-        """The cluster of the test, whose links the test drives."""
-        routing = Routing()
-        return ClusterParts(self.cluster, None, routing, SlotData(keyspace, routing))
+        return ClusterParts(self.cluster, self.cluster, str(self.boot))
 
     @property
     def serving(self) -> ClusterServing:
-        """The server's part in the cluster."""
         assert self.node.serving is not None
         return self.node.serving
 
-    def _in_tick(self, work: Callable[[], None]) -> None:
-        self.reactor.begin_tick()
-        work()
-        self.reactor.end_tick()
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        with self.scope:
+            async with trio.open_nursery() as nursery:
+                await nursery.start(self.engine.run)
+                self.open_node()
+                self.node.context.random.seed(self.number)
+                await nursery.start(self.node.run)
+                task_status.started()
 
 
 class JoinedServers:
-    """Servers with the numbers from 1 on, a client of each, and the way between them."""
+    """Servers with the numbers from 1 on.
 
-    def __init__(self, count: int = 3, **options: Any) -> None:
-        self.network = FakeNetwork()
-        self.servers = {
-            number: JoinedServer(number, self.network, **options) for number in range(1, count + 1)
-        }
-        self.clients = {number: it.connect() for number, it in self.servers.items()}
+    Attributes:
+        held: (sender, receiver) pairs whose messages wait.
+    """
 
-    def go_by(self, cluster_map: ClusterMap, *numbers: int) -> None:
-        """Let these servers, or all, hold a map."""
-        for number in numbers or self.servers:
-            self.servers[number].cluster.set_map(cluster_map)
+    def __init__(self, start_task: Callable[..., Any], options: Mapping[str, Any]) -> None:
+        self._start_task = start_task
+        self.options = options
+        self.map: ClusterMap | None = None
+        self.running: dict[int, JoinedServer] = {}
+        self.links: dict[tuple[int, int], Link] = {}
+        self.held: set[tuple[int, int]] = set()
+        self.wakeup = Wakeup()
+        self._disks: dict[int, tuple[CrashableFileSystem, dict[int, Any], int]] = {}
 
-    def step(self) -> int:
-        """Let every server run until it has nothing to do; how many ticks that took."""
-        return sum([server.step() for server in self.servers.values()])
+    def __getitem__(self, number: int) -> JoinedServer:
+        return self.running[number]
 
-    def settle(self) -> None:
-        """Run everything until nothing is left: ticks, then a message, then ticks again."""
-        for _ in range(_ROUNDS_MAX):
-            self.step()
-            if not self.network.deliver_one():
-                return
-        raise AssertionError("the servers do not come to rest")
+    def connect(self, number: int) -> Client:
+        return Client(self[number])
 
-    def pass_s(self, seconds: float) -> None:
-        """Let time go on everywhere."""
-        for server in self.servers.values():
-            server.pass_s(seconds)
-            server.serving.beat(seconds)
+    async def ask(self, number: int, *commands: str | bytes) -> Any:
+        """Sends commands on a new connection; returns the last reply."""
+        return await self.connect(number).ask(*commands)
 
-    def send(self, number: int, *commands: str | bytes) -> MemoryClient:
-        """Let the client of a server send commands as one chunk, and that server run."""
-        client = self.clients[number]
-        client.send(b"".join([line(command) for command in commands]))
-        self.step()
-        return client
+    def set_map(self, cluster_map: ClusterMap) -> None:
+        self.map = cluster_map
+        for server in self.running.values():
+            server.cluster.set_map(cluster_map)
 
-    def ask(self, number: int, *commands: str | bytes) -> bytes:
-        """What the client of a server gets for commands when all has settled."""
-        client = self.send(number, *commands)
-        self.settle()
-        return client.take()
+    async def settle(self) -> None:
+        """Waits until all servers report no trouble, and the preferred leaders lead."""
+        assert self.map is not None
+        wanted = {n: one.placements[0][1][0] for n, one in self.map.partitions.items()}
+        with trio.fail_after(_PATIENCE_S):
+            while any(  # noqa: ASYNC110 # the servers have no event for it
+                server.node.replication().troubles or server.serving.routing.leaders != wanted
+                for server in self.running.values()
+            ):
+                await trio.sleep(_STEP_S)
+        await trio.sleep(_STEP_S)
+
+    # --- faults ---
+
+    async def start(self, number: int) -> None:
+        files, records, boot = self._disks.pop(number, (None, {}, 0))
+        server = JoinedServer(self, number, files, boot)
+        server.cluster.saved_groups = records
+        await self._start_task(server.run)
+        self.running[number] = server
+        server.cluster.set_map(self.map)
+
+    def kill(self, number: int, *, loses_power: bool = False) -> None:
+        server = self.running.pop(number)
+        files = server.files
+        disk = files.crash_clone(Random(0), "dropped") if loses_power else files.process_clone()
+        self._disks[number] = disk, dict(server.cluster.saved_groups), server.boot + loses_power
+        server.is_killed = True
+        server.scope.cancel()
+        self.disconnect(number)
+
+    def disconnect(self, *numbers: int) -> None:
+        """Ends the links of a server, or between two. Queued messages are lost."""
+        for place, link in self.links.items():
+            if set(numbers) <= set(place):
+                link.is_up = link.other.is_up = False
+        self.wakeup.ring()
+
+    def isolate(self, number: int) -> None:
+        """Holds all messages from and to a server."""
+        for other in self.running:
+            self.held |= {(number, other), (other, number)}
+
+    def heal(self) -> None:
+        self.held.clear()
+        self.wakeup.ring()
+
+    async def deliver(self) -> None:
+        while True:
+            await self.wakeup.wait()
+            for place, link in list(self.links.items()):
+                self._deliver(link)
+                self._deliver(link.other)
+                if not link.is_up:
+                    del self.links[place]
+                    for end in (link, link.other):
+                        if not end.owner.is_killed:
+                            end.owner.serving.on_link_down(end)
+
+    def _deliver(self, end: Link) -> None:
+        while end.queue and end.is_up and (end.owner.number, end.peer.number) not in self.held:
+            data = end.queue.popleft()
+            end.queued_bytes -= len(data)
+            end.peer.serving.on_message(end.other, decode_message(data))
+            end.peer.node.output.request_tick()
+            if len(data) > 1 << 16:
+                end.owner.node.output.request_tick()  # its socket has become writable
 
 
-def joined(count: int = 3, **options: Any) -> JoinedServers:
-    """Servers that share all slots: three have a third each."""
-    servers = JoinedServers(count, **options)
-    servers.go_by(map_of({number: THIRDS[number] for number in range(1, count + 1)}))
-    return servers
+@asynccontextmanager
+async def joined(count: int = 3, **options: Any) -> AsyncIterator[JoinedServers]:
+    """Runs servers with `replicated_map`."""
+    clock = trio.lowlevel.current_clock()
+    assert isinstance(clock, trio.testing.MockClock), "the test must use autojump_clock"
+    async with trio.open_nursery() as nursery:
+        servers = JoinedServers(nursery.start, options)
+        nursery.start_soon(servers.deliver)
+        for number in range(1, count + 1):
+            await servers.start(number)
+        servers.set_map(replicated_map(count))
+        await servers.settle()
+        yield servers
+        nursery.cancel_scope.cancel()

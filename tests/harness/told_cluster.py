@@ -94,11 +94,9 @@ STATISTICS = ClusterStatistics(
     requests_waiting=1,
 )
 FORWARDING = ForwardingStatistics(
-    sent=30,
     answered=20,
     retried=2,
     unreachable=3,
-    moved=1,
     lost=4,
     waiting=5,
     waiting_bytes=500,

@@ -1,8 +1,7 @@
-"""What cluster clients say about their connection: ASKING, READONLY, READWRITE.
+"""ASKING, READONLY and READWRITE.
 
-They are accepted, because clients send them unasked, and change nothing: a request is served by
-the leader of its slot wherever it arrives, so there is neither a slot that only ASKING may use
-nor a replica whose stale keys a client would have to agree to.
+ASKING has no effect, because a slot is never on two nodes with different keys. After READONLY,
+reads use the level ONE unless the connection has chosen a level.
 """
 
 from __future__ import annotations
@@ -37,6 +36,7 @@ def asking(context: Context, arguments: list[bytes]) -> Reply:
 def readonly(context: Context, arguments: list[bytes]) -> Reply:
     """READONLY."""
     cluster_of(context)
+    context.session.is_readonly = True
     return OK
 
 
@@ -47,4 +47,5 @@ def readonly(context: Context, arguments: list[bytes]) -> Reply:
 def readwrite(context: Context, arguments: list[bytes]) -> Reply:
     """READWRITE."""
     cluster_of(context)
+    context.session.is_readonly = False
     return OK

@@ -14,6 +14,7 @@ import attrs
 
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.arguments import shown
+from meridian_resp.commands.server.server import replicas_of
 from meridian_resp.config.choices import Supervision
 from meridian_resp.protocol.replies import Reply, Verbatim
 from meridian_resp.session.registry import Argument, Flag, Group, command
@@ -56,6 +57,7 @@ def gather(context: Context) -> Facts:
             context.settings.supervised is not Supervision.NO and "NOTIFY_SOCKET" in os.environ
         ),
         system=f"{system.sysname} {system.release} {system.machine}",
+        replicas=replicas_of(context),
         executable=str(Path(sys.argv[0]).absolute()),
     )
 
@@ -84,6 +86,7 @@ class Facts:
     is_supervised: bool
     system: str
     executable: str
+    replicas: Sequence[tuple[str, int]] = ()
 
 
 def information_text(facts: Facts, sections: Sequence[str]) -> str:
@@ -280,9 +283,14 @@ def _rates(server: ServerStatistics) -> Fields:
 
 
 def _replication(facts: Facts) -> Fields:
+    replicas = [
+        (f"slave{index}", f"ip={host},port={port},state=online,offset=0,lag=0")
+        for index, (host, port) in enumerate(facts.replicas)
+    ]
     return [
         ("role", "master"),
-        ("connected_slaves", 0),
+        ("connected_slaves", len(replicas)),
+        *replicas,
         ("master_failover_state", "no-failover"),
         # There is no replication stream, so its id is that of the process.
         ("master_replid", facts.server.run_id),

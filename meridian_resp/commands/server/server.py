@@ -1,19 +1,20 @@
-"""Small commands about the server as a whole: TIME, ROLE, WAIT, LOLWUT."""
+"""Small commands about the server as a whole: TIME, ROLE, WAIT, WAITAOF, LOLWUT."""
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import (
-    EMPTY_ARRAY,
     ZERO,
     Reply,
     Verbatim,
     array,
     bulks,
+    integer,
     text,
 )
 from meridian_resp.session.outcomes import Later, Outcome
@@ -50,8 +51,19 @@ def time(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(1)", categories=["@admin", "@dangerous"],
 )  # fmt: skip
 def role(context: Context, arguments: list[bytes]) -> Reply:
-    """ROLE: a master whose stream has no offset, and no replicas."""
-    return array([text("master"), ZERO, EMPTY_ARRAY])
+    """ROLE: always a master. There is no single stream, so all offsets are 0."""
+    nodes = [bulks([host.encode(), b"%d" % port, b"0"]) for host, port in replicas_of(context)]
+    return array([text("master"), ZERO, array(nodes)])
+
+
+def replicas_of(context: Context) -> list[tuple[str, int]]:
+    """Returns the host and client port of each connected node of the cluster."""
+    cluster, status = context.server.cluster, context.server.replication()
+    cluster_map = None if cluster is None else cluster.map()
+    if cluster_map is None or status is None:
+        return []
+    members = filter(None, map(cluster_map.members.get, status.connected))
+    return [(member.endpoint.host, member.client_port) for member in members]
 
 
 @command(
@@ -61,23 +73,46 @@ def role(context: Context, arguments: list[bytes]) -> Reply:
     arguments=[Argument("numreplicas", "integer"), Argument("timeout", "integer")],
 )  # fmt: skip
 def wait(context: Context, arguments: list[bytes]) -> Outcome:
-    """WAIT numreplicas timeout: the number of replicas reached, which on one node is 0.
-
-    A request for no replicas returns immediately. Others wait until the timeout; 0 waits forever.
-    """
-    wanted = integer_argument(arguments[1])
-    timeout_ms = integer_argument(arguments[2], "ERR timeout is not an integer or out of range")
-    if timeout_ms < 0:
-        raise CommandError("ERR timeout is negative")
-    server = context.server
+    """WAIT numreplicas timeout: how many replicas besides the leader have confirmed the writes."""
+    wanted, timeout_s = integer_argument(arguments[1]), _timeout_s(arguments[2])
+    server, session = context.server, context.session
     if wanted <= 0 or server.is_in_transaction:
         return ZERO
 
-    async def wait_in_vain() -> Reply:
-        await server.sleep(timeout_ms / 1000 if timeout_ms else None)
-        return ZERO
+    async def work() -> Reply:
+        copies = await server.wait_copies(session, wanted + 1, timeout_s, is_fsynced=False)
+        return integer(max(copies - 1, 0))
 
-    return Later(wait_in_vain)
+    return Later(work)
+
+
+@command(
+    "WAITAOF", arity=4, flags=Flag.NOSCRIPT | Flag.LONG, group=Group.GENERIC, since="7.2.0",
+    summary="Waits until this connection's writes are fsynced.", complexity="O(1)",
+    categories=["@connection"], tips=["request_policy:all_shards", "response_policy:agg_min"],
+    arguments=[Argument(name, "integer") for name in ("numlocal", "numreplicas", "timeout")],
+)  # fmt: skip
+def waitaof(context: Context, arguments: list[bytes]) -> Outcome:
+    """WAITAOF numlocal numreplicas timeout: the first fsynced copy counts as the local one."""
+    local, others = integer_argument(arguments[1]), integer_argument(arguments[2])
+    if local not in (0, 1) or others < 0:
+        raise CommandError("ERR numlocal must be 0 or 1, and numreplicas must not be negative")
+    server, session, timeout_s = context.server, context.session, _timeout_s(arguments[3])
+    if server.is_in_transaction or not (local or others):
+        return array([ZERO, ZERO])
+
+    async def work() -> Reply:
+        copies = await server.wait_copies(session, others + 1, timeout_s, is_fsynced=True)
+        return array([integer(min(copies, 1)), integer(max(copies - 1, 0))])
+
+    return Later(work)
+
+
+def _timeout_s(given: bytes) -> float:
+    timeout_ms = integer_argument(given, "ERR timeout is not an integer or out of range")
+    if timeout_ms < 0:
+        raise CommandError("ERR timeout is negative")
+    return timeout_ms / 1000 or math.inf
 
 
 @command(

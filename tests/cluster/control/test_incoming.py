@@ -11,7 +11,7 @@ from cluster.encoding import encode
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId, new_id
 from cluster.membership.messages import Alive, Heartbeat, Message, Packet, SyncDigest
 from cluster.membership.node_metadata import NodeMetadata
-from cluster.transport.messages import GossipStream, KeyVersionsRequest
+from cluster.transport.messages import GossipStream, GroupMessages
 from tests.cluster.control.calm_world import CalmWorld
 
 STRANGER = NodeId(new_id(Random(50)))
@@ -33,7 +33,7 @@ def test_a_message_that_nobody_expects_here_is_counted() -> None:
     """Messages about data never come this way."""
     process = CalmWorld(1).machines[0].process
     assert process is not None
-    event = inputs.MessageReceived(STRANGER, HOME, KeyVersionsRequest(1, 0, []), START)
+    event = inputs.MessageReceived(STRANGER, HOME, GroupMessages(b""), START)
     process.plane.handle(event, 2000.0)
     assert process.plane.statistics().counts == {"messages_unexpected": 1}
 

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from cluster.transport.frames import HEADER, KEEPALIVE, encode_frame
 from cluster.transport.handshake import Handshake, Refusal
 from cluster.transport.link_core import LinkCore
-from cluster.transport.messages import ClaimsRequest, ForwardReply, PeerMessage, encode_message
+from cluster.transport.messages import ClaimsRequest, GroupMessages, PeerMessage, encode_message
 from tests.harness.memory_peers import identity_of
 
 SEND_BYTES = 1 << 18
@@ -64,7 +64,7 @@ def test_frames_are_joined_up_to_a_size() -> None:
     """A long queue leaves in pieces of whole frames."""
     near, far = linked()
     for number in range(10):
-        near.queue(ForwardReply(1, 0, bytes((number,)) * 90, 1))
+        near.queue(GroupMessages(bytes((number,)) * 90))
     first = near.take(250)
     assert 250 <= len(first) < 400 and near.queued == 7
     assert len(far.receive(first)) == 3

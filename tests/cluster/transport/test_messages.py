@@ -14,7 +14,6 @@ from cluster.raft.messages import Heartbeat
 from cluster.slots import SlotSet
 from cluster.transport.messages import (
     ClaimsReply,
-    Forward,
     MapReply,
     PeerMessage,
     ProposalReply,
@@ -42,7 +41,6 @@ def test_every_message_has_a_tag_of_its_own() -> None:
         ProposalReply(1 << 62, 2, "not the leader", 12, N1),
         RaftMessage(CLUSTER, Heartbeat(source=N1, target=N1, term=1, commit=2)),
         MapReply(CLUSTER, None, first_map(3), [N1]),
-        Forward(1, 2, 3, 5000, 3, "QUORUM", [[b"SET", b"k", b"v"]], True, [(b"k", 9)], 12),
     ],
 )
 def test_a_message_survives_its_bytes(message: PeerMessage) -> None:

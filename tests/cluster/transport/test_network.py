@@ -11,7 +11,7 @@ import pytest
 from attrs import evolve
 
 from cluster.identity import Endpoint
-from cluster.transport.messages import ClaimsRequest, ForwardReply, PeerMessage
+from cluster.transport.messages import ClaimsRequest, GroupMessages, PeerMessage
 from cluster.transport.network import NumericNames, SocketNetwork, is_numeric, listen
 from cluster.transport.options import TransportOptions
 from cluster.transport.peer_sockets import PeerSockets
@@ -99,7 +99,7 @@ def test_links_on_real_sockets(address: str) -> None:
         packet = bytes(range(256)) * 20_000
         sent: list[PeerMessage] = [
             ClaimsRequest(1),
-            ForwardReply(1, 0, packet, 1),
+            GroupMessages(packet),
             ClaimsRequest(2),
         ]
         for message in sent:

@@ -9,9 +9,7 @@ from cluster.identity import Endpoint
 from cluster.transport.link import Link
 from cluster.transport.messages import (
     ClaimsRequest,
-    ForwardReply,
-    KeyVersionsReply,
-    KeyVersionsRequest,
+    GroupMessages,
     NodeStateRequest,
     PeerMessage,
 )
@@ -43,13 +41,13 @@ def test_answers_go_back_over_the_same_link() -> None:
     group, first, second = joined()
 
     def answer(link: Link, message: PeerMessage) -> None:
-        assert isinstance(message, KeyVersionsRequest)
-        assert link.send(KeyVersionsReply(message.request, 0, []))
+        assert isinstance(message, GroupMessages)
+        assert link.send(GroupMessages(b"pong"))
 
     second.peers.on_message = answer
-    first.peers.send(second.endpoint, KeyVersionsRequest(5, 0, []))
+    first.peers.send(second.endpoint, GroupMessages(b"ping"))
     group.run()
-    assert first.received == [(second.identity.node, KeyVersionsReply(5, 0, []))]
+    assert first.received == [(second.identity.node, GroupMessages(b"pong"))]
     assert len(ends_of(group, first.endpoint.host)) == 1
 
 
@@ -69,10 +67,10 @@ def test_large_messages_cross_in_pieces_and_do_not_hold_up_the_reader() -> None:
     """A frame far larger than every buffer arrives whole; no read is above its bound."""
     group, first, second = joined()
     packet = bytes(range(256)) * 4096 * 3
-    first.peers.send(second.endpoint, ForwardReply(1, 0, packet, 1))
+    first.peers.send(second.endpoint, GroupMessages(packet))
     first.peers.send(second.endpoint, ClaimsRequest(2))
     group.run()
-    assert [m.reply for _, m in second.received if isinstance(m, ForwardReply)] == [packet]
+    assert [m.data for _, m in second.received if isinstance(m, GroupMessages)] == [packet]
     assert numbers(second) == [1, 2]
     (far,) = ends_of(group, second.endpoint.host)
     assert max(far.reads) <= group.options.read_bytes_max
@@ -89,7 +87,7 @@ def test_reads_grow_with_what_comes_up_to_their_bound() -> None:
     (far,) = ends_of(group, second.endpoint.host)
     far.reads.clear()
     for _ in range(20):  # all of it lies in the kernel before the first read
-        first.peers.send(second.endpoint, ForwardReply(1, 0, bytes(100_000), 1))
+        first.peers.send(second.endpoint, GroupMessages(bytes(100_000)))
         first.tick()
     group.run()
     assert len(second.received) == 21
@@ -101,7 +99,7 @@ def test_a_peer_that_does_not_read_costs_no_system_calls() -> None:
     """Once its buffers are full, nothing is sent until the kernel says that it takes more."""
     group, first, second = joined()
     (near,) = ends_of(group, first.endpoint.host)
-    first.peers.send(second.endpoint, ForwardReply(1, 0, bytes(1 << 20), 1))
+    first.peers.send(second.endpoint, GroupMessages(bytes(1 << 20)))
     first.peers.flush()
     sends = near.sends
     for number in range(10):
@@ -115,7 +113,7 @@ def test_a_peer_that_does_not_read_costs_no_system_calls() -> None:
 def test_a_full_queue_drops_the_message_and_nothing_else() -> None:
     """The bound is in bytes; what was queued before still arrives, and drops are counted."""
     group, first, second = joined()
-    half = ForwardReply(1, 0, bytes(15 << 20), 1)
+    half = GroupMessages(bytes(15 << 20))
     sent = [first.peers.send(second.endpoint, half) for _ in range(5)]
     assert sent == [True] * 4 + [False]
     assert first.peers.send(second.endpoint, ClaimsRequest(2))
@@ -127,7 +125,7 @@ def test_a_full_queue_drops_the_message_and_nothing_else() -> None:
 def test_a_message_above_the_frame_bound_is_dropped_here() -> None:
     """Sent, it would make the other side cut the link."""
     group, first, second = joined()
-    assert not first.peers.send(second.endpoint, ForwardReply(1, 0, bytes(16 << 20), 1))
+    assert not first.peers.send(second.endpoint, GroupMessages(bytes(16 << 20)))
     group.run()
     assert first.links[0].is_up and first.peers.statistics().dropped == 1
 

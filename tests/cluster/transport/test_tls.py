@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.transport.messages import ClaimsRequest, ForwardReply
+from cluster.transport.messages import ClaimsRequest, GroupMessages
 from cluster.transport.tls import TlsSession
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.memory_peers import PeerGroup
@@ -76,11 +76,11 @@ def test_a_link_over_tls_carries_messages(authority: Authority) -> None:
     group = PeerGroup(0)
     first, second = (group.add(tls=authority.issue(name)) for name in ("first", "second"))
     packet = bytes(2 << 20)
-    assert first.peers.send(second.endpoint, ForwardReply(1, 0, packet, 1))
+    assert first.peers.send(second.endpoint, GroupMessages(packet))
     assert first.peers.send(second.endpoint, ClaimsRequest(2))
     group.run()
     assert [message for _, message in second.received] == [
-        ForwardReply(1, 0, packet, 1),
+        GroupMessages(packet),
         ClaimsRequest(2),
     ]
     assert second.links[0].send(ClaimsRequest(3))

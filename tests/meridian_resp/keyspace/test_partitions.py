@@ -43,11 +43,7 @@ class Node:
 
     def lead(self, number: int) -> None:
         """Begin to serve a partition."""
-        log = self.logs[number]
-        counts = log.counts
-        database = self.partitions.open(log, counts)
-        self.partitions.serve(database, SLOTS[number])
-        self.databases[number] = database
+        self.databases[number] = self.partitions.open(self.logs[number], SLOTS[number])
 
     def put(self, key: bytes, value: bytes) -> None:
         """SET."""
@@ -58,9 +54,8 @@ class Node:
 
     def append(self) -> None:
         """End the tick: its changes are in the logs."""
-        for database, effects, counts in self.partitions.take_writes():
-            log = database.log
-            assert log is not None
+        for number, effects, counts in self.partitions.take_writes():
+            log = self.logs[number]
             index = log.last + 1
             log.add(encode_effects(log.group, 1, index, self.keyspace.version, effects, counts))
 
@@ -144,26 +139,13 @@ def test_values_stay_cached_until_they_are_applied(node: Node) -> None:
 
 
 def test_the_next_leader_begins_with_what_is_applied(node: Node) -> None:
-    """Uncommitted changes are gone, with their counts; watched keys count as changed."""
+    """Uncommitted changes are gone, with their counts."""
     node.apply()
-
-    class Client:
-        def __init__(self) -> None:
-            self.watched: set[tuple[int, bytes]] = set()
-            self.watch_dirty = False
-
-    clients = {}
-    for key in (b"1", b"2"):
-        number = 0 if any(low <= slot_of(key) <= high for low, high in SLOTS[0]) else 1
-        client = clients[number] = Client()
-        node.keyspace.watches.watch(client, node.databases[number], key)
-    assert clients.keys() == {0, 1}
     before = node.databases[0].count
     for number in range(100, 200):
         node.put(b"%d" % number, b"lost")
     log = node.logs[0]
-    node.partitions.close(node.databases[0], SLOTS[0])
-    assert [clients[number].watch_dirty for number in (0, 1)] == [True, False]
+    node.partitions.close(node.databases[0])
     node.append()
     assert log.applied == log.last
     assert all(slot_of(key) not in range(4001) for key in node.all_keys())

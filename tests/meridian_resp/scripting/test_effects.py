@@ -2,15 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
-from cluster.slots import slot_of
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import crash_at
-from tests.harness.joined_servers import KEYS, joined
 from tests.harness.simulated_server import SimulatedServer, request
-
-ONE, TWO = KEYS[1], KEYS[2]
 
 
 def evaluate(script: str, *keys: str, arguments: tuple[str, ...] = ()) -> bytes:
@@ -78,31 +72,6 @@ def test_a_blocking_command_does_not_wait() -> None:
     server = SimulatedServer().open()
     script = "return redis.call('blmpop', 0, 1, 'list', 'left')"
     assert server.ask(server.connect(), evaluate(script)) == b"$-1\r\n"
-
-
-@pytest.mark.parametrize("name", ["EVAL", "EVALSHA"])
-def test_a_script_runs_where_its_keys_are(name: str) -> None:
-    """Any node takes it, and the other one need not have it."""
-    servers = joined()
-    script = "redis.call('set', KEYS[1], ARGV[1]) return redis.call('get', KEYS[1])"
-    digest = servers.ask(1, request("SCRIPT", "LOAD", script)).split(b"\r\n")[1]
-    body = script if name == "EVAL" else digest
-    command = request(name, body, 1, TWO, "value")
-    assert servers.ask(1, command) == b"$5\r\nvalue\r\n"
-    assert servers.ask(2, f"GET {TWO}") == b"$5\r\nvalue\r\n"
-    assert servers.ask(1, "MULTI", command, "EXEC").endswith(b"*1\r\n$5\r\nvalue\r\n")
-
-
-def test_keys_in_other_slots_are_refused() -> None:
-    """The error names both slots, or the node's missing one."""
-    servers = joined()
-    get = "return redis.call('get', ARGV[1])"
-    reply = servers.ask(1, request("EVAL", get, 1, ONE, TWO))
-    assert reply.startswith(b"-CROSSSLOT ")
-    assert all(str(slot_of(key.encode())).encode() in reply for key in (ONE, TWO))
-    reply = servers.ask(1, request("EVAL", get, 0, TWO))
-    assert reply.startswith(b"-ERR Script attempted to access a non local key in a cluster node")
-    assert servers.ask(1, request("EVAL", get, 0, ONE)) == b"$-1\r\n"
 
 
 def test_the_oldest_evaluated_scripts_are_forgotten() -> None:

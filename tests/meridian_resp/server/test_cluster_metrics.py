@@ -93,7 +93,6 @@ def test_every_count_is_exported() -> None:
         ("meridian_cluster_journal_bytes",): 4096,
         ("meridian_forwarded_requests_total", "answered"): 20,
         ("meridian_forwarded_requests_total", "unreachable"): 3,
-        ("meridian_forwarded_requests_total", "moved"): 1,
         ("meridian_forwarded_requests_total", "lost"): 4,
         ("meridian_forwarded_retries_total",): 2,
         ("meridian_forwarded_waiting",): 5,

@@ -6,7 +6,6 @@ import errno
 
 from meridian_resp.config.choices import AppendFsync
 from tests.harness.failing_files import FailWhile
-from tests.harness.joined_servers import KEYS, joined
 from tests.harness.simulated_server import SimulatedServer, line
 
 SUBSCRIBED = b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"
@@ -40,38 +39,3 @@ def test_messages_wait_for_the_log_with_their_transaction() -> None:
     assert writer.take() == listener.take() == b""
     server.sync()
     assert listener.take() == MESSAGE
-
-
-def test_all_nodes_of_a_cluster_get_messages() -> None:
-    """Also what another node publishes in a forwarded transaction; notifications stay."""
-    servers = joined()
-    listener = servers.servers[1].connect()
-    servers.servers[1].ask(listener, "SUBSCRIBE a")
-    servers.servers[1].ask(listener, "SSUBSCRIBE a")
-    assert servers.ask(2, "PUBLISH a done", "SPUBLISH a done") == b":0\r\n:0\r\n"
-    assert listener.take() == MESSAGE + MESSAGE.replace(b"$7\r\nmessage", b"$8\r\nsmessage")
-    commands = ("MULTI", f"SET {KEYS[3]} 1", "PUBLISH a done", "EXEC")
-    assert servers.ask(2, *commands).endswith(b"*2\r\n+OK\r\n:0\r\n")
-    assert listener.take() == MESSAGE
-
-
-def test_messages_to_other_nodes_wait_for_the_log() -> None:
-    servers = joined(appendfsync=AppendFsync.ALWAYS)
-    listener = servers.servers[1].connect()
-    servers.servers[1].ask(listener, "SUBSCRIBE a")
-    servers.ask(2, f"SET {KEYS[2]} 1", "PUBLISH a done")
-    assert listener.take() == b""
-    servers.servers[2].sync()
-    servers.settle()
-    assert listener.take() == MESSAGE
-
-
-def test_what_a_node_can_not_log_reaches_no_other() -> None:
-    servers = joined()
-    listener = servers.servers[1].connect()
-    servers.servers[1].ask(listener, "SUBSCRIBE a")
-    servers.servers[2].files.on_call = FailWhile(
-        errno.ENOSPC, lambda operation, name: name.endswith(".wal")
-    )
-    assert b"-MISCONF" in servers.ask(2, "MULTI", f"SET {KEYS[2]} 1", "PUBLISH a done", "EXEC")
-    assert listener.take() == b""

@@ -150,7 +150,7 @@ def made(name: str, **changes: Any) -> CommandSpec:
 
 
 def test_every_command_is_one_of_redis_or_known_as_our_own() -> None:
-    whole = ("consistency", "meridian")
+    whole = ("consistency", "meridian", "waitaof")
     own = {name for name in SPECS if name not in RECORDED and not name.startswith(whole)}
     assert own == OWN - {"consistency"}
 

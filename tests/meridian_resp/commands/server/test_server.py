@@ -4,8 +4,10 @@ import pytest
 import trio
 
 from meridian_resp import REDIS_VERSION, __version__
+from meridian_resp.config.choices import AppendFsync
 from tests.harness.command_runner import START_MS
 from tests.harness.fake_server import ServerRunner
+from tests.harness.simulated_server import LiveClient, serving
 
 
 def test_time_is_that_of_the_tick() -> None:
@@ -39,11 +41,15 @@ def test_wait_for_no_replica_is_over_at_once() -> None:
     assert runner.run("wait 5 0") == b":0\r\n"
 
 
-def test_wait_for_replicas_blocks_until_its_timeout() -> None:
-    runner = ServerRunner()
-    assert trio.run(runner.later("wait 1 1500").work) == b":0\r\n"
-    assert trio.run(runner.later("wait 1 0").work) == b":0\r\n"
-    assert runner.fake.slept == [1.5, None]
+async def test_a_single_node_has_no_replicas(autojump_clock: trio.abc.Clock) -> None:
+    async with serving(appendfsync=AppendFsync.NO) as server:
+        client = LiveClient(server.io.connect())
+        assert await client.ask("SET a 1", "WAITAOF 1 0 0") == b"+OK\r\n*2\r\n:1\r\n:0\r\n"
+        assert server.engine.synced_offset == server.engine.appended_offset
+        assert (await client.ask("CONSISTENCY 2 SET a 2")).startswith(b"-NOQUORUM needed 2")
+        assert await client.ask("WAIT 1 1500") == b""
+        await trio.sleep(1.5)
+        assert await client.take() == b":0\r\n"
 
 
 def test_lolwut_ends_with_the_versions() -> None:

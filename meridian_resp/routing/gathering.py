@@ -1,0 +1,258 @@
+"""Commands that need the leaders of several partitions: sends a part to each, joins the replies.
+
+Each part is atomic and has the consistency level of the command. The whole is not atomic.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import hiredis
+import trio
+
+from cluster.slots import SLOT_COUNT, slot_of
+from meridian_resp.commands.keyspace import check_flush_arguments, scan_cursor, scan_options
+from meridian_resp.errors import CommandError, wrong_arguments
+from meridian_resp.protocol.replies import OK, Parts, Reply, array, bulk, bulks, error, integer
+from meridian_resp.routing.forward_execution import WAS_SPLIT
+from meridian_resp.routing.messages import Kind
+from meridian_resp.routing.routing import NOT_SERVED
+from meridian_resp.session.outcomes import Later
+from meridian_resp.session.registry import WRITING
+from meridian_resp.session.replies import PendingReply
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
+    from random import Random
+
+    from cluster.metadata.values import MapPartition
+    from meridian_resp.routing.forwarding import Forwarding
+    from meridian_resp.routing.replicas import Replicas
+    from meridian_resp.routing.routing import Routing
+    from meridian_resp.session.registry import CommandSpec
+    from meridian_resp.session.session import Session
+
+    #: Runs a command in partitions, and returns their replies. Raises CommandError.
+    Ask = Callable[[Iterable[MapPartition], list[bytes]], Awaitable[list[bytes]]]
+
+#: Commands whose keys may have several slots.
+SPLIT_COMMANDS: Final = frozenset({"del", "exists", "mget", "mset", "touch", "unlink"})
+_RETRY_S: Final = 0.1
+#: How often a command starts again because a partition was split meanwhile.
+_ATTEMPTS_MAX: Final = 50
+_MALFORMED: Final = "ERR Another node has sent a malformed reply"
+
+
+class Gathering:
+    def __init__(
+        self, replicas: Replicas, routing: Routing, forwarding: Forwarding, random: Random
+    ) -> None:
+        self._replicas = replicas
+        self._routing = routing
+        self._forwarding = forwarding
+        self._random = random
+
+    @property
+    def _partitions(self) -> Mapping[int, MapPartition]:
+        if self._replicas.map is None:
+            raise CommandError(NOT_SERVED)
+        return self._replicas.map.partitions
+
+    # --- keys in several slots ---
+
+    def split(
+        self, session: Session, spec: CommandSpec, arguments: list[bytes], level: str
+    ) -> PendingReply:
+        """Sends one of `SPLIT_COMMANDS` as one request per slot. Raises CommandError."""
+        step = spec.keys[0].step
+        if (len(arguments) - 1) % step:
+            raise CommandError(wrong_arguments(spec.name))
+        slots = [slot_of(key) for key in arguments[1::step]]
+        commands: dict[int, list[bytes]] = {}
+        for index, slot in enumerate(slots):
+            self._routing.partition_of(slot)
+            start = 1 + index * step
+            commands.setdefault(slot, [arguments[0]]).extend(arguments[start : start + step])
+        is_write = bool(spec.flags & WRITING)
+        requests = {
+            slot: self._forwarding.forward(session, slot, [command], level, is_write)
+            for slot, command in commands.items()
+        }
+        pending = [request for request in requests.values() if not request.is_settled]
+        whole = PendingReply()
+
+        def join() -> None:
+            while pending:
+                request = pending.pop()
+                if not request.is_settled:
+                    request.on_settled = join
+                    return
+            replies = {slot: request.parts[0] for slot, request in requests.items()}
+            try:
+                _raise_errors(list(replies.values()), is_write=is_write)
+                reply = _join(session, spec.name, slots, replies)
+            except CommandError as failure:
+                reply = error(failure.text)
+            session.replies.settle(whole, reply)
+
+        join()
+        return whole
+
+    # --- all keys ---
+
+    def cover(
+        self, session: Session, spec: CommandSpec, arguments: list[bytes], level: str
+    ) -> Later:
+        """Runs KEYS, SCAN, RANDOMKEY, FLUSHALL or FLUSHDB for the whole cluster."""
+        ask = partial(self._ask, session, level, bool(spec.flags & WRITING))
+        by_name = {"keys": self._keys, "scan": self._scan, "randomkey": self._random_key}
+        gather = by_name.get(spec.name, self._flush)
+
+        async def work() -> Reply:
+            for _ in range(_ATTEMPTS_MAX):
+                try:
+                    return await gather(ask, arguments)
+                except CommandError as failure:
+                    if failure.text != WAS_SPLIT:
+                        raise
+                await trio.sleep(_RETRY_S)
+            raise CommandError(WAS_SPLIT)
+
+        return Later(work)
+
+    async def _ask(
+        self,
+        session: Session,
+        level: str,
+        is_write: bool,
+        partitions: Iterable[MapPartition],
+        command: list[bytes],
+    ) -> list[bytes]:
+        forwarding, requests = self._forwarding, []
+        for partition in partitions:
+            slot = partition.slots.ranges[0][0]
+            request = forwarding.forward(session, slot, [command], level, is_write, Kind.PARTITION)
+            request.message.count = len(partition.slots)
+            requests.append(request)
+        replies = [await forwarding.wait_reply(request) for request in requests]
+        if error(WAS_SPLIT) in replies:
+            raise CommandError(WAS_SPLIT)
+        _raise_errors(replies, is_write=is_write)
+        return replies
+
+    async def _flush(self, ask: Ask, arguments: list[bytes]) -> Reply:
+        check_flush_arguments(arguments)
+        await ask(self._partitions.values(), arguments)
+        return OK
+
+    async def _keys(self, ask: Ask, arguments: list[bytes]) -> Reply:
+        count, pieces = 0, []
+        for reply in await ask(self._partitions.values(), arguments):
+            head, _, keys = reply.partition(b"\r\n")
+            count += int(head[1:])
+            pieces.append(keys)
+        return Parts([b"*%d\r\n" % count, *filter(None, pieces)])
+
+    async def _random_key(self, ask: Ask, arguments: list[bytes]) -> Reply:
+        partitions = list(self._partitions.values())
+        self._random.shuffle(partitions)
+        for some in (partitions[:1], partitions[1:]):
+            for reply in await ask(some, arguments):
+                if _decode(reply) is not None:
+                    return reply
+        return None
+
+    async def _scan(self, ask: Ask, arguments: list[bytes]) -> Reply:
+        """Scans the ranges of slots in order. The upper half of a cursor is its slot."""
+        cursor = scan_cursor(arguments[1])
+        _, count, _ = scan_options(arguments[2:], with_type=True)
+        partitions = self._partitions
+        ranges = sorted((*span, n) for n, one in partitions.items() for span in one.slots.ranges)
+        found: list[bytes] = []
+        for first, last, number in ranges:
+            if cursor >> 32 > last:
+                continue
+            command = [arguments[0], b"%d" % max(cursor, first << 32), *arguments[2:]]
+            (reply,) = await ask([partitions[number]], command)
+            text, keys = _decode(reply)
+            # The leader goes on into the other ranges of its partition.
+            found += [key for key in keys if slot_of(key) <= last]
+            end = (last + 1) << 32
+            cursor = min(int(text) or end, end)
+            if cursor < end or len(found) >= count:
+                break
+        else:
+            cursor = 0
+        return array([bulk(b"%d" % (cursor % (SLOT_COUNT << 32))), bulks(found)])
+
+    # --- WAIT ---
+
+    async def wait_copies(
+        self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool
+    ) -> int:
+        """Waits until this many replicas have all writes of a client; returns how many do.
+
+        The leader counts as a replica. The result is 0 if a write without a majority was followed
+        by a change of leader, because that write may be lost.
+        """
+        copies = 0
+        with trio.move_on_after(timeout_s):
+            while copies < wanted:
+                requests = []
+                for number in session.written or list(self._partitions)[:1]:
+                    if number not in self._partitions:
+                        session.written.clear()
+                        return 0
+                    slot = self._partitions[number].slots.ranges[0][0]
+                    one = self._forwarding.forward(session, slot, [], "ALL", False, Kind.CONFIRM)
+                    one.message.count = -(copies + 1) if is_fsynced else copies + 1
+                    requests.append((one, session.written.get(number, 0)))
+                if {await self._forwarding.wait_reply(one) for one, _ in requests} != {OK}:
+                    await trio.sleep(_RETRY_S)
+                elif any(term and term != one.message.term for one, term in requests):
+                    session.written.clear()
+                    return 0
+                else:
+                    copies += 1
+        for number in session.written:
+            if number in self._partitions and 2 * copies > len(self._partitions[number].voters):
+                session.written[number] = 0
+        return copies
+
+
+def _raise_errors(replies: list[bytes], *, is_write: bool) -> None:
+    """Raises the first error among the replies to the parts of a command."""
+    failed = [reply for reply in replies if reply.startswith(b"-")]
+    if not failed:
+        return
+    text = failed[0][1:-2].decode("utf-8", "replace")
+    is_untouched = all(reply.endswith(b"nothing was done\r\n") for reply in replies)
+    if is_write and len(set(replies)) > 1 and not is_untouched:
+        text = (
+            f"UNKNOWN Some keys may have been changed: {len(failed)} of the {len(replies)} parts "
+            f"of the command failed, the first one with: {text}"
+        ).removesuffix("; nothing was done")
+    raise CommandError(text)
+
+
+def _join(session: Session, name: str, slots: list[int], replies: dict[int, bytes]) -> bytes:
+    """Returns the reply of a command that was split. `slots` are those of its keys."""
+    if name == "mset":
+        return OK
+    try:
+        if name != "mget":
+            return integer(sum([int(reply[1:]) for reply in replies.values()]))
+        by_slot = {slot: iter(_decode(reply)) for slot, reply in replies.items()}
+        values = [next(by_slot[slot]) for slot in slots]
+        null = session.encode(None)
+        body = b"".join([null if value is None else bulk(value) for value in values])
+    except (ValueError, TypeError, StopIteration, hiredis.ProtocolError):
+        raise CommandError(_MALFORMED) from None
+    return b"*%d\r\n%b" % (len(values), body)
+
+
+def _decode(reply: bytes) -> Any:
+    reader = hiredis.Reader()
+    reader.feed(reply)
+    return reader.gets()

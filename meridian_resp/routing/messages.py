@@ -1,0 +1,87 @@
+"""What two nodes send over their data connection. docs/protocols/forwarding.md has the bytes."""
+
+from __future__ import annotations
+
+import enum
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+from cluster.replication.messages import Message
+from cluster.slots import SLOT_COUNT
+
+#: In place of a term: any replica may answer.
+ANY_TERM: Final = 0
+
+Command = Annotated[list[bytes], msgspec.Meta(min_length=1)]
+
+
+class Kind(enum.IntEnum):
+    """What a request asks for. The values are on the wire."""
+
+    COMMAND = 0
+    TRANSACTION = 1
+    VERSIONS = 2
+    """The versions of the keys in `commands[0]`, for WATCH."""
+    PARTITION = 3
+    """A command without keys, such as KEYS, for a partition that has `count` slots."""
+    CONFIRM = 4
+    """OK as soon as `count` replicas have appended all earlier writes; fsynced if negative."""
+    CANCEL = 5
+    """Ends the blocking request with the same number. It has no reply of its own."""
+
+
+class Status(enum.IntEnum):
+    """What became of a request. The values are on the wire."""
+
+    ANSWERED = 0
+    NOT_LEADER = 1
+    """Nothing was done, and this node will never serve the slot in this group and term."""
+    LEADERSHIP_LOST = 2
+    """It was executed, but may not be committed. The reply is the error for the client."""
+
+
+class ForwardedRequest(msgspec.Struct, array_like=True, gc=False):
+    """A request for the leader of a partition.
+
+    Attributes:
+        number: unique in the sending process; the reply has it, too.
+        client: requests with the same client and slot are executed in order.
+        protocol: version of RESP for the reply.
+        level: consistency level.
+        group, term: the leadership for which the request is meant.
+        watched: versions that keys must still have, for a transaction.
+        refusal: set when a blocking request is cancelled: its error, or "" for a null reply.
+    """
+
+    number: int
+    client: int
+    slot: Annotated[int, msgspec.Meta(ge=0, lt=SLOT_COUNT)]
+    protocol: Literal[2, 3]
+    level: str
+    commands: list[Command]
+    kind: Kind = Kind.COMMAND
+    group: int = 0
+    term: int = 0
+    count: int = 0
+    watched: dict[bytes, int] | None = None
+    refusal: str | None = None
+
+
+class ForwardedReply(msgspec.Struct, array_like=True, gc=False):
+    number: int
+    reply: bytes
+    status: Status = Status.ANSWERED
+    versions: list[int] | None = None
+
+
+class TickMessage(msgspec.Struct, array_like=True, gc=False):
+    """Everything that a tick has for one peer. The receiver handles the fields in order."""
+
+    replication: list[Message]
+    requests: list[ForwardedRequest]
+    replies: list[ForwardedReply]
+
+
+encode_tick: Final = msgspec.msgpack.Encoder().encode
+decode_tick: Final = msgspec.msgpack.Decoder(TickMessage).decode

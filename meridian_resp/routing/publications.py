@@ -1,0 +1,81 @@
+"""Sends published messages to the subscribers on all nodes, in the order of publication.
+
+A notification, or a message of a transaction or script, tells of changes. It waits until the
+changes of its tick are committed, and is dropped if they may be lost.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from cluster.transport.frames import FRAME_BYTES_MAX
+from cluster.transport.messages import Publications
+
+if TYPE_CHECKING:
+    from cluster.replication.sender import Write
+    from meridian_resp.routing.replicas import Replicas
+    from meridian_resp.session.cluster_port import ClusterPort
+    from meridian_resp.session.pubsub import Publication, PubSub
+
+#: Size of the published messages in one message between nodes.
+PUBLICATION_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
+_OVERHEAD_BYTES: Final = 16
+
+
+class _Batch:
+    """The messages of a tick. Implements `Held`."""
+
+    def __init__(self, messages: list[Publication]) -> None:
+        self.messages = messages
+        self.is_released = False
+
+    def release(self) -> None:
+        self.is_released = True
+
+    def fail(self, text: str, *, is_leadership_lost: bool) -> None:
+        self.messages = [one for one in self.messages if not one.awaits_commit]
+        self.is_released = True
+
+
+class Publishing:
+    """The messages that wait on this node."""
+
+    def __init__(self, port: ClusterPort, replicas: Replicas, pubsub: PubSub) -> None:
+        self._port = port
+        self._replicas = replicas
+        self._pubsub = pubsub
+        self.batches: deque[_Batch] = deque()
+
+    def take_tick(self, writes: list[Write]) -> None:
+        """Takes the messages of the tick, before it is appended."""
+        batch = _Batch(self._pubsub.outgoing)
+        self._pubsub.outgoing = []
+        self.batches.append(batch)
+        if writes and any(one.awaits_commit for one in batch.messages):
+            self._replicas.core.wait(batch, [(one.group, one.group.majority) for one in writes])
+        else:
+            batch.release()
+
+    def send_released(self) -> None:
+        """Delivers messages here and sends them to all members. Unreachable ones miss them."""
+        part: list[tuple[bool, bytes, bytes]] = []
+        size = 0
+        while self.batches and self.batches[0].is_released:
+            for one in self.batches.popleft().messages:
+                message = one.is_for_shard, one.channel, one.text
+                self._pubsub.receive([message])
+                if not one.is_local:
+                    length = len(one.channel) + len(one.text) + _OVERHEAD_BYTES
+                    if size + length > PUBLICATION_BYTES_MAX:
+                        self._send(part)
+                        part, size = [], 0
+                    part.append(message)
+                    size += length
+        self._send(part)
+
+    def _send(self, part: list[tuple[bool, bytes, bytes]]) -> None:
+        if part and self._replicas.map is not None:
+            for node, member in self._replicas.map.members.items():
+                if node != self._port.own_id:
+                    self._port.send(member.endpoint, Publications(part))

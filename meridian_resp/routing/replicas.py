@@ -1,0 +1,382 @@
+"""The replicas on this node: connects the replication core with the keyspace.
+
+A partition is *served* while this node may run commands for it. It then has a `Database`, whose
+changes become one log entry per tick. When the core stops serving, or an append fails, the
+partition is closed and its cached values are dropped; that is the only undo.
+
+The core changes only before the first command of a tick and in `commit`. `refresh` follows each
+time, so no command sees a partition that the core has given up.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol, cast
+
+from cluster.raft import Role
+from cluster.replication.copies import Adopted
+from cluster.replication.quorum_waits import Failed, Failure
+from cluster.replication.replicator import Replicator
+from cluster.replication.sender import Write
+from cluster.slots import SLOT_COUNT
+from meridian_resp.config.component_options import replication_options
+from meridian_resp.errors import CommandError, writes_refused
+from meridian_resp.protocol.replies import error
+from storage.entry_format import KeyCounts
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from random import Random
+
+    from cluster.metadata.values import ClusterMap
+    from cluster.replication.group import Group
+    from cluster.replication.link import Link
+    from cluster.replication.messages import Message
+    from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.keyspace import Keyspace
+    from meridian_resp.keyspace.partitions import PartitionDatabase
+    from meridian_resp.session.cluster_port import ClusterPort
+    from meridian_resp.session.session import Session
+    from storage.engine import Engine
+
+logger = logging.getLogger(__name__)
+
+#: The levels that need a single replica.
+ONE: Final = frozenset({"ONE", "1"})
+_QUORUM: Final = frozenset({"QUORUM", "LOCAL_QUORUM"})
+LEADERSHIP_LOST: Final = (
+    "NOQUORUM the leader lost its majority before enough replicas had answered; the write may "
+    "still take effect"
+)
+
+
+class Held(Protocol):
+    """Something that may be sent only when enough replicas have its tick."""
+
+    def release(self) -> None: ...
+
+    def fail(self, text: str, *, is_leadership_lost: bool) -> None:
+        """The quorum was not reached. `text` is the error for clients."""
+
+
+class Replying(Protocol):
+    """The part of the server that sends replies (`server.output.Output`)."""
+
+    def mark_dirty(self, session: Session) -> None: ...
+
+    def close_after_output(self, session: Session, reason: str) -> None: ...
+
+    def request_tick(self) -> None: ...
+
+
+class Partition:
+    """A partition for as long as this node serves it without interruption.
+
+    Attributes:
+        is_full: too much of its log is uncommitted, so new commands wait.
+    """
+
+    __slots__ = ("database", "first", "group", "is_closed", "is_full", "number", "slots", "term")
+
+    def __init__(self, group: Group, database: PartitionDatabase) -> None:
+        self.group = group
+        self.number, self.term, self.first = group.number, group.term, group.first
+        self.slots = group.slots
+        self.database = database
+        self.is_full = self.is_closed = False
+
+    @property
+    def is_current(self) -> bool:
+        group = self.group
+        is_same = (group.term, group.first, group.slots) == (self.term, self.first, self.slots)
+        return is_same and group.is_serving
+
+
+class _HeldReplies:
+    """The replies of a client in one tick. Implements `Held`."""
+
+    __slots__ = ("_is_in_multi", "_output", "_place", "_session")
+
+    def __init__(self, session: Session, output: Replying) -> None:
+        self._session = session
+        self._output = output
+        self._place = session.replies.hold_tick()
+        self._is_in_multi = session.queue is not None
+
+    def release(self) -> None:
+        self._place.is_settled = True
+        if not self._session.is_gone:
+            self._output.mark_dirty(self._session)
+
+    def fail(self, text: str, *, is_leadership_lost: bool) -> None:
+        session = self._session
+        session.replies.fail_held(self._place, error(text))
+        if self._is_in_multi and not session.is_gone:
+            # The client would not expect QUEUED after an error for MULTI or a queued command.
+            self._output.close_after_output(session, "no quorum before its transaction")
+        self.release()
+
+
+def note_write(session: Session, group: int, term: int, level: str) -> None:
+    """Records a write for WAIT. One without a majority is safe only while its term lasts."""
+    if not session.written.get(group):
+        session.written[group] = term if level in ONE else 0
+
+
+class Replicas:
+    """The replication core of a node, and the partitions that it serves.
+
+    Args:
+        boot: id of this boot of the machine.
+
+    Attributes:
+        map: the cluster map that the core has.
+        by_slot: the served partition of each slot. The list object never changes.
+        has_changed: leaders or served partitions have changed. The server resets it.
+        has_room_again: a partition is no longer full. The server resets it.
+    """
+
+    def __init__(
+        self,
+        port: ClusterPort,
+        engine: Engine,
+        keyspace: Keyspace,
+        settings: Settings,
+        output: Replying,
+        *,
+        boot: str,
+        random: Random,
+        monotonic: Callable[[], float],
+    ) -> None:
+        self._port = port
+        self._engine = engine
+        self._keyspace = keyspace
+        self._settings = settings
+        self._output = output
+        self._boot = boot
+        self._random = random
+        self._monotonic = monotonic
+        self.partitions = keyspace.divide()
+        self.options = replication_options(settings)
+        self.default_level: str = settings.consistency_default.value
+        self.core = self._new_core()
+        self.map: ClusterMap | None = None
+        self.by_slot: list[Partition | None] = [None] * SLOT_COUNT
+        self.served: dict[int, Partition] = {}
+        self.has_changed = self.has_room_again = False
+        #: Groups that will be served when their waiting entries are applied.
+        self._unopened: list[int] = []
+        self._full: list[Partition] = []
+        #: Sessions that have used a partition in this tick.
+        self._users: list[Session] = []
+
+    def _new_core(self) -> Replicator:
+        return Replicator(
+            self._port.own_id,
+            replication_options(self._settings),
+            self._engine.groups,
+            self._port.group_records(),
+            boot=self._boot,
+            random=self._random,
+            now=self._monotonic(),
+        )
+
+    # --- which partitions are served ---
+
+    def change_map(self, cluster_map: ClusterMap | None) -> None:
+        """Passes a map to the core. Before None, all connections must have ended."""
+        if cluster_map is None or self.map is None:
+            for partition in list(self.served.values()):
+                self._close(partition)
+            self._fail(self.core.give_up_waits(), "")
+            self.core = self._new_core()
+        self.map = cluster_map
+        if cluster_map is not None:
+            own = self._keyspace.undivided
+            counts = KeyCounts(own.keyspace_id, own.count, own.expiring)
+            adopted = Adopted(counts, self._keyspace.version) if own.count else None
+            self.core.place(cluster_map, self._monotonic(), adopted)
+        self.has_changed = True
+
+    def refresh(self) -> None:
+        """Opens and closes partitions as the core says."""
+        numbers = self.core.take_changed()
+        if numbers:
+            self.has_changed = True
+        elif not self._unopened:
+            return
+        numbers, self._unopened = [*dict.fromkeys(numbers + self._unopened)], []
+        groups = self.core.groups
+        # Close first: after a split, a new partition gets slots of an old one.
+        for partition in filter(None, map(self.served.get, numbers)):
+            if groups.get(partition.number) is not partition.group or not partition.is_current:
+                self._close(partition)
+        for group in filter(None, map(groups.get, numbers)):
+            if group.is_serving and group.number not in self.served:
+                if group.log.waiting:
+                    self._unopened.append(group.number)
+                else:
+                    self._open(group)
+
+    def _open(self, group: Group) -> None:
+        database = self.partitions.open(group.log, group.slots.ranges)
+        partition = self.served[group.number] = Partition(group, database)
+        self._set_slots(partition, partition)
+
+    def _close(self, partition: Partition) -> None:
+        partition.is_closed = True
+        del self.served[partition.number]
+        self.partitions.close(partition.database)
+        self._set_slots(partition, None)
+
+    def _set_slots(self, partition: Partition, value: Partition | None) -> None:
+        self.has_changed = True
+        for first, last in partition.slots.ranges:
+            self.by_slot[first : last + 1] = [value] * (last - first + 1)
+
+    @property
+    def serves_all(self) -> bool:
+        """Whether this node serves every partition of the map."""
+        return self.map is None or self.served.keys() == self.map.partitions.keys()
+
+    def will_serve(self, number: int, term: int, slot: int) -> bool:
+        """Returns whether this node leads a group in this term, and the group has the slot."""
+        group = self.core.groups.get(number)
+        if group is None or group.role is not Role.LEADER:
+            return False
+        return group.term == term and slot in group.slots
+
+    def find_copy(self, slot: int) -> Group | None:
+        """Returns this node's complete, but possibly stale, replica of a slot."""
+        view = self._port.slot_view()
+        number = None if view is None else view.partition_of[slot]
+        group = None if number is None else self.core.groups.get(number)
+        if group is None or self._port.own_id not in group.replicas or slot not in group.slots:
+            return None
+        return group
+
+    def key_count(self) -> int:
+        """Returns the number of keys in all replicas on this node."""
+        return count_stored_keys(self._engine, self._keyspace)
+
+    # --- consistency levels ---
+
+    def level_of(self, session: Session, is_write: bool) -> str:
+        if session.is_readonly and not (is_write or session.consistency):
+            return "ONE"
+        return session.consistency or self.default_level
+
+    def use(self, session: Session, partition: Partition, level: str, is_write: bool) -> None:
+        """Holds the session's replies of this tick until the partition has met a level.
+
+        Raises:
+            CommandError: the partition has fewer replicas than the level needs.
+        """
+        group = partition.group
+        if level in _QUORUM:
+            need = self._settings.write_quorum if is_write else self._settings.read_quorum
+            need = group.majority if need <= group.majority else min(need, len(group.replicas))
+        else:
+            need = _need_of(group, level, is_write=is_write)
+        if not session.needs:
+            self._users.append(session)
+        session.needs.append((group, need))
+        if is_write:
+            note_write(session, partition.number, partition.term, level)
+
+    # --- the end of a tick ---
+
+    def take_writes(self) -> list[Write]:
+        """Returns what the commands of the tick have changed."""
+        changes = self.partitions.take_writes()
+        served, version = self.served, self._keyspace.version
+        return [Write(served[n].group, version, effects, counts) for n, effects, counts in changes]
+
+    def commit(self, writes: list[Write], now: float) -> list[tuple[Link, list[Message]]]:
+        """Appends the tick, and releases replies that have their quorum; returns the messages."""
+        core = self.core
+        for session in self._users:
+            if session.needs:
+                if session.replies.ready:
+                    core.wait(_HeldReplies(session, self._output), session.needs)
+                session.needs = []
+        self._users.clear()
+        refusal = self._keyspace.take_abandonment()
+        if refusal:
+            self._fail(core.give_up_tick(), refusal)
+        result = core.finish(now, () if refusal else writes)
+        if result.error is not None and writes:
+            logger.error("The log could not be written, so writes were undone: %s", result.error)
+        if refusal or result.error is not None:
+            for write in writes:
+                self._close(self.served[write.group.number])
+                self._unopened.append(write.group.number)
+        elif writes or self._full:
+            self._limit_uncommitted(writes)
+        if result.failed:
+            self._fail(result.failed, str(result.error))
+        for held in cast("list[Held]", result.released):
+            held.release()
+        if result.save is not None:
+            on_saved = partial(self._on_saved, core, result.save.number)
+            self._port.save_groups(result.save.records, on_saved)
+        return result.messages
+
+    def _on_saved(self, core: Replicator, number: int) -> None:
+        core.saved(number)
+        self._output.request_tick()
+
+    def _limit_uncommitted(self, writes: list[Write]) -> None:
+        # Each new segment of the log begins with all uncommitted entries.
+        share = self._engine.store.options.segment_bytes // (4 * len(self.served) + 1)
+        bytes_max = min(self.options.uncommitted_bytes_max, share)
+        if self._full:
+            for partition in self._full:
+                if partition.is_closed or partition.group.log.waiting_bytes <= bytes_max:
+                    partition.is_full, self.has_room_again = False, True
+            self._full = [partition for partition in self._full if partition.is_full]
+        for write in writes:
+            if write.group.log.waiting_bytes > bytes_max:
+                partition = self.served[write.group.number]
+                if not partition.is_full:
+                    partition.is_full = True
+                    self._full.append(partition)
+
+    def _fail(self, failures: list[Failed], refusal: str) -> None:
+        for failed in failures:
+            if failed.reason is Failure.NOT_APPENDED:
+                text = writes_refused(refusal)
+            elif failed.reason is Failure.LEADERSHIP_LOST:
+                text = LEADERSHIP_LOST
+            else:
+                text = (
+                    f"NOQUORUM needed {failed.needed} of {len(failed.group.replicas)} replicas, "
+                    f"got {failed.acknowledged} within {self._settings.quorum_timeout_ms} ms; "
+                    "the write may still take effect"
+                )
+            is_lost = failed.reason is Failure.LEADERSHIP_LOST
+            cast("Held", failed.place).fail(text, is_leadership_lost=is_lost)
+
+
+def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
+    """Returns the number of keys in all replicas of a node, or from before it had any."""
+    logs = engine.groups.logs.values()
+    if not logs:
+        return keyspace.undivided.count
+    return sum([max(log.counts.keys, log.is_estimate) for log in logs])
+
+
+def _need_of(group: Group, level: str, *, is_write: bool) -> int:
+    """Returns the need of a level other than QUORUM, as in `Replicator.wait`."""
+    if level in ONE:
+        return 1
+    if level == "LINEARIZABLE":
+        return -group.majority
+    voters = len(group.replicas)
+    need = voters if level == "ALL" else int(level)
+    if need > voters:
+        raise CommandError(
+            f"NOQUORUM needed {need} replicas, but the key has only {voters}; nothing was done"
+        )
+    return max(need, group.majority) if is_write else need

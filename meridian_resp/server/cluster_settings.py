@@ -1,0 +1,46 @@
+"""Passes changes by CONFIG SET to the control plane, which was created with the first values."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from cluster.control.requests import ChangeMetadata, ScaleSuspicions
+from meridian_resp.config.component_options import (
+    announced_client_port,
+    gossip_host,
+    protection_bypass,
+    suspicion_scale,
+)
+from meridian_resp.config.errors import ValueRefusedError
+
+if TYPE_CHECKING:
+    from meridian_resp.config.settings import Settings
+    from meridian_resp.session.cluster_port import ClusterPort
+
+
+def follow_settings(port: ClusterPort, settings: Settings) -> None:
+    gossip_address = gossip_host(settings)
+
+    def take_node_timeout() -> None:
+        port.request_nowait(ScaleSuspicions(suspicion_scale(settings)), lambda answer: None)
+
+    def take_endpoint() -> None:
+        port.announce(settings.cluster_announce_ip, settings.cluster_announce_bus_port)
+
+    def take_client_port() -> None:
+        change = ChangeMetadata(client_port=announced_client_port(settings))
+        port.request_nowait(change, lambda answer: None)
+
+    def check_protection() -> None:
+        """Refuses a password that would not protect the data, as at startup."""
+        reason = protection_bypass(settings, gossip_address)
+        if reason is not None:
+            raise ValueRefusedError(f"{reason}, and start them again")
+
+    settings.on_change("cluster-node-timeout", take_node_timeout)
+    for name in ("cluster-announce-ip", "cluster-announce-bus-port"):
+        settings.on_change(name, take_endpoint)
+    for name in ("cluster-announce-port", "port"):
+        settings.on_change(name, take_client_port)
+    for name in ("requirepass", "protected-mode"):
+        settings.on_change(name, check_protection)

@@ -1,0 +1,268 @@
+"""What each consistency level promises when nodes fail (docs/consistency.md)."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from meridian_resp.config.choices import AppendFsync
+from tests.harness.failing_files import FailWhile
+from tests.harness.fake_cluster import client_port
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.harness.simulated_server import request
+
+A, B, C = KEYS.values()
+
+
+def fill_disk(servers: JoinedServers, number: int) -> None:
+    servers[number].files.on_call = FailWhile(errno.ENOSPC, lambda _, name: name.endswith(".wal"))
+
+
+async def test_levels_wait_for_their_number_of_replicas(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.isolate(3)
+    for level in ("ONE", "1", "2", "QUORUM", "LOCAL_QUORUM", "LINEARIZABLE"):
+        assert await servers.ask(4, f"CONSISTENCY {level} SET {A} 1") == "OK"
+    timeout = (
+        "NOQUORUM needed 3 of 3 replicas, got 2 within 1000 ms; the write may still take effect"
+    )
+    assert await servers.ask(4, "CONSISTENCY ALL", f"SET {A} 1") == timeout
+    assert await servers.ask(1, f"CONSISTENCY 3 GET {A}") == timeout
+    assert (await servers.ask(4, f"CONSISTENCY 4 DEL {A}")).endswith("only 3; nothing was done")
+    await servers.ask(1, "CONFIG SET write-quorum 3")
+    assert await servers.ask(1, f"GET {A}") == "1"
+    assert await servers.ask(1, f"SET {A} 1") == timeout
+
+
+async def test_acknowledged_writes_survive_the_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    for round_number, victim in enumerate((1, 2, 3), 1):
+        servers.kill(victim)
+        await client.take()
+        started = trio.current_time()
+        assert await client.pipeline(*[f"INCR {key}" for key in (A, B, C)]) == [round_number] * 3
+        assert trio.current_time() - started < 1
+        await servers.start(victim)
+        await servers.settle()
+
+
+async def test_an_isolated_leader_answers_only_at_one(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """No stale or aborted read at QUORUM, and no update of the old leader survives."""
+    servers.isolate(1)
+    assert await servers.ask(1, f"CONSISTENCY ONE INCRBY {A} 100") == 100
+    script = request("EVAL", "return redis.call('get', ARGV[1])", 0, A)
+    commands = [f"GET {A}", f"INCR {A}", f"LCS {A} {A}", f"LPOP {A}", f"WATCH {A}", script]
+    clients = [servers.connect(1) for _ in commands]
+    for client, command in zip(clients, commands, strict=True):
+        client.send(command)
+    for client in clients:
+        assert (await client.replies(1))[0].startswith("NOQUORUM")
+    assert await servers.ask(2, f"INCR {A}") == 1
+    servers.heal()
+    await servers.settle()
+    assert await servers.ask(1, f"GET {A}") == "1"
+
+
+async def test_requests_in_flight_when_the_leader_fails(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(4, f"SET {A} old")
+    reader, writer = servers.connect(4), servers.connect(4)
+    servers.held.add((1, 4))
+    reader.send(f"GET {A}")
+    writer.send(f"GET {A}", f"SET {A} new")
+    await writer.take()
+    servers.kill(1)
+    assert await reader.replies(1) == ["new"]
+    # Repeating this read would show the write that follows it.
+    assert [reply.split()[0] for reply in await writer.replies(2)] == ["CLUSTERDOWN", "UNKNOWN"]
+
+
+async def test_a_late_request_is_refused_by_its_term(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.isolate(1)
+    assert (await servers.ask(4, f"SET {A} late")).startswith("UNKNOWN")
+    assert await servers.ask(4, f"SET {A} new") == "OK"
+    servers.heal()
+    servers.held.add((4, 1))
+    await servers.settle()
+    assert servers.links[1, 4].other.queue
+    servers.heal()
+    assert await servers.ask(4, f"GET {A}") == "new"
+
+
+@pytest.mark.parametrize("number", [1, 2, 4])
+async def test_a_planned_change_of_leader_causes_no_error(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    blocked, watching, client = (servers.connect(number) for _ in range(3))
+    blocked.send(f"BLPOP {{{A}}}list 0")
+    await watching.ask(f"SET {{{A}}}watched 1", f"WATCH {{{A}}}watched")
+    for count in range(200):
+        if count == 20:
+            servers[1].serving.replicas.core.resign()
+        client.send(f"INCR {A}", f"CONSISTENCY ALL GET {A}")
+        await trio.sleep(0.003 * (count % 2))
+    assert await client.replies(400) == [one for n in range(1, 201) for one in (n, str(n))]
+    assert not servers[1].serving.replicas.served
+    assert await watching.ask("MULTI", f"RPUSH {{{A}}}list job", "EXEC") == [1]
+    assert await blocked.replies(1) == [[f"{{{A}}}list", "job"]]
+
+
+@pytest.mark.parametrize("number", [1, 4])
+async def test_a_blocked_command_keeps_its_deadline(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    client, started = servers.connect(number), trio.current_time()
+    client.send(f"BLMPOP 3 1 {A} LEFT")
+    await trio.sleep(2)
+    await servers[1].serving.resign()
+    assert await client.replies(1) == [None]
+    assert 3 <= trio.current_time() - started < 3.5
+
+
+async def test_watch_notices_a_write_at_the_next_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    await client.ask(f"SET {A} 1", f"WATCH {A}")
+    servers.kill(1)
+    await client.take()
+    assert await servers.ask(2, f"SET {A} 1") == "OK"
+    assert await client.ask("MULTI", f"INCR {A}", "EXEC") is None
+
+
+async def test_two_of_three_replicas_fail(
+    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    await servers.ask(1, f"MSET {A} a {B} b")
+    await trio.sleep(0.1)
+    servers.kill(2)
+    servers.kill(3)
+    await trio.sleep(10)
+    for number in (1, 4):
+        client = servers.connect(number)
+        client.send(f"CONSISTENCY ONE MGET {A} {B}", f"GET {A}", f"CONSISTENCY ONE SET {B} 1")
+        values, *refusals = await client.take()
+        assert values == ["a", "b"] and len(refusals) == 2
+        for text in refusals:
+            assert text.endswith("needs 2 of 3 replicas, and 1 can be reached; nothing was done")
+    assert "3 of 3 partitions have no leader" in caplog.text
+    await servers.start(2)
+    await trio.sleep(5)
+    assert "3 of 3 partitions have too few copies in sync (1, 2, 3)" in caplog.text
+    assert await servers.ask(4, f"GET {B}") == "b"
+    await servers.start(3)
+    await trio.sleep(5)
+    assert "All partitions have a leader and all their copies again" in caplog.text
+
+
+async def test_one_machine_loses_power(autojump_clock: Clock) -> None:
+    """The replica that has forgotten the write must not elect the one that never had it."""
+    async with joined(appendfsync=AppendFsync.NO) as servers:
+        servers.held.add((1, 3))
+        assert await servers.ask(1, f"SET {A} 1") == "OK"
+        servers.kill(1)
+        servers.kill(2, loses_power=True)
+        servers.heal()
+        await servers.start(2)
+        assert (await servers.ask(2, f"GET {A}")).startswith("NOQUORUM")
+        await servers.start(1)
+        await servers.settle()
+        assert await servers.ask(2, f"GET {A}") == "1"
+
+
+@pytest.mark.parametrize(
+    ("commands", "policy", "survivor"),
+    [
+        ([f"CONSISTENCY LINEARIZABLE SET {A} 1"], AppendFsync.NO, "1"),
+        ([f"SET {A} 1", "WAITAOF 1 1 0"], AppendFsync.NO, "1"),
+        ([f"SET {A} 1"], AppendFsync.ALWAYS, "1"),
+        ([f"SET {A} 1"], AppendFsync.NO, None),
+    ],
+)
+async def test_all_machines_lose_power(
+    autojump_clock: Clock,
+    commands: list[str],
+    policy: AppendFsync,
+    survivor: str | None,
+) -> None:
+    async with joined(appendfsync=policy) as servers:
+        assert await servers.ask(2, *commands) in ("OK", [1, 1])
+        for number in (1, 2, 3):
+            servers.kill(number, loses_power=True)
+        for number in (1, 2, 3):
+            await servers.start(number)
+        assert await servers.ask(2, f"GET {A}") == survivor
+
+
+async def test_wait_counts_acknowledgements(servers: JoinedServers, autojump_clock: Clock) -> None:
+    client = servers.connect(4)
+    assert await client.ask(f"MSET {A} 1 {B} 2", "WAIT 2 0") == 2
+    assert await client.ask("WAIT 5 300") == 2
+    servers.held.add((1, 3))
+    assert await client.ask(f"SET {A} 2", "WAIT 2 100") == 1
+    servers.held.add((1, 2))
+    assert await client.ask(f"CONSISTENCY ONE SET {A} lost") == "OK"
+    servers.kill(1)
+    assert await client.pipeline("WAIT 1 0", f"GET {A}") == [0, "2"]
+    role = await servers.ask(2, "ROLE")
+    assert [int(port) for _, port, _ in role[2]] == [client_port(3), client_port(4)]
+
+
+async def test_a_failed_append_does_not_hide_the_tick_before(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    first, reader = servers.connect(1), servers.connect(1)
+    servers.isolate(1)
+    first.send(f"SET {A} appended")
+    await first.take()
+    fill_disk(servers, 1)
+    assert (await servers.ask(1, f"SET {A} refused")).startswith("MISCONF")
+    reader.send(f"GET {A}")
+    await reader.take()
+    servers.heal()
+    assert await first.replies(1) + await reader.replies(1) == ["OK", "appended"]
+
+
+async def test_a_leader_with_a_full_disk_hands_over(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    fill_disk(servers, 1)
+    assert (await servers.ask(4, f"INCR {A}")).startswith("MISCONF")
+    await trio.sleep(3)
+    assert await servers.ask(4, f"INCR {A}") == 1
+    servers[1].files.on_call = None
+    await servers.settle()
+    assert await servers.ask(1, f"CONSISTENCY ALL INCR {A}") == 2
+
+
+async def test_an_expired_key_stays_absent_on_a_slower_clock(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"SET {A} 1 EX 100")
+    wall_ms = servers[1].io.wall_ms
+    servers[1].io.wall_ms = lambda: wall_ms() + 200_000
+    assert await servers.ask(1, f"GET {A}") is None
+    servers.kill(1)
+    assert await servers.ask(2, f"GET {A}") is None
+
+
+async def test_messages_about_lost_changes_are_not_sent(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    listener = servers.connect(1)
+    await listener.ask("CONFIG SET notify-keyspace-events KA", "PSUBSCRIBE *")
+    servers.isolate(1)
+    reply = await servers.ask(1, "MULTI", f"SET {A} 1", "PUBLISH a done", "EXEC")
+    assert reply.startswith("NOQUORUM")
+    assert await listener.take() == []
