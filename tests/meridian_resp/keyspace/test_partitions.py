@@ -10,7 +10,13 @@ from meridian_resp.config.choices import EvictionPolicy
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.scanning import count_keys, random_key, scan, walk_in_slices
 from meridian_resp.types import collection_classes
-from storage.entry_format import EntryKind, KeyCounts, decode_effects, encode_effects
+from storage.entry_format import (
+    EntryKind,
+    KeyCounts,
+    decode_effects,
+    encode_effects,
+    next_keyspace,
+)
 from storage.group_log import GroupLog
 from storage.group_state import GroupState
 from storage.keys import slot_of
@@ -164,6 +170,6 @@ def test_flushing_gives_each_partition_a_new_keyspace(node: Node) -> None:
     node.apply()
     assert node.all_keys() == {b"1"}
     assert sorted(log.counts for log in node.logs.values()) == [
-        KeyCounts(2, 0, 0),
-        KeyCounts(2, 1, 0),
+        KeyCounts(next_keyspace(1), 0, 0),
+        KeyCounts(next_keyspace(1), 1, 0),
     ]
