@@ -14,13 +14,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
 
 Chunk = tuple[Sequence[bytes], Sequence[bytes]]
 """Keys in ascending order, and their records; never empty."""
-
-_CHUNK_ENTRIES_FIRST = 16
-_CHUNK_ENTRIES_MAX = 512
 
 
 def merge_chunks(sources: Sequence[Iterable[Chunk]]) -> Iterator[Chunk]:
@@ -43,24 +39,6 @@ def merge_chunks(sources: Sequence[Iterable[Chunk]]) -> Iterator[Chunk]:
         yield cursor.take_rest()
         while cursor.advance():
             yield cursor.take_rest()
-
-
-def merge_pairs(sources: Sequence[Iterator[tuple[bytes, bytes]]]) -> Iterator[tuple[bytes, bytes]]:
-    """Yields the merged (key, record) pairs of `sources`, newest source first.
-
-    Few pairs are read ahead at first, and more later, so that short scans are fast.
-    """
-    for keys, records in merge_chunks([chunked(source) for source in sources]):
-        yield from zip(keys, records, strict=True)
-
-
-def chunked(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[Chunk]:
-    """Divides (key, record) pairs into chunks, small ones first."""
-    size = _CHUNK_ENTRIES_FIRST
-    while batch := list(islice(pairs, size)):
-        keys, records = zip(*batch, strict=True)
-        yield keys, records
-        size = min(2 * size, _CHUNK_ENTRIES_MAX)
 
 
 class _Cursor:

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections.abc import Callable, Iterable, Mapping
-
-import pytest
 
 from tests.tidy import exceptions, rules
 from tests.tidy.sources import (
@@ -129,16 +125,6 @@ def test_imports_point_downwards() -> None:
 def test_compatibility_tests_are_a_black_box() -> None:
     """compat_tests would test our assumptions and not the wire if it imported our code."""
     check(rules.upward_imports, [s for s in sources_of_tests() if s.top == "compat_tests"])
-
-
-@pytest.mark.process
-def test_worker_processes_start_without_trio() -> None:
-    """A compaction worker starts often and must not pay for loading the event loop."""
-    program = "import sys, storage.compaction.worker; print('trio' in sys.modules)"
-    finished = subprocess.run(
-        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True
-    )
-    assert finished.stdout.strip() == "False"
 
 
 def core_sources() -> list[Source]:

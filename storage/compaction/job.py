@@ -5,31 +5,27 @@ all that it needs: names, numbers, options and the key ranges of other tables. T
 metadata of the written tables. From it, the serving process makes the manifest edit
 (`CompactionJob.edit`).
 
-    job     := kind u8 (1 flush, 2 compaction) | fields, in the order of the classes
-    result  := fields, in the order of the class
-
-Only processes of one build exchange these bytes. Their version is in the worker's greeting
-(frames.py).
+Jobs and results are sent as MessagePack. Only processes of one build exchange them; the version is
+in the worker's greeting (frames.py).
 """
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Collection
+from typing import TypeVar
 
+import msgspec
 from attrs import evolve, frozen
 
-from storage.codec import U64_MAX, decode_blob, decode_varint, encode_blob, encode_varint
+from storage.codec import U64_MAX
 from storage.errors import CorruptionError
 from storage.filenames import segment_name, table_name, temporary_name
 from storage.keys import KeyRange
 from storage.manifest.edit import AddedTable, CompactionPointer, RemovedTable, VersionEdit
 from storage.options import TableOptions
-from storage.sstable.metadata import TableMetadata, decode_metadata, encode_metadata
+from storage.sstable.metadata import TableMetadata
 
-_FLUSH = 1
-_COMPACTION = 2
-_DOUBLE = struct.Struct(">d")
+T = TypeVar("T")
 
 
 @frozen
@@ -204,210 +200,26 @@ class JobResult:
 
 
 def encode_job(job: Job) -> bytes:
-    out = _Writer()
-    if isinstance(job, FlushJob):
-        out.number(_FLUSH)
-        out.blob(job.directory.encode())
-        out.number(len(job.segments))
-        for segment in job.segments:
-            out.number(segment.number)
-            out.optional_number(segment.limit_offset)
-            out.number(segment.is_condensed)
-        out.number(job.output_number)
-        out.options(job.options)
-        out.number(job.now_ms)
-        return out.data()
-    out.number(_COMPACTION)
-    out.blob(job.directory.encode())
-    out.number(len(job.inputs))
-    for source in job.inputs:
-        out.number(source.level)
-        out.blob(encode_metadata(source.table))
-    out.number(job.output_level)
-    out.options(job.options)
-    out.number(job.table_bytes)
-    out.number(job.is_move)
-    out.optional_blob(job.pointer)
-    out.number(job.live_keyspaces is not None)
-    out.numbers(sorted(job.live_keyspaces or ()))
-    out.key_ranges(job.deeper)
-    out.number(len(job.lookups))
-    for table in job.lookups:
-        out.blob(encode_metadata(table))
-    out.numbers((job.tombstone_version_max, job.expired_max))
-    out.numbers((job.first_output_number, job.outputs_max, job.now_ms))
-    out.key_ranges(job.keys)
-    return out.data()
+    return msgspec.msgpack.encode((isinstance(job, FlushJob), job))
 
 
 def decode_job(data: bytes) -> Job:
-    """Decodes a job.
-
-    Raises:
-        CorruptionError: the bytes are malformed.
-    """
-    read = _Reader(data)
-    kind = read.number()
-    if kind not in (_FLUSH, _COMPACTION):
-        raise CorruptionError("", 0, f"unknown kind of job: {kind}")
-    job = _decode_flush(read) if kind == _FLUSH else _decode_compaction(read)
-    read.end()
-    return job
-
-
-def _decode_flush(read: _Reader) -> FlushJob:
-    return FlushJob(
-        directory=read.blob().decode(),
-        segments=tuple(
-            SegmentInput(read.number(), read.optional_number(), bool(read.number()))
-            for _ in range(read.number())
-        ),
-        output_number=read.number(),
-        options=read.options(),
-        now_ms=read.number(),
-    )
-
-
-def _decode_compaction(read: _Reader) -> CompactionJob:
-    directory = read.blob().decode()
-    inputs = tuple(
-        InputTable(read.number(), decode_metadata(read.blob())) for _ in range(read.number())
-    )
-    output_level, options, table_bytes = read.number(), read.options(), read.number()
-    is_move, pointer = bool(read.number()), read.optional_blob()
-    has_keyspaces, keyspaces = bool(read.number()), frozenset(read.numbers())
-    deeper = read.key_ranges()
-    lookups = tuple(decode_metadata(read.blob()) for _ in range(read.number()))
-    tombstone_version_max, expired_max = read.numbers()
-    first_output_number, outputs_max, now_ms = read.numbers()
-    return CompactionJob(
-        directory=directory,
-        inputs=inputs,
-        output_level=output_level,
-        options=options,
-        table_bytes=table_bytes,
-        is_move=is_move,
-        pointer=pointer,
-        live_keyspaces=keyspaces if has_keyspaces else None,
-        deeper=deeper,
-        lookups=lookups,
-        tombstone_version_max=tombstone_version_max,
-        expired_max=expired_max,
-        first_output_number=first_output_number,
-        outputs_max=outputs_max,
-        now_ms=now_ms,
-        keys=read.key_ranges(),
-    )
+    """Raises `CorruptionError` if the bytes are malformed."""
+    is_flush, job = _decode(data, tuple[bool, msgspec.Raw])
+    return _decode(job, FlushJob) if is_flush else _decode(job, CompactionJob)
 
 
 def encode_result(result: JobResult) -> bytes:
-    out = _Writer()
-    out.number(len(result.tables))
-    for table in result.tables:
-        out.blob(encode_metadata(table))
-    out.number(len(result.expired))
-    for expired in result.expired:
-        out.blob(expired.key)
-        out.number(expired.version)
-    counts = result.entries_read, result.entries_written, result.bytes_read, result.bytes_written
-    out.numbers(counts)
-    out.blob(_DOUBLE.pack(result.duration_s) + _DOUBLE.pack(result.cpu_s))
-    return out.data()
+    return msgspec.msgpack.encode(result)
 
 
 def decode_result(data: bytes) -> JobResult:
-    """Decodes a result.
-
-    Raises:
-        CorruptionError: the bytes are malformed.
-    """
-    read = _Reader(data)
-    tables = tuple(decode_metadata(read.blob()) for _ in range(read.number()))
-    expired = tuple(ExpiredKey(read.blob(), read.number()) for _ in range(read.number()))
-    entries_read, entries_written, bytes_read, bytes_written = read.numbers()
-    times = read.blob()
-    read.end()
-    return JobResult(
-        tables=tables,
-        expired=expired,
-        entries_read=entries_read,
-        entries_written=entries_written,
-        bytes_read=bytes_read,
-        bytes_written=bytes_written,
-        duration_s=_DOUBLE.unpack_from(times)[0],
-        cpu_s=_DOUBLE.unpack_from(times, 8)[0],
-    )
+    """Raises `CorruptionError` if the bytes are malformed."""
+    return _decode(data, JobResult)
 
 
-class _Writer:
-    def __init__(self) -> None:
-        self._parts: list[bytes] = []
-
-    def number(self, value: int) -> None:
-        self._parts.append(encode_varint(value))
-
-    def blob(self, value: bytes) -> None:
-        self._parts.append(encode_blob(value))
-
-    def optional_number(self, value: int | None) -> None:
-        self.number(value is not None)
-        self.number(value or 0)
-
-    def optional_blob(self, value: bytes | None) -> None:
-        self.number(value is not None)
-        self.blob(value or b"")
-
-    def numbers(self, values: Collection[int]) -> None:
-        self.number(len(values))
-        self._parts.extend(map(encode_varint, values))
-
-    def key_ranges(self, ranges: Collection[KeyRange]) -> None:
-        self.number(len(ranges))
-        for part in ranges:
-            self.blob(part.start)
-            self.blob(part.end)
-
-    def options(self, options: TableOptions) -> None:
-        self.number(options.block_bytes)
-        self.number(options.bloom_bits_per_key)
-        self.number(options.compression_level)
-
-    def data(self) -> bytes:
-        return b"".join(self._parts)
-
-
-class _Reader:
-    """Reads fields in the order in which `_Writer` wrote them."""
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._offset = 0
-
-    def number(self) -> int:
-        value, self._offset = decode_varint(self._data, self._offset)
-        return value
-
-    def blob(self) -> bytes:
-        value, self._offset = decode_blob(self._data, self._offset)
-        return value
-
-    def optional_number(self) -> int | None:
-        present, value = self.number(), self.number()
-        return value if present else None
-
-    def optional_blob(self) -> bytes | None:
-        present, value = self.number(), self.blob()
-        return value if present else None
-
-    def numbers(self) -> list[int]:
-        return [self.number() for _ in range(self.number())]
-
-    def key_ranges(self) -> tuple[KeyRange, ...]:
-        return tuple(KeyRange(self.blob(), self.blob()) for _ in range(self.number()))
-
-    def options(self) -> TableOptions:
-        return TableOptions(self.number(), self.number(), self.number())
-
-    def end(self) -> None:
-        if self._offset != len(self._data):
-            raise CorruptionError("", self._offset, "unexpected bytes after a job or result")
+def _decode(data: bytes | msgspec.Raw, kind: type[T]) -> T:
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CorruptionError("", None, f"malformed job or result: {error}") from error

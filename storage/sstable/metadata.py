@@ -6,7 +6,7 @@ directory can be determined without its manifest.
 
 from __future__ import annotations
 
-from attrs import evolve, field, frozen
+from attrs import evolve, frozen
 
 from storage.codec import decode_blob, decode_varint, encode_blob, encode_varint
 from storage.errors import CorruptionError, FormatVersionError
@@ -23,7 +23,6 @@ class TableMetadata:
         size: length of the file in bytes.
         smallest: the first key.
         largest: the last key.
-        end: the successor of `largest`: all keys are in `[smallest, end)`.
         entries: number of records, including tombstones.
         tombstones: number of tombstones.
         oldest_version: lowest version of any record; 0 for an empty table.
@@ -36,7 +35,6 @@ class TableMetadata:
     size: int
     smallest: bytes
     largest: bytes
-    end: bytes = field(init=False, repr=False)
     entries: int = 0
     tombstones: int = 0
     oldest_version: int = 0
@@ -44,8 +42,9 @@ class TableMetadata:
     raw_bytes: int = 0
     created_ms: int = 0
 
-    @end.default
-    def _after_largest(self) -> bytes:
+    @property
+    def end(self) -> bytes:
+        """The exclusive upper bound of the keys."""
         return self.largest + b"\x00"
 
     def overlaps(self, start: bytes, end: bytes) -> bool:

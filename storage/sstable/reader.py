@@ -55,17 +55,6 @@ logger = logging.getLogger(__name__)
 
 
 @frozen
-class BloomCounters:
-    """Counts lookups that the filter answered, and those that read a block for a missing key.
-
-    The observed rate of false positives is `false_positives / (negatives + false_positives)`.
-    """
-
-    negatives: int
-    false_positives: int
-
-
-@frozen
 class Loss:
     """The unreadable part of a table.
 
@@ -83,7 +72,7 @@ class Table:
 
     Attributes:
         metadata: the metadata from the manifest.
-        negatives, false_positives: see `BloomCounters`.
+        negatives, false_positives: lookups of absent keys that the filter did and did not reject.
         problem: damage to the index that was repaired in memory, or None.
     """
 
@@ -276,9 +265,6 @@ class Table:
     def may_contain(self, key: bytes) -> bool:
         """Returns whether the table may have the key, or had it before it was damaged."""
         return self._may_contain is None or self._may_contain(key)
-
-    def bloom_counters(self) -> BloomCounters:
-        return BloomCounters(self.negatives, self.false_positives)
 
     def close(self) -> None:
         """Releases the map. Later calls fail, and a running scan fails at its next block."""

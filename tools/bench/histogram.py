@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import attrs
 
-STEPS_PER_DOUBLING = 128
 STEP_BITS = 7
 
 

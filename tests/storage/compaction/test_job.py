@@ -92,12 +92,6 @@ def test_cut_jobs_are_corruption(job, data):
         decode_job(raw + b"\x00")
 
 
-def test_unknown_kind():
-    """A job of an unknown kind is refused."""
-    with pytest.raises(CorruptionError, match="kind"):
-        decode_job(b"\x09")
-
-
 ONE, TWO = (TableMetadata(number, 5, b"a", b"b") for number in (1, 2))
 
 

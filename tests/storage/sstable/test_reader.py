@@ -158,9 +158,8 @@ def test_bloom_counters():
     assert (table.negatives, table.false_positives) == (0, 0)
     for number in range(5000):
         assert table.get(b"absent%05d" % number) is None
-    counters = table.bloom_counters()
-    assert counters.negatives + counters.false_positives == 5000
-    assert 0 < counters.false_positives < 100
+    assert table.negatives + table.false_positives == 5000
+    assert 0 < table.false_positives < 100
 
 
 @pytest.mark.parametrize("is_open", [False, True])
