@@ -107,7 +107,7 @@ class Groups:
             last = log.last
             log.add(entry)
             if log.last <= last:
-                self.backlog.note_replaced(log)
+                self.backlog.note_replaced(log.group, log.last)
         self.backlog.note(end_offset)
 
     def apply(self, log: GroupLog, index: int) -> None:

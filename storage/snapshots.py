@@ -271,6 +271,7 @@ class Snapshots:
             if old is not None:
                 # The next segment would repeat them, and they would follow the snapshot.
                 old.drop_after(snapshot.state.applied)
+                self._groups.backlog.note_replaced(number, old.last + 1)
             try:
                 await self._exchange(number, keys, snapshot)
             finally:

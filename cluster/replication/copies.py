@@ -168,7 +168,9 @@ def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | N
     assert state.layout is not None
     group, slots = need.group, SlotSet(snapshot.slots)
     decode_configuration(snapshot.configuration[1])
-    if snapshot.cluster != state.layout.cluster or snapshot.terms[-1][1] > need.term or not slots:
+    partition = state.layout.partitions.get(group.number)
+    is_same = partition and partition.slots & slots and snapshot.cluster == state.layout.cluster
+    if not is_same or snapshot.terms[-1][1] > need.term:
         raise CorruptionError("", None, f"this is no snapshot of partition {group.number}")
     if not is_needed(state, need) or state.is_occupied(group.number, slots):
         return None

@@ -151,13 +151,12 @@ class Backlog:
         lasts = {number: log.last for number, log in self._store.group_logs.logs.items()}
         self._marks.append(Mark(writer.header, writer.position, lasts))
 
-    def note_replaced(self, log: GroupLog) -> None:
-        """Updates the marks after the last entry of a group has replaced others."""
-        number, last = log.group, log.last
+    def note_replaced(self, group: int, index: int) -> None:
+        """Updates the marks after the entries of a group from an index on were given up."""
         for mark in reversed(self._marks):
-            if mark.lasts.get(number, 0) < last:
+            if mark.lasts.get(group, 0) < index:
                 return
-            mark.lasts[number] = last - 1
+            mark.lasts[group] = index - 1
 
     def note_restarted(self, log: GroupLog) -> None:
         """Must be called after a log was restarted after `log.last`."""

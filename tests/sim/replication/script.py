@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import count
 
+from cluster.replication.group import Group
 from cluster.replication.messages import TakeOver, encode_messages
 from tests.sim.replication.disk import Disk, Killed
 from tests.sim.replication.linearizability import Operation
@@ -145,6 +146,28 @@ class Script(World):
         self.clients.send(0, request, self.now)
         self.processes[name].requests.append(request)
         return operation
+
+    def group(self, name: str, number: int = 1) -> Group:
+        return self.processes[name].core.state.groups[number]
+
+    def leader(self, group: int = 1) -> str:
+        """Return a node that serves a group, or nothing."""
+        return next((name for name in self.names if self.leads(name, group)), "")
+
+    def write(self, value: bytes, *, key: bytes = b"k", group: int = 1, need: int = 0) -> None:
+        """Set a key, and run all nodes until that is acknowledged."""
+        assert self.run_ticks(until=lambda: bool(self.leader(group)))
+        operation = self.send(self.leader(group), "SET", key, value, group=group, need=need)
+        assert self.is_answered(operation)
+
+    def cut_power(self, names: str) -> None:
+        """Restart machines without anything that was not fsynced."""
+        for name in names:
+            disk = self.disks[name]
+            del disk.records[disk.synced :]
+            self.stop(name, is_power_lost=True)
+        for name in names:
+            self.start(name)
 
     def cut(self, *directions: str) -> None:
         """Hold back all messages in these directions: "AB" is from A to B."""

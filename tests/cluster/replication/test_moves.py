@@ -1,0 +1,250 @@
+"""Moves, splits, snapshots and lost nodes: sequences that random histories seldom meet."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.identity import ClusterId
+from cluster.metadata.values import Predecessor
+from cluster.replication import copies
+from tests.sim.replication.engine_disk import EngineDisk
+from tests.sim.replication.maps import Maps
+from tests.sim.replication.script import Script
+
+
+def written(*groups: str, **options: object) -> Script:
+    """Return a cluster in which A leads, and all replicas have fsynced one key."""
+    script = Script(*groups, **options)
+    script.elect("A")
+    script.write(b"1", need=-1)
+    assert script.is_healed()
+    return script
+
+
+def fall_behind(script: Script, name: str) -> None:
+    """Let a node miss a write that the others have no longer in their logs."""
+    script.stop(name)
+    script.write(b"2")
+    script.run_ticks(seconds=0.05)
+    for other in script.processes:
+        script.trim(other, "")
+    script.start(name)
+
+
+@pytest.mark.parametrize(("old", "new"), [("ABC", "DEF"), ("A", "ABC"), ("ABC", "C"), ("A", "B")])
+def test_no_command_fails_during_a_move(old: str, new: str) -> None:
+    script = written(old, spare=new)
+    script.maps.move(1, new)
+    operations = []
+    for _ in range(150):
+        if script.leader():
+            operations.append(script.send(script.leader(), "INCR", b"n"))
+        script.run_ticks(seconds=0.001)
+    assert set(script.maps.newest.partitions[1].voters) == set(new)
+    assert script.is_healed()
+    ran = [operation for operation in operations if operation.result is not None]
+    assert all(operation.end is not None for operation in ran)
+    assert script.values() == [{b"k": b"1", b"n": b"%d" % len(ran)}] * len(new)
+
+
+@pytest.mark.parametrize("rounds", range(1, 16, 2))
+def test_the_old_list_undoes_a_move(rounds: int) -> None:
+    script = written(spare="DEF")
+    script.maps.move(1, "DEF")
+    script.run_ticks(seconds=0.012 * rounds)
+    script.maps.move(1, "ABC")
+    script.run_ticks(seconds=0.2)
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"1"}] * 3
+
+
+@pytest.mark.parametrize("killed", "AC")
+@pytest.mark.parametrize("rounds", range(4))
+def test_a_kill_at_each_step_of_a_snapshot(killed: str, rounds: int) -> None:
+    script = written(make_disk=EngineDisk)
+    fall_behind(script, "C")
+    assert script.run_ticks(until=lambda: script.counts["snapshots made"] > 0)
+    script.run_ticks(seconds=0.006 * rounds)
+    script.stop(killed)
+    assert script.values()[2] in ({}, {b"k": b"1"}, {b"k": b"2"})
+    script.start(killed)
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * 3
+
+
+def test_a_snapshot_is_discarded_after_catching_up_with_another_leader() -> None:
+    script = written()
+    script.stop("C")
+    script.write(b"2")
+    script.trim("A", "")
+    script.start("C")
+    state = script.processes["C"].core.state
+    assert script.run_ticks(until=lambda: bool(state.needing))
+    (need,) = copies.find_needs(state)
+    snapshot = script.stores["A"].logs[1].state()
+    script.processes["C"].jobs.clear()
+    script.stop("A")
+    script.write(b"3")
+    assert copies.begin_install(state, need, snapshot) is None
+
+
+def test_a_first_voter_that_starts_after_all_were_replaced_gets_no_votes() -> None:
+    script = Script(spare="DEF")
+    script.stop("C")
+    script.write(b"1")
+    script.maps.move(1, "DEF")
+    assert script.run_ticks(until=lambda: script.checkers.logs(1).keys() == set("CDEF"))
+    maps, script.maps.all = script.maps.all, script.maps.all[:1]  # C gets no newer map
+    script.start("C")
+    script.run_ticks(seconds=1)
+    assert script.group("C").votes.keys() <= {"C"}
+    assert "C" not in script.checkers.leaders.values()
+    script.maps.all = maps
+    assert script.is_healed()
+
+
+def test_the_old_voters_are_cut_off_from_a_joint_change_that_removes_the_leader() -> None:
+    script = written(spare="DEF")
+    script.maps.move(1, "DEF")
+    assert script.run_ticks(until=lambda: script.counts["snapshots installed"] == 3)
+    script.cut(*[pair for old in "BC" for new in "ADEF" for pair in (old + new, new + old)])
+    assert script.run_ticks(until=lambda: script.group("A").is_joint)
+    unanswered = script.send("A", "SET", b"k", b"lost")
+    assert script.run_ticks(until=lambda: script.leader() in ("B", "C"))
+    script.write(b"2")
+    script.stalled.clear()
+    assert script.is_healed()
+    assert unanswered.end is None
+    assert script.values() == [{b"k": b"2"}] * 3
+
+
+@pytest.mark.parametrize("names", ["ABC", "ABCDEF"])
+@pytest.mark.parametrize("change", ["move", "split"])
+def test_power_loss_at_each_step_of_a_change(change: str, names: str) -> None:
+    for rounds in range(1, 14):
+        script = written(spare="DEF", power="many")
+        if change == "move":
+            script.maps.move(1, "DEF")
+        else:
+            script.maps.split(1)
+        script.run_ticks(seconds=0.012 * rounds)
+        script.cut_power(names)
+        assert script.is_healed()
+        assert script.values(1 if change == "move" else 2) == [{b"k": b"1"}] * 3
+
+
+def test_a_change_is_committed_only_after_an_fsync() -> None:
+    script = written()
+    script.maps.split(1)
+    script.run_ticks(seconds=0.2, is_synced=False)
+    assert not script.checkers.logs(2)
+    assert script.is_healed()
+
+
+def test_a_node_that_drops_a_split_partition_keeps_the_new_one() -> None:
+    script = written(spare="D", make_disk=EngineDisk)
+    script.maps.split(1)
+    script.maps.move(1, "ABD")
+    assert script.run_ticks(until=lambda: 1 not in script.stores["C"].logs)
+    script.stop("C")
+    assert list(script.stores["C"].logs) == [2]
+    assert script.values(2) == [{b"k": b"1"}] * 3
+
+
+@pytest.mark.parametrize("has_backlog", [True, False])
+def test_a_replica_that_missed_a_split_gets_both_groups(has_backlog: bool) -> None:
+    script = written(make_disk=EngineDisk)
+    script.stop("C")
+    script.maps.split(1)
+    script.write(b"2", key=b"new", group=2)
+    script.write(b"3", group=1)
+    if not has_backlog:
+        script.trim("A", "")
+    script.start("C")
+    assert script.is_healed()
+    assert script.counts["snapshots installed"] == (0 if has_backlog else 2)
+    assert script.values(1) == [{b"k": b"3"}] * 3
+    assert script.values(2) == [{b"k": b"1", b"new": b"2"}] * 3
+
+
+@pytest.mark.parametrize("lost", ["A", "AB"])
+def test_a_group_goes_on_without_nodes_whose_loss_was_accepted(lost: str) -> None:
+    """C is recovering, so it needs the votes of all voters."""
+    script = written(spare="DE", power="many")
+    for name in lost:
+        script.stop(name)
+    script.cut_power("C")
+    assert not script.run_ticks(until=lambda: bool(script.leader()), seconds=1)
+    script.maps.move(1, "CDE")
+    script.maps.change(removed=tuple(lost))
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"1"}] * 3
+
+
+def test_the_last_voter_continues_although_it_missed_a_move() -> None:
+    script = written(spare="DE", power="many")
+    script.stop("C")
+    script.maps.move(1, "ACD")
+    assert script.run_ticks(until=lambda: script.checkers.logs(1).keys() == set("ACD"))
+    script.stop("A")
+    script.stop("D")
+    script.start("C")
+    script.maps.move(1, "CBE")  # B has dropped a longer log than that of C
+    script.maps.change(removed=("A", "D"))
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"1"}] * 3
+
+
+def test_an_old_voter_does_not_go_on_alone_after_the_others_have_left() -> None:
+    script = written(spare="DE")
+    script.stop("C")
+    script.maps.move(1, "CDE")
+    assert script.run_ticks(until=lambda: script.checkers.logs(1).keys() == set("CDE"))
+    script.stop("A")
+    script.stop("B")
+    script.maps.change(removed=("A", "B"))
+    script.isolate("C")
+    script.start("C")
+    assert not script.run_ticks(until=lambda: script.leads("C"), seconds=1)
+    script.stalled.clear()
+    assert script.is_healed()
+
+
+def test_a_partition_that_was_given_up_is_replaced_by_an_empty_one() -> None:
+    script = written()
+    old = script.stores["A"].logs[1]
+    new = replace(script.maps.newest.partitions[1], number=2)
+    script.maps.change(partitions={2: new}, next_partition=3)
+    assert script.run_ticks(until=lambda: bool(script.leader(2)))
+    assert not script.checkers.logs(1)
+    assert script.stores["A"].logs[2].counts.keyspace != old.counts.keyspace
+
+
+@pytest.mark.parametrize("is_recovered", [False, True])
+def test_groups_of_another_cluster_are_not_used(is_recovered: bool) -> None:
+    script = written(power="many", make_disk=EngineDisk)
+    first = Maps({1: "ABC"}, "second").newest
+    continues = (Predecessor(ClusterId("first"), 1),) if is_recovered else ()
+    script.maps.all = [replace(first, continues=continues)]
+    script.checkers.acknowledged.clear()
+    for name in "ABCABC":
+        script.stop(name)
+        script.start(name)
+    assert script.run_ticks(until=lambda: bool(script.leader()))
+    read = script.send(script.leader(), "GET", b"k")
+    assert script.is_answered(read)
+    assert read.result == (b"1" if is_recovered else None)
+
+
+def test_a_node_hands_over_before_it_stops() -> None:
+    script = written("ABC", "ACB")
+    core = script.processes["A"].core
+    write = script.send("A", "SET", b"k", b"2", need=3)
+    core.resign()
+    assert script.run_ticks(until=lambda: core.is_resigned, seconds=0.1)
+    script.stop("A")
+    assert write.end is not None
+    assert script.run_ticks(
+        until=lambda: script.leads("B", 1) and script.leads("C", 2), seconds=0.1
+    )

@@ -1,0 +1,239 @@
+"""Snapshots between two real engines, with the tasks that the server runs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from random import Random
+
+import pytest
+import trio
+import trio.testing
+from msgspec.structs import replace
+
+from cluster import transfers
+from cluster.replication.copies import Adopted
+from cluster.replication.messages import (
+    FileData,
+    Message,
+    SnapshotOffer,
+    decode_messages,
+    encode_messages,
+)
+from cluster.replication.options import ReplicationOptions
+from cluster.replication.replicator import Replicator
+from cluster.replication.sender import Write
+from cluster.transfers import Transfers
+from storage import WriteBatch
+from storage.blocking import run_inline
+from storage.engine import Engine
+from storage.entry_format import KeyCounts, next_keyspace
+from storage.keys import PACK_SHORT_KEY, keyspace_id_of
+from storage.options import StorageOptions
+from storage.records import encode_string, encode_tombstone, is_tombstone
+from storage.wakeup import Wakeup
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.sim.replication.maps import Maps, first_slot
+
+KEYS = {1: 150, 2: 50, 3: 0}
+BYTES_PER_S = 20_000
+OPTIONS = StorageOptions(
+    "simulated",
+    segment_bytes_override=16384,
+    table_bytes_override=8192,
+    block_bytes=512,
+    workers=0,
+    cache_size_mb=1,
+    replication_backlog_mb=0,
+)
+
+
+@pytest.fixture(autouse=True)
+def small_pieces(monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock) -> None:
+    monkeypatch.setattr(transfers, "PIECE_BYTES", 2000)
+    monkeypatch.setattr(transfers, "RECLAIM_AFTER_S", 0.5)
+
+
+def key(number: int, group: int = 1, keyspace: int = 0) -> bytes:
+    return PACK_SHORT_KEY[3](first_slot(group) + number % 3, keyspace, b"%03d" % number)
+
+
+class Node:
+    def __init__(self, name: str, request_tick: Callable[[], None]) -> None:
+        self.files, wakeup = CrashableFileSystem(), Wakeup()
+        engine = self.engine = Engine(OPTIONS, self.files, run_blocking=run_inline)
+        self.core = Replicator(
+            name, ReplicationOptions(), engine.groups, {}, boot="1", random=Random(name), now=0,
+            on_background_work=wakeup.ring,
+        )  # fmt: skip
+        self.transfers = Transfers(
+            self.core.state, engine, wakeup, request_tick, lambda: BYTES_PER_S
+        )
+        self.writes: list[Write] = []
+        self.epoch = 0
+
+    def records(self, keyspace: int = 0) -> dict[bytes, bytes]:
+        pairs = self.engine.store.scan(b"", b"\xff")
+        return {k: r for k, r in pairs if keyspace_id_of(k) == keyspace and not is_tombstone(r)}
+
+    def tables(self) -> list[str]:
+        return [name for name in self.files.names() if name.endswith(".sst")]
+
+
+class Pair:
+    """A has had keys before it formed a cluster. B should get copies of them."""
+
+    def __init__(self) -> None:
+        self.wakeup = Wakeup()
+        self.a, self.b = Node("A", self.wakeup.ring), Node("B", self.wakeup.ring)
+        self.maps = Maps(dict.fromkeys(KEYS, "A"))
+        self.change: Callable[[Message], Message] = lambda message: message
+        self.want("AB")
+        self.connect()
+
+    def want(self, names: str) -> None:
+        for number in KEYS:
+            self.maps.move(number, names)
+
+    def connect(self) -> None:
+        """Begin a new connection. What was not sent yet is lost."""
+        for node, peer in ((self.a, "B"), (self.b, "A")):
+            for link in list(node.core.state.links.values()):
+                node.core.disconnect(link, trio.current_time())
+            node.core.connect(peer, trio.current_time())
+
+    async def run_until(self, condition: Callable[[], object]) -> None:
+        with trio.fail_after(60):
+            while not condition():
+                self._tick(self.a, self.b)
+                self._tick(self.b, self.a)
+                await self.wakeup.wait(0.05)
+
+    def _tick(self, node: Node, peer: Node) -> None:
+        now, core = trio.current_time(), node.core
+        if node.epoch != self.maps.newest.epoch:
+            node.epoch = self.maps.newest.epoch
+            core.place(self.maps.newest, now, Adopted(KeyCounts(0, sum(KEYS.values()), 0), 1))
+        result, node.writes = core.finish(now, node.writes), []
+        assert result.error is None
+        if result.save is not None:
+            core.saved(result.save.number)
+        for report in core.take_reports():
+            self.maps.report(report)
+        for _, messages in result.messages:
+            received = decode_messages(encode_messages([*map(self.change, messages)]))
+            peer.core.receive(peer.core.state.links[core.state.name], received, now)
+
+    async def run_halfway(self) -> None:
+        receiving = self.b.transfers.receiving
+        await self.run_until(lambda: 1 in receiving and receiving[1].done_bytes > 10_000)
+
+    async def run_to_end(self, voters: str = "AB") -> None:
+        await self.run_until(
+            lambda: all(p.voters == tuple(voters) for p in self.maps.newest.partitions.values())
+        )
+
+    async def write(self, effects: list[tuple[bytes, bytes]], *counts: KeyCounts) -> None:
+        self.a.writes.append(Write(self.a.core.groups[1], 2, effects, counts))
+        await self.run_until(lambda: not self.a.writes)
+
+
+@asynccontextmanager
+async def running() -> AsyncIterator[Pair]:
+    pair, random = Pair(), Random(1)
+    async with trio.open_nursery() as nursery:
+        for node in (pair.a, pair.b):
+            await nursery.start(node.engine.run)
+            nursery.start_soon(node.transfers.run)
+        batch = WriteBatch()
+        for group, count in KEYS.items():
+            batch.entries += [
+                (key(n, group), encode_string(1, random.randbytes(200))) for n in range(count)
+            ]
+        pair.a.engine.store.commit(batch)
+        yield pair
+        nursery.cancel_scope.cancel()
+
+
+async def test_partitions_move_at_the_allowed_speed_and_leave_no_files() -> None:
+    async with running() as pair:
+        expected = pair.a.records()
+        pair.want("B")
+        await pair.run_to_end("B")
+        assert pair.b.records() == expected
+        assert {n: group.log.counts.keys for n, group in pair.b.core.groups.items()} == KEYS
+        assert 0 < trio.current_time() - pair.b.transfers.received_bytes / BYTES_PER_S < 1.5
+        size = pair.b.engine.snapshots.size_bytes(pair.b.core.groups[1].log.slots)
+        assert size == pytest.approx(KEYS[1] * 230, rel=0.2)
+        assert pair.a.tables()
+        await pair.run_until(lambda: not pair.a.tables())
+        assert not pair.a.records()
+
+
+async def test_changes_during_a_snapshot_follow_although_there_is_no_backlog() -> None:
+    async with running() as pair:
+        await pair.run_halfway()
+        await pair.write([(key(0), encode_tombstone(2)), (key(1), encode_string(2, b"new"))])
+        await pair.a.engine.flush()
+        await pair.run_to_end()
+        assert key(0) not in pair.b.records()
+        assert pair.b.records() == pair.a.records()
+        assert pair.b.transfers.installed == len(KEYS)
+
+
+async def test_flushall_during_a_snapshot() -> None:
+    async with running() as pair:
+        await pair.run_halfway()
+        counts = KeyCounts(next_keyspace(0), 1, 0)
+        effects = [(key(0, keyspace=counts.keyspace), encode_string(2, b"new"))]
+        await pair.write(effects, counts)
+        await pair.run_to_end()
+        assert pair.b.core.groups[1].log.counts == counts
+        assert pair.b.records(counts.keyspace) == dict(effects)
+
+
+async def test_a_transfer_continues_on_a_new_connection() -> None:
+    async with running() as pair:
+        await pair.run_halfway()
+        await pair.run_until(lambda: pair.a.core.state.links["B"].messages)
+        pair.connect()
+        await pair.run_to_end()
+        assert pair.b.records() == pair.a.records()
+        assert pair.b.transfers.received_bytes == sum(map(pair.b.files.size, pair.b.tables()))
+
+
+async def test_a_cancelled_move_leaves_nothing_behind() -> None:
+    async with running() as pair:
+        await pair.run_halfway()
+        pair.want("A")
+        await pair.run_until(lambda: not pair.b.tables() and not pair.a.transfers.sending)
+        assert not pair.b.core.groups
+        assert len(pair.a.tables()) == sum(
+            level.tables for level in pair.a.engine.statistics().levels
+        )
+
+
+@pytest.mark.parametrize("what", ["data", "metadata", "slots", "cluster"])
+async def test_a_damaged_snapshot_is_fetched_again(
+    what: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def damage(message: Message) -> Message:
+        match what, message:
+            case "data", FileData():
+                return replace(message, data=message.data[::-1])
+            case "metadata", SnapshotOffer():
+                return replace(message, tables=[table[:-3] for table in message.tables])
+            case "slots", SnapshotOffer():
+                return replace(message, state=replace(message.state, slots=((99, 99),)))
+            case "cluster", SnapshotOffer():
+                return replace(message, state=replace(message.state, cluster="other"))
+        return message
+
+    async with running() as pair:
+        intact, pair.change = pair.change, damage
+        await pair.run_until(lambda: "Partition 1 cannot be copied" in caplog.text)
+        assert not pair.b.records()
+        pair.change = intact
+        await pair.run_to_end()
+        assert pair.b.records() == pair.a.records()
+        assert all(g.slots == pair.a.core.groups[n].slots for n, g in pair.b.core.groups.items())
