@@ -26,6 +26,10 @@ from storage.entry_format import (
 from storage.errors import CorruptionError
 from storage.group_state import decode_split
 
+#: Half of what the store reads of its log in one call.
+_GROWTH_PER_READ = 64 << 10
+_READS_MAX = 16
+
 # The leader's side.
 
 
@@ -58,6 +62,8 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
         return
     link.awaits_snapshot.discard(match.group)
     del link.probes[match.group]
+    if not link.tails:
+        link.tail_offset = state.store.appended_offset
     link.tails[match.group] = match.index + 1
 
 
@@ -75,19 +81,15 @@ def send_tails(state: NodeState, link: Link) -> None:
             del tails[number]
             link.start_probe(number)
     groups = [state.groups[number] for number in tails]
-    wanted = {g.log: tails[g.number] for g in groups if tails[g.number] <= g.log.last}
-    entries = state.store.read_tail(wanted, state.options.tail_bytes_max) if wanted else []
-    sent = {}
-    for entry in entries:
-        _, _, number, _, index, _ = HEADER.unpack_from(entry)
-        assert index == tails[number], (number, index, tails[number])
-        tails[number] = index + 1
-        sent[number] = index
+    entries, sent = _read_tails(state, link, groups)
     complete = [group for group in groups if tails[group.number] > group.log.last]
     for group in complete:
         sent[group.number] = group.log.last
         del tails[group.number]
         group.receivers.append(link)
+    # Also if nothing was found yet: the acknowledgement starts the next read.
+    link.tail_tick = state.tick
+    link.is_ack_wanted = True
     if not sent:
         return
     positions = []
@@ -96,8 +98,33 @@ def send_tails(state: NodeState, link: Link) -> None:
         positions.append((number, group.term, min(group.log.applied, index)))
     complete_numbers = [group.number for group in complete]
     link.messages.append(LogTail(b"".join(entries), positions, complete_numbers))
-    link.tail_tick = state.tick
-    link.is_ack_wanted = True
+
+
+def _read_tails(
+    state: NodeState, link: Link, groups: list[Group]
+) -> tuple[list[bytes], dict[int, int]]:
+    """Return the next entries, and the last index of each group among them.
+
+    Reading delays clients. So it goes just about twice as fast as the log grows.
+    """
+    tails, store = link.tails, state.store
+    growth, link.tail_offset = store.appended_offset - link.tail_offset, store.appended_offset
+    entries: list[bytes] = []
+    sent = {}
+    bytes_left = state.options.tail_bytes_max
+    for _ in range(min(1 + growth // _GROWTH_PER_READ, _READS_MAX)):
+        wanted = {
+            g.log: tails[g.number] for g in groups if g.log.start < tails[g.number] <= g.log.last
+        }
+        if not wanted or bytes_left <= 0:
+            break
+        for entry in store.read_tail(wanted, bytes_left):
+            length, _, number, _, index, _ = HEADER.unpack_from(entry)
+            assert index == tails[number], (number, index, tails[number])
+            tails[number], sent[number] = index + 1, index
+            entries.append(entry)
+            bytes_left -= length
+    return entries, sent
 
 
 def take_in_sync(state: NodeState, link: Link, number: int, term: int) -> None:
@@ -115,12 +142,11 @@ def take_in_sync(state: NodeState, link: Link, number: int, term: int) -> None:
 def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> None:
     """Start again: the peer does not follow any more."""
     group = state.groups.get(number)
-    if group is not None and group.role is Role.LEADER and group.term == term:
+    if group is not None and group.term == term and group.is_sent_to(link):
         state.drop_link(group, link)
         if number in link.awaits_snapshot:
             link.probed_at.pop(number, None)  # it has a copy now
-        if link.peer in group.members:
-            link.start_probe(number)
+        link.start_probe(number)
 
 
 # The follower's side.

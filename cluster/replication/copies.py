@@ -127,7 +127,7 @@ def drop_copies(state: NodeState, layout: Layout) -> None:
 
 
 def save_floor(state: NodeState, group: Group) -> None:
-    group.floor = group.end
+    group.floor = max(group.floor, group.end)
     state.commits.pop(group, None)
     state.save(group)
 

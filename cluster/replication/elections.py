@@ -43,7 +43,7 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
     log = group.log
     if not group.has_copy or group.number in state.installing or state.is_resigning:
         return False
-    if group.floor > (log.last_term, log.last):
+    if group.end > (log.last_term, log.last):
         return False
     # A removed voter may be the only node that has the entry which removes it.
     is_needed = group.configuration_index > log.applied or group.quorum.has_lost_majority

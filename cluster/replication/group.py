@@ -142,7 +142,10 @@ class Group:
     @property
     def end(self) -> tuple[int, int]:
         """(term, index) that the log of a candidate must reach to get this node's vote."""
-        return max(self.floor, (self.log.last_term, self.log.last))
+        end, target = (self.log.last_term, self.log.last), self.target
+        if Quorum.of(Configuration(target.reported), target.removed).has_lost_majority:
+            return end  # the entries up to the floor may be lost with them
+        return max(self.floor, end)
 
     @property
     def is_serving(self) -> bool:

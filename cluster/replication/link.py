@@ -55,6 +55,8 @@ class Link:
     """The next index to send."""
     tail_tick: int = 0
     """The tick in which the last part of a log tail was sent."""
+    tail_offset: int = 0
+    """Where the write-ahead log ended at that time."""
 
     def start_probe(self, group: int) -> None:
         """Compare the logs of a group led here with the peer's, from the beginning."""

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 import trio
-import trio.testing
 from msgspec.structs import replace
+from trio.testing import MockClock
 
 from cluster import transfers
 from cluster.replication.copies import Adopted
@@ -49,7 +49,7 @@ OPTIONS = StorageOptions(
 
 
 @pytest.fixture(autouse=True)
-def small_pieces(monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock) -> None:
+def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfers, "PIECE_BYTES", 2000)
     monkeypatch.setattr(transfers, "RECLAIM_AFTER_S", 0.5)
 
@@ -155,7 +155,9 @@ async def running() -> AsyncIterator[Pair]:
         nursery.cancel_scope.cancel()
 
 
-async def test_partitions_move_at_the_allowed_speed_and_leave_no_files() -> None:
+async def test_partitions_move_at_the_allowed_speed_and_leave_no_files(
+    autojump_clock: MockClock,
+) -> None:
     async with running() as pair:
         expected = pair.a.records()
         pair.want("B")
@@ -170,7 +172,9 @@ async def test_partitions_move_at_the_allowed_speed_and_leave_no_files() -> None
         assert not pair.a.records()
 
 
-async def test_changes_during_a_snapshot_follow_although_there_is_no_backlog() -> None:
+async def test_changes_during_a_snapshot_follow_although_there_is_no_backlog(
+    autojump_clock: MockClock,
+) -> None:
     async with running() as pair:
         await pair.run_halfway()
         await pair.write([(key(0), encode_tombstone(2)), (key(1), encode_string(2, b"new"))])
@@ -181,7 +185,7 @@ async def test_changes_during_a_snapshot_follow_although_there_is_no_backlog() -
         assert pair.b.transfers.installed == len(KEYS)
 
 
-async def test_flushall_during_a_snapshot() -> None:
+async def test_flushall_during_a_snapshot(autojump_clock: MockClock) -> None:
     async with running() as pair:
         await pair.run_halfway()
         counts = KeyCounts(next_keyspace(0), 1, 0)
@@ -192,7 +196,7 @@ async def test_flushall_during_a_snapshot() -> None:
         assert pair.b.records(counts.keyspace) == dict(effects)
 
 
-async def test_a_transfer_continues_on_a_new_connection() -> None:
+async def test_a_transfer_continues_on_a_new_connection(autojump_clock: MockClock) -> None:
     async with running() as pair:
         await pair.run_halfway()
         await pair.run_until(lambda: pair.a.core.state.links["B"].messages)
@@ -202,7 +206,7 @@ async def test_a_transfer_continues_on_a_new_connection() -> None:
         assert pair.b.transfers.received_bytes == sum(map(pair.b.files.size, pair.b.tables()))
 
 
-async def test_a_cancelled_move_leaves_nothing_behind() -> None:
+async def test_a_cancelled_move_leaves_nothing_behind(autojump_clock: MockClock) -> None:
     async with running() as pair:
         await pair.run_halfway()
         pair.want("A")
@@ -215,7 +219,7 @@ async def test_a_cancelled_move_leaves_nothing_behind() -> None:
 
 @pytest.mark.parametrize("what", ["data", "metadata", "slots", "cluster"])
 async def test_a_damaged_snapshot_is_fetched_again(
-    what: str, caplog: pytest.LogCaptureFixture
+    autojump_clock: MockClock, what: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     def damage(message: Message) -> Message:
         match what, message:

@@ -13,12 +13,13 @@ import attrs
 from msgspec.structs import replace
 
 from cluster.raft import Role
-from cluster.replication import catch_up, elections, receiver, sender
+from cluster.replication import catch_up, copies, elections, receiver, reconfiguration, sender
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Match, Message
 from cluster.replication.replicator import Replicator
 from cluster.replication.state import NodeState
+from storage.entry_format import EntryKind
 from storage.errors import StorageError
 from tests.sim.replication.server import Cache, Process
 
@@ -263,3 +264,78 @@ def committed_if_following() -> Iterable[Patcher]:
                 state.commits[group] = index
 
     yield patch("cluster.replication.replicator.take_replicate", always)
+
+
+MOVING = {"moves": 0.03, "steps": 500, "background": 1}
+
+
+@rule("the old and the new voters decide together while they change", seeds=500, **MOVING)
+def joint_configuration() -> Iterable[Patcher]:
+    change = reconfiguration._change
+    yield patch.object(reconfiguration, "_change", lambda *arguments: change(*arguments[:3]))
+
+
+@rule("acknowledgements of learners do not count", seeds=1000, **MOVING)
+def learners_do_not_count() -> Iterable[Patcher]:
+    quorum_tick = sender.quorum_tick
+
+    def with_learners(state: NodeState, group: Group) -> int:
+        return max([quorum_tick(state, group), *[link.acked for link in group.learners_in_sync]])
+
+    yield patch.object(sender, "quorum_tick", with_learners)
+
+
+@rule("a leader counts itself only where it is a voter", seeds=1000, **MOVING)
+def count_self_as_voter() -> Iterable[Patcher]:
+    configure = Group.configure
+
+    def as_voter(self: Group) -> None:
+        configure(self)
+        self.is_joint = len(self.quorum.sets) > 1
+
+    yield patch.object(Group, "configure", as_voter)
+
+
+@rule(
+    "a change of voters or slots is committed only when a majority has fsynced it",
+    seeds=1000,
+    power="many",
+    power_losses=0.01,
+    linearizable=1,
+    splits=0.01,
+    **MOVING,
+)
+def fsync_changes() -> Iterable[Patcher]:
+    yield patch.object(sender, "require_fsync", lambda *_: None)
+
+
+@rule("a node votes as if it still had the log that it has dropped", seeds=1000, **MOVING)
+def vote_with_floor() -> Iterable[Patcher]:
+    yield patch.object(copies, "save_floor", NodeState.save)
+
+
+@rule("commands wait from a split entry until it is applied", seeds=500, splits=0.02)
+def pause_for_split() -> Iterable[Patcher]:
+    def go_on(state: NodeState, group: Group, kind: EntryKind, body: bytes) -> None:
+        first = group.first
+        sender.append_change(state, group, kind, body)
+        if kind == EntryKind.SPLIT:
+            group.first, pending[group] = first, group.first
+
+    def pause_afterwards(state: NodeState) -> None:
+        commit(state)
+        for group in state.copies.values():
+            if group.log.slots is not group.slots.ranges:
+                group.first = pending.pop(group, group.first)
+                sender._open_children(state, group)
+
+    commit, pending = sender.commit, {}
+    yield patch.object(reconfiguration, "append_change", go_on)
+    yield patch.object(sender, "commit", pause_afterwards)
+
+
+@rule(
+    "no snapshot is installed over the slots of another copy", seeds=1000, splits=0.02, trims=0.05
+)
+def separate_slots() -> Iterable[Patcher]:
+    yield patch.object(NodeState, "is_occupied", lambda self, *_: bool(self.dropping))

@@ -28,6 +28,7 @@ CALM: dict[str, object] = {
     "trims": 0.0,
     "skew": 0.0,
     "background": 1.0,
+    "tail_bytes_max": 10_000,
     "requests": 0.0,
     "reads": (99,),
 }
