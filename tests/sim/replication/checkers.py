@@ -45,6 +45,7 @@ class Checkers:
         self.leaders: dict[tuple[int, int], str] = {}
         """By group and term."""
         self._applied: dict[tuple[int, int], int] = {}
+        self._configurations: set[tuple[int, int, int]] = set()
         self._votes: dict[tuple[int, int, str], str] = {}
 
     def logs(self, group: int) -> dict[str, GroupLog]:
@@ -93,8 +94,22 @@ class Checkers:
                         f"{process.name} serves group {number} in term {group.term} without "
                         f"the acknowledged entry {index} of term {term}"
                     )
+            if group.first and log.start < group.configuration_index <= log.applied:
+                self._see_configuration(log, group.configuration_index, group.quorum)
             if self._is_committed_kept:
                 self._see_applied(process.name, number, log.applied, log.term_at(log.applied))
+
+    def _see_configuration(self, log: GroupLog, index: int, quorum: Quorum) -> None:
+        """A majority has fsynced a configuration when it is committed."""
+        entry = log.group, index, log.term_at(index)
+        if entry not in self._configurations:
+            self._configurations.add(entry)
+            has = {name: disk.has(*entry) for name, disk in self._disks.items()}
+            has |= {n: True for n, other in self.logs(log.group).items() if other.start >= index}
+            if not quorum.reached(has):
+                raise Violation(
+                    f"configuration {index} of group {log.group} is not fsynced: {has}"
+                )
 
     def _see_applied(self, name: str, group: int, index: int, term: int) -> None:
         if (group, index) not in self._applied:

@@ -136,7 +136,13 @@ def count_after_in_sync() -> Iterable[Patcher]:
 
 
 @rule(
-    "a follower fsyncs its log before it is in sync", seeds=1500, linearizable=1, hand_overs=0.05
+    "a follower fsyncs its log before it is in sync",
+    seeds=1500,
+    linearizable=1,
+    hand_overs=0.05,
+    moves=0,
+    splits=0,
+    trims=0,
 )
 def fsync_before_in_sync() -> Iterable[Patcher]:
     follow = catch_up._follow
@@ -214,7 +220,8 @@ def save_before_match() -> Iterable[Patcher]:
     syncs=0.1,
 )
 def marked_votes() -> Iterable[Patcher]:
-    yield patch.object(elections, "has_won", lambda group: len(group.votes) >= group.majority)
+    count = elections._count
+    yield patch.object(elections, "_count", lambda *arguments: count(*arguments[:3], False))
 
 
 @rule("acknowledgements start at 0 on each connection", seeds=300)
@@ -291,7 +298,8 @@ def count_self_as_voter() -> Iterable[Patcher]:
 
     def as_voter(self: Group) -> None:
         configure(self)
-        self.is_joint = len(self.quorum.sets) > 1
+        if len(self.quorum.sets) == 1 and len(self.replicas) == 3:
+            self.is_joint = False
 
     yield patch.object(Group, "configure", as_voter)
 
@@ -324,7 +332,7 @@ def pause_for_split() -> Iterable[Patcher]:
 
     def pause_afterwards(state: NodeState) -> None:
         commit(state)
-        for group in state.copies.values():
+        for group in list(state.copies.values()):
             if group.log.slots is not group.slots.ranges:
                 group.first = pending.pop(group, group.first)
                 sender._open_children(state, group)

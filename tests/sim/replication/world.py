@@ -16,6 +16,7 @@ import attrs
 from cluster.metadata.values import MapPartition
 from cluster.raft import Role
 from cluster.replication.messages import TakeOver, encode_messages
+from storage.errors import CorruptionError
 from tests.sim.replication.checkers import Checkers, Violation, quorum_of
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.disk import Disk, Killed, Store
@@ -192,6 +193,8 @@ class World:
                 self.tick(process)
             except Killed:
                 self.stop(process.name)
+            except CorruptionError as error:
+                raise Violation(f"{process.name} refuses a message: {error}") from error
 
     def finish_syncs(self) -> None:
         """An fsync ends on each node that waits for one."""
