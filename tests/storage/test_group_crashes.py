@@ -9,7 +9,6 @@ of the applied entries and nothing else.
 from __future__ import annotations
 
 import errno
-import os
 from contextlib import suppress
 from random import Random
 
@@ -27,18 +26,19 @@ from storage.entry_format import (
     decode_effects,
     encode_effects,
     encode_empty,
+    encode_entry,
 )
 from storage.errors import StorageError
-from storage.group_state import GroupState
-from storage.keys import metadata_key
+from storage.group_state import GroupState, SplitPart, encode_split
+from storage.keys import PACK_SHORT_KEY, metadata_key
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import encode_string
 from storage.wal import backlog
 from tests.harness.crashable_files import MODES, CrashableFileSystem, Hook, SimulatedCrash
+from tests.harness.effort import IS_LONG, effort
 from tests.harness.failing_files import crash_at, fail_at
 
 SEED = 20261217
-EXHAUSTIVE = os.environ.get("HYPOTHESIS_PROFILE") == "deep"
 GROUPS = (1, 2, 3)
 STEPS = 70
 
@@ -237,7 +237,7 @@ def count_calls(backlog_mb: int) -> int:
 def test_crash_at_every_call(backlog_mb: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The logs are as after some append, and the engine has exactly the applied effects."""
     monkeypatch.setattr(backlog, "MARK_BYTES", 1000)
-    step = 1 if EXHAUSTIVE else 2
+    step = effort(7, 1)
     for number in range(1 + backlog_mb, count_calls(backlog_mb) + 1, step):
         files = CrashableFileSystem()
         workload = Workload(files, Random(SEED), backlog_mb)
@@ -245,7 +245,7 @@ def test_crash_at_every_call(backlog_mb: int, monkeypatch: pytest.MonkeyPatch) -
         with pytest.raises(SimulatedCrash):
             trio.run(workload.run)
         files.on_call = None
-        for mode in MODES if EXHAUSTIVE else {"torn", MODES[number % len(MODES)]}:
+        for mode in MODES if IS_LONG else {"torn", MODES[number % len(MODES)]}:
             where = f"seed {SEED}, backlog {backlog_mb} MB, crash at call {number}, {mode}"
             clone = files.crash_clone(Random(number), mode)
             check(open_again(clone, number), workload, where)
@@ -254,7 +254,7 @@ def test_crash_at_every_call(backlog_mb: int, monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", [*range(200 if EXHAUSTIVE else 25), 1076])
+@pytest.mark.parametrize("seed", [*range(effort(6, 200)), 1076])
 def test_several_lives(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Kills, power losses and failing disks, one after the other, on the same directory."""
     monkeypatch.setattr(backlog, "MARK_BYTES", 1000)
@@ -293,3 +293,65 @@ def fail_then_crash(rng: Random) -> Hook:
             fail(number, operation, name)
 
     return hook
+
+
+def slot_key(slot: int) -> bytes:
+    return PACK_SHORT_KEY[0](slot, 0, b"")
+
+
+async def reshape(engine: Engine, rng: Random, dropped: set[int], synced: dict[int, int]) -> None:
+    """Split and drop groups. Each has the number of its first slot, and writes there."""
+    groups = engine.groups
+    for _ in range(60):
+        log = rng.choice(list(groups.logs.values()))
+        ((first, last),), index, luck = log.slots, log.last + 1, rng.random()
+        with suppress(StorageError):
+            if log.waiting:
+                groups.apply(log, log.last)
+            elif luck < 0.05 and len(groups.logs) > 1:
+                dropped.update(range(first, last + 1))
+                groups.drop(log)
+            elif luck < 0.3 and first < last:
+                middle = rng.randint(first + 1, last)
+                parts = [
+                    SplitPart(first, ((first, middle - 1),)),
+                    SplitPart(middle, ((middle, last),)),
+                ]
+                entry = encode_entry(EntryKind.SPLIT, first, 1, index, 0, encode_split(parts))
+                groups.append([log], [entry])
+            else:
+                effects = [(slot_key(first), encode_string(index, b"%900d" % index))]
+                groups.append([log], [encode_effects(first, 1, index, index, effects)])
+            if rng.random() < 0.2:
+                await engine.sync()
+                synced |= {n: log.last for n, log in groups.logs.items() if log.last > log.start}
+        if rng.random() < 0.2:
+            await engine.background_step()
+
+
+@pytest.mark.parametrize("seed", range(effort(10, 400)))
+def test_splits_and_drops_survive_crashes_and_failing_disks(seed: int) -> None:
+    rng, files = Random(seed), CrashableFileSystem()
+    engine = open_again(files, seed)
+    engine.groups.create({0: GroupState(slots=((0, 99),))})
+    trio.run(engine.sync)
+    dropped: set[int] = set()
+    synced: dict[int, int] = {}
+    for life in range(6):
+        files.on_call = fail_then_crash(rng)
+        with suppress(SimulatedCrash, OSError):
+            clock = trio.testing.MockClock(autojump_threshold=0)
+            trio.run(reshape, engine, rng, dropped, synced, clock=clock)
+        files = files.crash_clone(rng, rng.choice(MODES))
+        engine = open_again(files, life)
+        logs = engine.groups.logs
+        slots = [s for log in logs.values() for a, b in log.slots for s in range(a, b + 1)]
+        assert len(slots) == len(set(slots))
+        assert dropped.union(slots) == set(range(100))
+        assert all(
+            number in dropped or logs[number].last >= last for number, last in synced.items()
+        )
+        for number, entries in read_logs(engine).items():
+            applied = entries[: logs[number].applied - logs[number].start]
+            effects = [decode_effects(entry) for entry in applied if entry[4] == EntryKind.EFFECTS]
+            assert not effects or engine.store.get(slot_key(number)) == effects[-1][0][1]
