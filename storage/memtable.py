@@ -14,6 +14,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from attrs import frozen
+
 from storage.key_order import KeyOrder
 from storage.keys import owner_of
 
@@ -29,6 +31,21 @@ _GROUPING_PUTS = 2048
 _STEP_RECORDS = 64
 # Approximate size of the sample: records from both ends of all shards.
 _SAMPLE_RECORDS = 256
+
+
+@frozen
+class Contents:
+    """The remaining contents of a sealed memtable.
+
+    Attributes:
+        log_bytes: size of its records in the log, without batch headers.
+        longest: length of the longest record.
+        memory_bytes: estimated memory.
+    """
+
+    log_bytes: int
+    longest: int
+    memory_bytes: int
 
 
 class Memtable:

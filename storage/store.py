@@ -32,7 +32,7 @@ from storage.batch_format import encode_batch
 from storage.errors import ClosedError, DiskFullError, StorageError, WriteRefusedError
 from storage.group_logs import GroupLogs, has_entries
 from storage.keys import owner_of
-from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Memtable
+from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Contents, Memtable
 from storage.options import FsyncPolicy, StorageOptions
 from storage.read_view import Entry, ReadView, Source, merge_newest, overlay_of, without_elements
 from storage.records import WriteBatch
@@ -44,7 +44,6 @@ from storage.wal.write_ahead_log import Rewrite, WriteAheadLog
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    from storage.compaction.seal_groups import Contents
     from storage.files import File, FileSystem
     from storage.wal.format import SegmentHeader
     from storage.wal.recovery import RecoveredLog

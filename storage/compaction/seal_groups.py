@@ -12,10 +12,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from attrs import frozen
-
 from storage.batch_format import EFFECT_BYTES
-from storage.memtable import ENTRY_BYTES, Memtable
+from storage.memtable import ENTRY_BYTES, Contents, Memtable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -33,21 +31,6 @@ _OVERWRITES_MIN: Final = 2
 _PUTS_MIN: Final = 8192
 #: A memtable with a longer record is not condensed: encoding it would block the event loop.
 _RECORD_BYTES_MAX: Final = 1 << 16
-
-
-@frozen
-class Contents:
-    """The remaining contents of a sealed memtable.
-
-    Attributes:
-        log_bytes: size of its records in the log, without batch headers.
-        longest: length of the longest record.
-        memory_bytes: estimated memory.
-    """
-
-    log_bytes: int
-    longest: int
-    memory_bytes: int
 
 
 NOTHING: Final = Contents(0, 0, 0)

@@ -79,7 +79,6 @@ class ServerProcess:
         self.log: list[str] = []
 
     def connect(self) -> Wire:
-        """A connection to it."""
         return Wire(("127.0.0.1", self.port))
 
     def wait_ready(self) -> None:

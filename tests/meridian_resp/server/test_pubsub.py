@@ -13,7 +13,6 @@ MESSAGE = b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$4\r\ndone\r\n"
 
 
 def test_what_is_not_logged_is_not_published() -> None:
-    """A transaction that fails publishes nothing; who subscribes in that tick is subscribed."""
     server = SimulatedServer().open()
     listener, late, writer = server.connect(), server.connect(), server.connect()
     assert server.ask(listener, "SUBSCRIBE a") == SUBSCRIBED
