@@ -29,19 +29,25 @@ class Collection(abc.ABC):
     Only the keyspace changes a value. docs/formats/keys-and-records.md has the encodings.
 
     Attributes:
+        count: number of elements. A key whose collection becomes empty is deleted.
         content_bytes: total length of fields, values, members and elements.
         changes: elements whose records are not written yet; None while the value is packed.
     """
 
-    __slots__ = ("changes", "content_bytes")
+    __slots__ = ("changes", "content_bytes", "count")
 
     kind: ClassVar[Kind]
+    #: Estimated memory of an empty value, and of an element besides its text.
+    empty_bytes: ClassVar[int]
+    element_bytes: ClassVar[int]
+    #: How often the text of an element is in memory.
+    copies: ClassVar[int] = 1
+    count: int
     content_bytes: int
     changes: dict[Any, Any] | None
 
-    @abc.abstractmethod
     def __len__(self) -> int:
-        """Returns the number of elements. A key whose collection becomes empty is deleted."""
+        return self.count
 
     @abc.abstractmethod
     def apply(self, change: OwnChange) -> None:
@@ -65,13 +71,13 @@ class Collection(abc.ABC):
 
     # --- introspection ---
 
-    @staticmethod
-    @abc.abstractmethod
-    def estimate(count: int, content_bytes: int) -> int:
+    @classmethod
+    def estimate(cls, count: int, content_bytes: int) -> int:
         """Returns the estimated memory of a value of this size."""
+        return cls.empty_bytes + cls.element_bytes * count + cls.copies * content_bytes
 
     def memory_bytes(self) -> int:
-        return self.estimate(len(self), self.content_bytes)
+        return self.estimate(self.count, self.content_bytes)
 
     @abc.abstractmethod
     def encoding(self, settings: Settings) -> str:
@@ -132,7 +138,7 @@ class Summary(msgspec.Struct, array_like=True):
 
     @classmethod
     def of(cls, value: Collection, removals: Sequence[tuple[int, int]] = ()) -> Summary:
-        return cls(len(value), value.content_bytes, value.bounds(), removals)
+        return cls(value.count, value.content_bytes, value.bounds(), removals)
 
 
 class Unloaded:

@@ -133,10 +133,8 @@ def value_after(
             return Entry(change.kind, value) if len(value) else None
         assert isinstance(old, Entry) and old.kind == change.kind, "handlers check the type"
         assert not isinstance(old.value, (bytes, Unloaded)), "handlers load the value"
-        if isinstance(change, LongRemoval):
-            return _without_ranges(old, old.value, change.change)
-        old.value.apply(change.change)
-        return old if len(old.value) else ABSENT
+        assert isinstance(change, LongRemoval), "the keyspace applies other changes in place"
+        return _without_ranges(old, old.value, change.change)
     if not exists:
         return None
     if not isinstance(change, SetExpiry):

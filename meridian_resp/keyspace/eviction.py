@@ -52,7 +52,8 @@ class Eviction:
         #: The oldest first.
         self._oversized: dict[Place, None] = {}
         self._at = 0
-        self._trimmed_bytes = 0
+        #: Size of the caches after the last `trim`.
+        self.trimmed_bytes = 0
 
     def trim(self, bytes_max: int) -> int:
         """Evicts a part of the values above the limit; returns the number of keys.
@@ -61,14 +62,14 @@ class Eviction:
         cached.
         """
         total = sum([database.cache_bytes for database in self._databases])
-        grown, self._trimmed_bytes = total - self._trimmed_bytes, total
+        grown, self.trimmed_bytes = total - self.trimmed_bytes, total
         if total <= bytes_max:
             return 0
         excess = total - bytes_max - self._exempt_bytes(bytes_max)
         if excess <= 0:
             return 0
         evicted = self._evict(excess, grown, bytes_max)
-        self._trimmed_bytes = sum([database.cache_bytes for database in self._databases])
+        self.trimmed_bytes = sum([database.cache_bytes for database in self._databases])
         return evicted
 
     def _exempt_bytes(self, bytes_max: int) -> int:
@@ -95,6 +96,11 @@ class Eviction:
         """Evicts keys. `grown` is the number of bytes added since the last call."""
         left = min(_EVICTIONS_MAX, _EVICTIONS_MIN + excess // _EXCESS_BYTES_PER_EVICTION)
         shards = SHARDS * len(self._databases)
+        kept = {*self._pinned} | {
+            (database, key)
+            for database, key in self._oversized
+            if key in database.hot[hash(key) & SHARD_MASK]
+        }
         total = 0
         for _ in range(2 * shards):
             index, shard = divmod(self._at % shards, SHARDS)
@@ -108,13 +114,13 @@ class Eviction:
                 key, live = cold.popitem()
                 if live.__class__ is Entry and live.kind:
                     place = database, key
-                    if place in self._pinned:
-                        database.hot[shard][key] = live
-                        continue
-                    if place not in self._oversized and _is_oversized(live, bytes_max):
+                    is_exempt = place in kept or place in self._oversized
+                    if not is_exempt and _is_oversized(live, bytes_max):
                         self._exempt(place)
-                        database.hot[shard][key] = live
+                        kept.add(place)
                         excess -= live_bytes(key, live)
+                    if place in kept:
+                        database.hot[shard][key] = live
                         continue
                     self._discard(live)
                 size += live_bytes(key, live)

@@ -208,6 +208,9 @@ class Keyspace:
         self.key_bytes_max = 1 << 29
         #: Number of records written since the start, for SAVE and INFO.
         self.changes = 0
+        #: Number of values read from storage.
+        self.loads = 0
+        self._within_limit_at: tuple[int, int, int] | None = None
         #: Records of this tick that do not belong to a partition.
         self.batch = WriteBatch()
         self._numbered = [Database(self, index, index, self.batch) for index in range(databases)]
@@ -429,30 +432,47 @@ class Keyspace:
 
         The record of the key is written at the end of the tick.
         """
+        if change.__class__ is Elements and old.__class__ is Entry and old.kind == change.kind:
+            # A collection changes in place.
+            value: Collection = old.value  # type: ignore[assignment] # the handler has loaded it
+            count, content_bytes = value.count, value.content_bytes
+            value.apply(change.change)
+            database.cache_bytes += (value.count - count) * value.element_bytes + (
+                value.content_bytes - content_bytes
+            ) * value.copies
+            if not value.count:
+                self._change_value(database, key, old, None)
+            elif value.changes is None and value.content_bytes > _LONG_RECORD_BYTES:
+                self.long_bytes += 0 if key in database.changed else value.content_bytes
+        elif not self._change_value(database, key, old, change):
+            return False
+        if key not in database.changed:
+            self.note_change(database, key)
+        if key in database.awaited:
+            self.ready[database, key] = None
+        return True
+
+    def _change_value(self, database: Database, key: bytes, old: Live, change: Change) -> bool:
         before = 0 if old is NEVER else live_bytes(key, old)
         new = value_after(old, change, self.collections)
         if new is None:
             return False
         size = live_bytes(key, new)
         database.cache_bytes += size - before
-        if new is not old:
-            if change is EXPIRED:
-                self.counters.expired_keys += 1
-            elif change is EVICTED:
-                self.counters.deleted_keys += 1
-            self._replace(database, key, old, new)
-            if new is ABSENT or new is change:
-                self.large.discard(old)
-            elif isinstance(change, LongRemoval):
-                self.large.shortened[database, key] = None
-            if isinstance(change, Entry):
-                self.large.adopt(change)
-        if key not in database.changed:
-            self.note_change(database, key)
-            if size > _LONG_RECORD_BYTES and (isinstance(new, bytes) or not new.generation):
-                self.long_bytes += size
-        if key in database.awaited:
-            self.ready[database, key] = None
+        if change is EXPIRED:
+            self.counters.expired_keys += 1
+        elif change is EVICTED:
+            self.counters.deleted_keys += 1
+        self._replace(database, key, old, new)
+        if new is ABSENT or new is change:
+            self.large.discard(old)
+        elif isinstance(change, LongRemoval):
+            self.large.shortened[database, key] = None
+        if isinstance(change, Entry) and change.kind:
+            self.large.adopt(change)
+        is_long = size > _LONG_RECORD_BYTES and (isinstance(new, bytes) or not new.generation)
+        if is_long and key not in database.changed:
+            self.long_bytes += size
         return True
 
     def note_change(self, database: Database, key: bytes) -> None:
@@ -694,6 +714,7 @@ class Keyspace:
     def trim_if_idle(self) -> None:
         """Calls `trim` if necessary while there are no ticks."""
         if self.must_trim and not self.has_changes:
+            self._within_limit_at = None
             self.trim()
 
     def trim(self) -> None:
@@ -713,4 +734,8 @@ class Keyspace:
             self.large.free_slice()
         if self.memory_limit.bytes_max:
             self.memory_limit.forget_deleted()
+        elif self._within_limit_at == (self.changes, self.loads, self.cache_bytes_max):
+            return  # adding up the databases would take a tenth of a tick with one GET
         self.counters.evicted_keys += self._eviction.trim(self._trimmed_bytes_max)
+        if self._eviction.trimmed_bytes <= self.cache_bytes_max:
+            self._within_limit_at = self.changes, self.loads, self.cache_bytes_max

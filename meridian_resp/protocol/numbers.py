@@ -43,6 +43,8 @@ def parse_double(text: bytes) -> float | None:
 
     Spaces, NaN and finite numbers that are out of range return None.
     """
+    if text.isdigit() and len(text) <= _INT64_TEXT_BYTES_MAX:
+        return float(text)
     value = read_double(text)
     if value is None:
         return None

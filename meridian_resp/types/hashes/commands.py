@@ -23,6 +23,7 @@ from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.commands.random_elements import SLICE_ELEMENTS, random_count, random_elements
 from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import NOT_FLOAT, OVERFLOW, SYNTAX, CommandError, wrong_arguments
+from meridian_resp.keyspace.effects import Elements
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.long_doubles import LongDouble
@@ -73,7 +74,13 @@ def read_hash(context: Context, key: bytes) -> Hash | None:
 )  # fmt: skip
 def hset(context: Context, arguments: list[bytes]) -> Reply:
     """HSET key field value [field value ...]: the number of new fields."""
-    return integer_reply(_put_fields(context, arguments, "hset"))
+    if len(arguments) > 4:
+        return integer_reply(_put_fields(context, arguments, "hset"))
+    _, key, field, value = arguments
+    check_value(context, value)
+    current = context.database.get_collection(key, Hash)
+    context.effects.pending.append((context.database, key, Elements(Hash.kind, {field: value})))
+    return ZERO if current is not None and field in current.fields else ONE
 
 
 @command(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import starmap
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar
 
 import msgspec
 
@@ -19,10 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from meridian_resp.config.settings import Settings
-
-#: Estimated memory of a field besides its text: two object headers and a dict slot.
-_FIELD_BYTES: Final = 108
-_VALUE_BYTES: Final = 150
 
 
 class PackedHash(msgspec.Struct, array_like=True):
@@ -41,10 +37,12 @@ class Hash(Collection):
     __slots__ = ("_access", "_count_peak", "_length_peak", "_slots", "fields")
 
     kind: ClassVar = Kind.HASH
+    empty_bytes: ClassVar = 150
+    element_bytes: ClassVar = 108  # two object headers and a dict slot
 
     def __init__(self) -> None:
         self.fields: dict[bytes, bytes] = {}
-        self.content_bytes = 0
+        self.count = self.content_bytes = 0
         self.changes = None
         # Redis never turns a hash table back into a listpack, so the peaks decide the encoding.
         self._count_peak = 0
@@ -52,9 +50,6 @@ class Hash(Collection):
         #: Made when first needed.
         self._access: ElementAccess | None = None
         self._slots = 0
-
-    def __len__(self) -> int:
-        return len(self.fields)
 
     def apply(self, change: Mapping[bytes, bytes | None]) -> None:
         """Sets fields to values; None removes a field."""
@@ -79,12 +74,12 @@ class Hash(Collection):
                 self.content_bytes += len(value) - len(old)
             if len(value) > self._length_peak or len(field) > self._length_peak:
                 self._length_peak = max(len(field), len(value))
-        count = len(fields)
-        if count > self._count_peak:
-            self._count_peak = count
+        count = self.count = len(fields)
         if count > self._slots:
             self._slots = count
-        elif has_holes(count, self._slots):
+            if count > self._count_peak:
+                self._count_peak = count
+        elif count < self._slots and has_holes(count, self._slots):
             self.fields, self._slots, self._access = fields.copy(), count, None
 
     @property
@@ -107,7 +102,7 @@ class Hash(Collection):
         made.fields = fields
         values = fields.values()
         made.content_bytes = sum(map(len, fields)) + sum(map(len, values))
-        made._count_peak = made._slots = len(fields)
+        made.count = made._count_peak = made._slots = len(fields)
         made._length_peak = max((*map(len, fields), *map(len, values)), default=0)
         return made
 
@@ -128,10 +123,6 @@ class Hash(Collection):
         self._access = None
         return free_items(self.fields, count)
 
-    @staticmethod
-    def estimate(count: int, content_bytes: int) -> int:
-        return _VALUE_BYTES + content_bytes + _FIELD_BYTES * count
-
     def encoding(self, settings: Settings) -> str:
         is_small = (
             self._count_peak <= settings.hash_max_listpack_entries
@@ -148,6 +139,6 @@ class Hash(Collection):
         made = Hash()
         made.fields = self.fields.copy()
         made._slots = self._slots
-        made.content_bytes = self.content_bytes
+        made.count, made.content_bytes = self.count, self.content_bytes
         made._count_peak, made._length_peak = self._count_peak, self._length_peak
         return made

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.arguments import bounded_integer_argument, check_value, pop_arguments
 from meridian_resp.commands.declarations import EXTEND, KEY, KEYS, READ_AND_DELETE, integer, word
 from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
+from meridian_resp.keyspace.effects import Elements
+from meridian_resp.keyspace.large_collections import is_long
 from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
@@ -20,9 +22,8 @@ from meridian_resp.protocol.replies import (
     bulk,
     bulks,
 )
-from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
-from meridian_resp.types.lists.value import List, Splice
+from meridian_resp.types.lists.value import AtEnd, List, Splice
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.effects import Change
@@ -38,6 +39,8 @@ MOVED_KEYS: Final = (READ_AND_DELETE, Keys(("RW", "insert"), first=2))
 PUSH_COST: Final = "O(N) where N is the number of elements."
 POP_COST: Final = "O(N) where N is the number of elements returned."
 SEVERAL_ELEMENTS: Final = "Accepts multiple `element` arguments."
+#: Effects that pop one element, by `is_left`.
+_POPS: Final = [Elements(Kind.LIST, AtEnd(None, is_left)) for is_left in (False, True)]
 
 
 @command(
@@ -100,10 +103,13 @@ def _push(
     """Adds elements, in the order in which they will be in the list."""
     for element in elements:
         check_value(context, element)
-    length = 0 if current is None else len(current)
-    splice = Splice(0 if is_left else length, 0, elements)
-    context.effects.change(context.database, key, Kind.LIST, (splice,))
-    return integer_reply(length + len(elements))
+    length = 0 if current is None else current.count
+    if len(elements) == 1:
+        change = Elements(List.kind, AtEnd(elements[0], is_left))
+    else:
+        change = Elements(List.kind, (Splice(0 if is_left else length, 0, elements),))
+    context.effects.pending.append((context.database, key, change))
+    return b":%d\r\n" % (length + len(elements))
 
 
 @command(
@@ -132,7 +138,10 @@ def _pop(context: Context, arguments: list[bytes], name: str, *, is_left: bool) 
     key = arguments[1]
     if len(arguments) == 2:
         current = context.database.get_collection(key, List)
-        return None if current is None else bulk(take(context, key, current, 1, is_left)[0])
+        if current is None:
+            return None
+        context.effects.pending.append((context.database, key, _POPS[is_left]))
+        return bulk(current.elements.outermost(is_left))
     if len(arguments) > 3:
         raise CommandError(wrong_arguments(name))
     refusal = "ERR value is out of range, must be positive"
@@ -149,7 +158,12 @@ def take(context: Context, key: bytes, current: List, count: int, is_left: bool)
     count = min(count, length)
     start = 0 if is_left else length - count
     taken = current.elements.part(start, start + count)
-    context.effects.change(context.database, key, Kind.LIST, (Splice(start, count),))
+    if count == 1:
+        context.effects.pending.append((context.database, key, _POPS[is_left]))
+    elif is_long(count):
+        context.effects.remove_ranges(context.database, key, Kind.LIST, [(start, count)])
+    else:
+        context.effects.change(context.database, key, Kind.LIST, (Splice(start, count),))
     return taken if is_left else taken[::-1]
 
 
@@ -223,7 +237,7 @@ def _move(
         return bulk(element)
     target = database.get_collection(destination, List)
     _push(context, destination, target, (element,), is_left=to_left)
-    context.effects.change(database, source, Kind.LIST, (Splice(index, 1),))
+    context.effects.pending.append((database, source, _POPS[from_left]))
     return bulk(element)
 
 

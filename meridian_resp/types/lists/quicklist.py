@@ -66,6 +66,27 @@ class Quicklist:
                     yield passed + offset
             passed += len(chunk)
 
+    def outermost(self, is_left: bool) -> bytes:
+        return self._chunks[0][0] if is_left else self._chunks[-1][-1]
+
+    def push(self, element: bytes, is_left: bool) -> None:
+        self._length += 1
+        chunk = self._chunks[0 if is_left else -1]
+        if len(chunk) >= CHUNK_MAX:
+            self._chunks.insert(0 if is_left else len(self._chunks), [element])
+        elif is_left:
+            chunk.insert(0, element)
+        else:
+            chunk.append(element)
+
+    def pop(self, is_left: bool) -> bytes:
+        self._length -= 1
+        end = 0 if is_left else -1
+        chunk = self._chunks[end]
+        if len(chunk) == 1 and self._length:
+            del self._chunks[end]
+        return chunk.pop(end)
+
     def splice(self, index: int, removed: int, added: Sequence[bytes]) -> list[bytes]:
         """Replaces so many elements from `index` on by others. Returns the removed ones."""
         chunks = self._chunks

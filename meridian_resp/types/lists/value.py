@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, repeat
-from typing import TYPE_CHECKING, ClassVar, Final, Union
+from typing import TYPE_CHECKING, ClassVar, Final
 
 import attrs
 import msgspec
@@ -29,9 +29,6 @@ from storage.errors import CorruptionError
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
 
-#: Estimated memory of an element besides its text: a header, a place in a chunk, a position.
-_ELEMENT_BYTES: Final = 98
-_VALUE_BYTES: Final = 250
 #: To remove more positions, copying the others is faster.
 _SINGLE_REMOVALS_MAX: Final = 16
 
@@ -65,32 +62,56 @@ class Removal:
     backwards: bool
 
 
+@attrs.define(eq=False)
+class AtEnd:
+    """Pushes an element, or pops one if it is None. Three times as fast as a `Splice`."""
+
+    element: bytes | None
+    is_left: bool
+
+
 class List(Collection):
     """Elements in their order."""
 
     __slots__ = ("_positions", "elements")
 
     kind: ClassVar = Kind.LIST
+    empty_bytes: ClassVar = 250
+    element_bytes: ClassVar = 98  # an object header, a place in a chunk and a position
     #: The position of each element. Valid only while changes are noted, which is by position.
     _positions: deque[int]
 
     def __init__(self) -> None:
         self.elements = Quicklist()
-        self.content_bytes = 0
+        self.count = self.content_bytes = 0
         self.changes = None
 
-    def __len__(self) -> int:
-        return len(self.elements)
+    def apply(self, change: AtEnd | Sequence[Splice | Removal]) -> None:
+        if not isinstance(change, AtEnd):
+            self._apply_each(change)
+            return
+        element, is_left, changes = change.element, change.is_left, self.changes
+        if element is None:
+            self.count -= 1
+            self.content_bytes -= len(self.elements.pop(is_left))
+            if changes is not None:
+                changes[self._positions.popleft() if is_left else self._positions.pop()] = None
+            return
+        self.count += 1
+        self.content_bytes += len(element)
+        self.elements.push(element, is_left)
+        if changes is not None:
+            if is_left:
+                self._positions.appendleft(position := self._positions[0] - STRIDE)
+            else:
+                self._positions.append(position := self._positions[-1] + STRIDE)
+            changes[position] = element
 
-    def apply(self, change: Sequence[Union[Splice, Removal]]) -> None:
-        """Makes changes one after the other."""
+    def _apply_each(self, change: Sequence[Splice | Removal]) -> None:
         for one in change:
             if isinstance(one, Splice):
                 gone = self.elements.splice(one.index, one.removed, one.added)
-                for element in one.added:
-                    self.content_bytes += len(element)
-                for element in gone:
-                    self.content_bytes -= len(element)
+                self.content_bytes += sum(map(len, one.added)) - sum(map(len, gone))
                 if self.changes is not None:
                     self._note_splice(one, self.changes)
             else:
@@ -98,6 +119,7 @@ class List(Collection):
                     self._note_removal(one, self.changes)
                 self.elements.remove(one.element, one.count, backwards=one.backwards)
                 self.content_bytes -= one.count * len(one.element)
+        self.count = len(self.elements)
 
     def remove_range(self, index: int, count: int) -> None:
         self.apply((Splice(index, count),))
@@ -114,17 +136,7 @@ class List(Collection):
             del positions[index]
         elif removed:
             changes.update(dict.fromkeys(replace(positions, index, removed, range(0))))
-        if not added:
-            return
-        if positions and index == len(positions):
-            for element in added:
-                positions.append(position := positions[-1] + STRIDE)
-                changes[position] = element
-        elif positions and not index:
-            for element in reversed(added):
-                positions.appendleft(position := positions[0] - STRIDE)
-                changes[position] = element
-        else:
+        if added:
             start, new = make_room(positions, index, len(added))
             changes.update(dict.fromkeys(replace(positions, start, len(new) - len(added), new)))
             changes.update(zip(new, self.elements.part(start, start + len(new)), strict=True))
@@ -158,7 +170,7 @@ class List(Collection):
             raise CorruptionError("", None, f"a list can't be decoded: {failure}") from None
         made = cls()
         made.elements = Quicklist(elements)
-        made.content_bytes = sum(map(len, elements))
+        made.count, made.content_bytes = len(elements), sum(map(len, elements))
         return made
 
     def records(self) -> Iterator[Element]:
@@ -175,6 +187,7 @@ class List(Collection):
             self._positions.append(int.from_bytes(key))
             loaded.append(element)
         self.elements.splice(len(self.elements), 0, loaded)
+        self.count += len(loaded)
         self.content_bytes += sum(map(len, loaded))
 
     def track(self) -> None:
@@ -202,10 +215,6 @@ class List(Collection):
             replace(self._positions, 0, count, range(0))
         return bool(self.elements)
 
-    @staticmethod
-    def estimate(count: int, content_bytes: int) -> int:
-        return _VALUE_BYTES + content_bytes + _ELEMENT_BYTES * count
-
     def encoding(self, settings: Settings) -> str:
         """Redis 7.0 has one encoding for lists of any size."""
         del settings
@@ -219,5 +228,5 @@ class List(Collection):
     def copy(self) -> List:
         made = List()
         made.elements = self.elements.copy()
-        made.content_bytes = self.content_bytes
+        made.count, made.content_bytes = self.count, self.content_bytes
         return made

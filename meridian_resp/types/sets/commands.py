@@ -168,10 +168,14 @@ def spop(context: Context, arguments: list[bytes]) -> Reply:
     current = context.database.get_collection(key, Set)
     if current is None:
         return BulkSet(()) if has_count else None
+    if not has_count:
+        member = current.access.draw(context.random)
+        context.effects.change(context.database, key, Set.kind, {member: False})
+        return bulk(member)
     popped = current.access.sample(context.random, count)
     if popped:
         context.effects.change(context.database, key, Kind.SET, dict.fromkeys(popped, False))
-    return BulkSet(popped) if has_count else bulk(popped[0])
+    return BulkSet(popped)
 
 
 @command(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import repeat
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar
 
 import msgspec
 
@@ -24,10 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from meridian_resp.config.settings import Settings
-
-#: Estimated memory of a member besides its text: an object header and a dict slot.
-_MEMBER_BYTES: Final = 75
-_VALUE_BYTES: Final = 150
 
 
 class PackedSet(msgspec.Struct, array_like=True):
@@ -46,6 +42,8 @@ class Set(Collection):
     __slots__ = ("_access", "_count_peak", "_had_text", "_slots", "members")
 
     kind: ClassVar = Kind.SET
+    empty_bytes: ClassVar = 150
+    element_bytes: ClassVar = 75  # an object header and a dict slot
 
     def __init__(self, members: Iterable[bytes] = ()) -> None:
         self.members: dict[bytes, None] = dict.fromkeys(members)
@@ -53,13 +51,10 @@ class Set(Collection):
         self.changes = None
         # Redis never turns a hash table back into an intset, so the largest size so far, and
         # whether a member was removed that is no integer, decide about the encoding.
-        self._count_peak = self._slots = len(self.members)
+        self.count = self._count_peak = self._slots = len(self.members)
         self._had_text = False
         #: Made when first needed.
         self._access: ElementAccess | None = None
-
-    def __len__(self) -> int:
-        return len(self.members)
 
     def apply(self, change: Mapping[bytes, bool]) -> None:
         """Adds the members with True; removes those with False."""
@@ -81,12 +76,12 @@ class Set(Collection):
                     access.removed(member)
                 if not self._had_text:
                     self._had_text = parse_int64(member) is None
-        count = len(members)
-        if count > self._count_peak:
-            self._count_peak = count
+        count = self.count = len(members)
         if count > self._slots:
             self._slots = count
-        elif has_holes(count, self._slots):
+            if count > self._count_peak:
+                self._count_peak = count
+        elif count < self._slots and has_holes(count, self._slots):
             self.members, self._slots, self._access = members.copy(), count, None
 
     @property
@@ -122,10 +117,6 @@ class Set(Collection):
     def free(self, count: int) -> bool:
         self._access = None
         return free_items(self.members, count)
-
-    @staticmethod
-    def estimate(count: int, content_bytes: int) -> int:
-        return _VALUE_BYTES + content_bytes + _MEMBER_BYTES * count
 
     def encoding(self, settings: Settings) -> str:
         """O(N) up to `set-max-intset-entries` members."""

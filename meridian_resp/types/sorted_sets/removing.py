@@ -9,7 +9,7 @@ from meridian_resp.commands.arguments import bounded_integer_argument, pop_argum
 from meridian_resp.commands.declarations import KEY, KEYS, READ_AND_DELETE, integer, word
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.values import Kind
-from meridian_resp.protocol.numbers import INT64_MAX
+from meridian_resp.protocol.numbers import INT64_MAX, format_double
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
     NULL_ARRAY,
@@ -94,8 +94,14 @@ def _pop_from_one(context: Context, arguments: list[bytes], *, highest: bool) ->
     current = context.database.get_collection(arguments[1], SortedSet)
     if current is None or not count:
         return EMPTY_ARRAY
+    if not has_count:
+        member = current.order[-1 if highest else 0][SCORE_BYTES:]
+        context.effects.change(context.database, arguments[1], SortedSet.kind, {member: None})
+        text = format_double(current.scores[member])
+        shown = b",%b\r\n" % text if context.session.protocol >= 3 else bulk(text)
+        return b"*2\r\n$%d\r\n%b\r\n%b" % (len(member), member, shown)
     popped = pop(context, arguments[1], current, count, highest=highest)
-    if has_count and context.session.protocol >= 3:
+    if context.session.protocol >= 3:
         return scored_pairs(popped)
     return Array([item for member, score in popped for item in (bulk(member), Double(score))])
 

@@ -30,12 +30,9 @@ def order_key(score: float, member: bytes) -> bytes:
 
 def score_of(key: bytes) -> float:
     """The score in an order key."""
-    score: float
     if key[0] & 0x80:
-        (score,) = _unpack(key)
-        return -score
-    (score,) = _unpack(key[:SCORE_BYTES].translate(_INVERTED))
-    return score
+        return -float(_unpack(key)[0])
+    return float(_unpack(key[:SCORE_BYTES].translate(_INVERTED))[0])
 
 
 def after_score(score: float) -> bytes:

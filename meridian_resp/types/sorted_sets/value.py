@@ -11,7 +11,7 @@ import math
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, ClassVar, Final, Union
+from typing import TYPE_CHECKING, ClassVar, Final, Union, cast
 
 import msgspec
 from sortedcontainers import SortedList
@@ -31,10 +31,6 @@ if TYPE_CHECKING:
 
     from meridian_resp.config.settings import Settings
 
-#: Estimated memory of a member besides its text, which is there twice: headers of two texts and a
-#: number, a dict slot, a place in the order.
-_MEMBER_BYTES: Final = 185
-_VALUE_BYTES: Final = 300
 #: Up to this size, the order is dropped at each change.
 _UNORDERED_MAX: Final = 32
 #: Up to this size, the order is built at once.
@@ -61,6 +57,9 @@ class SortedSet(Collection):
     )  # fmt: skip
 
     kind: ClassVar = Kind.SORTED_SET
+    empty_bytes: ClassVar = 300
+    element_bytes: ClassVar = 185  # three object headers, a dict slot, a place in the order
+    copies: ClassVar = 2
 
     def __init__(self, scores: dict[bytes, float] | None = None) -> None:
         #: Never NaN or -0.0.
@@ -68,7 +67,7 @@ class SortedSet(Collection):
         self.content_bytes = sum(map(len, self.scores))
         self.changes = None
         # Redis never turns a skip list back into a listpack, so the peaks decide the encoding.
-        self._count_peak = self._slots = len(self.scores)
+        self.count = self._count_peak = self._slots = len(self.scores)
         self._length_peak = max(map(len, self.scores), default=0)
         #: None if it has to be built.
         self._order: list[bytes] | SortedList[bytes] | None = None
@@ -77,15 +76,12 @@ class SortedSet(Collection):
         #: Made when first needed.
         self._access: ElementAccess | None = None
 
-    def __len__(self) -> int:
-        return len(self.scores)
-
     def apply(self, change: Mapping[bytes, float | None]) -> None:
         """Sets the scores of members, or remove those with None."""
         if self.changes is not None:
             self.changes.update(change)
         scores, access = self.scores, self._access
-        order = self._order_to_keep(change)
+        order = None if self._order is self._draft is None else self._order_to_keep(change)
         for member, score in change.items():
             old = scores.get(member)
             if old is not None and order is not None:
@@ -106,12 +102,12 @@ class SortedSet(Collection):
                     self._length_peak = len(member)
                 if access is not None:
                     access.added(member)
-        count = len(scores)
-        if count > self._count_peak:
-            self._count_peak = count
+        count = self.count = len(scores)
         if count > self._slots:
             self._slots = count
-        elif has_holes(count, self._slots):
+            if count > self._count_peak:
+                self._count_peak = count
+        elif count < self._slots and has_holes(count, self._slots):
             self.scores, self._slots, self._access = scores.copy(), count, None
 
     def remove_range(self, index: int, count: int) -> None:
@@ -165,7 +161,7 @@ class SortedSet(Collection):
         order = self.order
         if isinstance(order, list):
             return order[start:stop][::-1] if backwards else order[start:stop]
-        return iter(order.islice(start, stop, reverse=backwards))
+        return cast("Iterable[bytes]", order.islice(start, stop, reverse=backwards))
 
     def position(self, key: bytes) -> int:
         """How many order keys sort before these bytes."""
@@ -216,10 +212,6 @@ class SortedSet(Collection):
             return True
         self._order, self._draft = [], None
         return free_items(self.scores, count)
-
-    @staticmethod
-    def estimate(count: int, content_bytes: int) -> int:
-        return _VALUE_BYTES + 2 * content_bytes + _MEMBER_BYTES * count
 
     def encoding(self, settings: Settings) -> str:
         is_small = (

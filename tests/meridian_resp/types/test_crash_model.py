@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import trio
 
+from meridian_resp.keyspace.values import live_bytes
 from tests.harness.collection_model import (
     READ_ALL,
     Request,
@@ -103,6 +104,8 @@ class History:
         self.states = outcomes(self.states, requests, self.replies)
         assert self.states, f"impossible replies to {requests}: {self.replies}"
         self.requests, self.replies = [], []
+        cached = self.keyspace.databases[0].cached()
+        assert self.keyspace.cache_bytes == sum([live_bytes(*one) for one in cached])
 
     def work_in_background(self) -> None:
         chance = self.rng.random()
