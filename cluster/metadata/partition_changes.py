@@ -196,9 +196,9 @@ def _split(
     parent: MapPartition, pieces: Sequence[SlotSet], first_child: int
 ) -> list[MapPartition]:
     """Return one partition per piece; the parent keeps the first."""
-    child = replace(parent, parent=parent.number, is_split=False, voters=(), configuration=0)
+    child = replace(parent, parent=parent.number, voters=(), configuration=0)
     return [
-        replace(parent, slots=pieces[0], is_split=parent.is_split or len(pieces) > 1),
+        replace(parent, slots=pieces[0]),
         *(replace(child, number=n, slots=s) for n, s in enumerate(pieces[1:], first_child)),
     ]
 

@@ -158,7 +158,6 @@ class MapPartition(Value, frozen=True):
         planned: the next `placements`, while the move waits for its turn.
         parent: the partition that this one was split from. `voters` is empty until the leader
             of the new group first reports.
-        is_split: whether slots were ever split off this partition.
     """
 
     number: Number
@@ -170,7 +169,6 @@ class MapPartition(Value, frozen=True):
     is_pinned: bool = False
     planned: Placements = ()
     parent: Number | None = None
-    is_split: bool = False
 
     def replicas(self, datacenter: str) -> Replicas:
         """Return the replicas in one datacenter, the preferred leader first."""
