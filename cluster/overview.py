@@ -71,6 +71,13 @@ class Moves(Struct, frozen=True, kw_only=True):
     items: Sequence[Move] = ()
 
 
+class Event(Struct, frozen=True):
+    """An entry in the history of the cluster, with its Unix time."""
+
+    time_ms: int
+    text: str
+
+
 class Overview:
     """Combines a map with the live members and their reports.
 

@@ -31,6 +31,7 @@ import trio
 from cluster import ClusterError
 from cluster.assembly import open_node
 from cluster.identity_store import DISPLAY_NAME
+from cluster.journal.journal import DIRECTORY_NAME
 from cluster.transport.network import listen_failure
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.server.persistence import redis_files
@@ -38,6 +39,7 @@ from meridian_resp.config.component_options import cluster_options, storage_opti
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.settings import Settings
 from meridian_resp.routing.slot_data import SlotData
+from meridian_resp.server.cluster_history import ClusterHistory
 from meridian_resp.server.cluster_serving import ClusterParts
 from meridian_resp.server.command_table import renamed_table
 from meridian_resp.server.http_wiring import reachable_host, serve_http
@@ -194,13 +196,15 @@ async def _serve(
         node = Node(engine, io, keyspace, settings, table, random.Random())
         await _serve_clients(node, settings, supervisor)
         return
-    data = SlotData(keyspace, engine)
+    data = SlotData(keyspace, engine, lambda: node.serving.replicas if node.serving else None)
     data.require_one_database()
     cluster, peers = await open_node(cluster_options(settings), io, data)
     parts = ClusterParts(cluster, peers, _boot_id())
     async with trio.open_nursery() as cluster_nursery:
         node = Node(engine, io, keyspace, settings, table, random.Random(), parts)
         await cluster_nursery.start(cluster.run)
+        history = ClusterHistory(cluster, node.cluster_events, io.wall_ms)
+        cluster_nursery.start_soon(history.run, Path(settings.dir, DIRECTORY_NAME))
         await _serve_clients(node, settings, supervisor)
         assert node.serving is not None
         await node.serving.save_clean_stop(engine)

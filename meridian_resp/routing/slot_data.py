@@ -1,12 +1,14 @@
-"""Counts this node's keys for the control plane; implements `DataPort`."""
+"""Describes this node's data to the control plane; implements `DataPort`."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from cluster.errors import ClusterStopped
-from cluster.reports import NodeReport
-from meridian_resp.routing.replicas import count_stored_keys
+from cluster.identity import NodeId
+from cluster.reports import NodeReport, PartitionReport
+from meridian_resp.routing.replicas import Replicas, count_stored_keys
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.keyspace import Keyspace
@@ -23,7 +25,11 @@ def other_databases_hold_keys(databases: str) -> str:
 
 
 class SlotData:
-    def __init__(self, keyspace: Keyspace, engine: Engine) -> None:
+    def __init__(
+        self, keyspace: Keyspace, engine: Engine, replicas: Callable[[], Replicas | None]
+    ) -> None:
+        """`replicas` is a function because they are created after the control plane."""
+        self._replicas = replicas
         self._keyspace = keyspace
         self._engine = engine
 
@@ -47,4 +53,14 @@ class SlotData:
 
     def report(self) -> NodeReport:
         """See `DataPort.report`."""
-        return NodeReport(copies=int(self.key_count() > 0))
+        engine, replicas = self._engine, self._replicas()
+        assert replicas is not None
+        # Memtables have no sizes by slot, so each key gets an equal share of them.
+        unflushed_per_key = engine.statistics().memtable_bytes / max(1, self.key_count())
+        partitions = []
+        for number, led in replicas.core.statistics().led.items():
+            log = replicas.core.groups[number].log
+            keys = max(0, log.counts.keys)
+            size = engine.snapshots.size_bytes(log.slots) + round(keys * unflushed_per_key)
+            partitions.append(PartitionReport(number, keys, size, tuple(map(NodeId, led.in_sync))))
+        return NodeReport(len(engine.groups.logs), tuple(partitions))

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from attrs import evolve, frozen
 
 from cluster.control.heartbeats import PhiReading
 from cluster.identity import NodeId
 from cluster.metadata.status import MetadataStatus
+from cluster.overview import Event
 from cluster.statistics import ClusterStatistics
 from meridian_resp.commands.cluster.meridian_documents import (
     collect_reports,
@@ -21,6 +22,8 @@ from meridian_resp.commands.cluster.meridian_documents import (
 from meridian_resp.commands.cluster.meridian_values import JsonObject, plain
 from meridian_resp.routing.forwarding import ForwardingStatistics
 from meridian_resp.session.cluster_port import ClusterPort
+
+EVENTS_SHOWN_MAX = 50
 
 
 @frozen(kw_only=True)
@@ -48,7 +51,12 @@ class ClusterReport:
     forwarding: ForwardingStatistics | None = None
 
 
-def report_of(port: ClusterPort, forwarding: ForwardingStatistics | None = None) -> ClusterReport:
+def report_of(
+    port: ClusterPort,
+    forwarding: ForwardingStatistics | None = None,
+    *,
+    events: Sequence[Event] = (),
+) -> ClusterReport:
     """Returns the current state of this node."""
     statistics = port.statistics()
 
@@ -62,6 +70,7 @@ def report_of(port: ClusterPort, forwarding: ForwardingStatistics | None = None)
             "phi": phi_documents(port),
             "statistics": plain(counters),
             "partition_states": plain(partitions),
+            "events": plain(events[-EVENTS_SHOWN_MAX:]),
             "forwarding": plain(forwarding),
         }
 

@@ -39,7 +39,9 @@ async def serve_http(
     def cluster() -> ClusterReport | None:
         if node.cluster is None or node.serving is None:
             return None
-        return report_of(node.cluster, node.serving.forwarding.statistics())
+        return report_of(
+            node.cluster, node.serving.forwarding.statistics(), events=node.cluster_events
+        )
 
     sources = HttpSources(
         server=node.statistics,

@@ -9,10 +9,11 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
+from cluster.overview import Event
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.component_options import CHANGEABLE_STORAGE_OPTIONS, storage_options
 from meridian_resp.config.settings import Settings
@@ -62,6 +63,8 @@ from storage.wakeup import Wakeup
 logger = logging.getLogger(__name__)
 
 _TENTH_S: Final = 0.1
+
+T = TypeVar("T")
 
 
 def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
@@ -113,6 +116,7 @@ class Node:
         self.is_in_transaction = False
         self.cluster = None if cluster is None else cluster.port
         self.slot_marks = SlotMarks()
+        self.cluster_events: list[Event] = []
         #: SHUTDOWN was called.
         self.stop_wanted = Wakeup()
         self.context = Context(keyspace, settings, table, self, rng)
@@ -396,7 +400,7 @@ class Node:
         else:
             await trio.sleep(seconds)
 
-    async def compute(self, work: Callable[[], bytes]) -> bytes:
+    async def compute(self, work: Callable[[], T]) -> T:
         """See `ServerPort.compute`."""
         return await trio.to_thread.run_sync(work)
 

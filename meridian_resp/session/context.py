@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from cluster.overview import Event
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
     from meridian_resp.session.statistics import ServerStatistics
     from storage import StorageStatistics
 
+T = TypeVar("T")
+
 
 class ServerPort(Protocol):
     """The functions of the server for commands."""
@@ -41,6 +45,8 @@ class ServerPort(Protocol):
     cluster: ClusterPort | None
     #: Marks of CLUSTER SETSLOT.
     slot_marks: SlotMarks
+    #: The history of the cluster, oldest first.
+    cluster_events: list[Event]
 
     def monotonic(self) -> float:
         """Returns the time in seconds on the clock that sessions use."""
@@ -48,7 +54,7 @@ class ServerPort(Protocol):
     async def sleep(self, seconds: float | None) -> None:
         """Sleeps for this time, or forever (None); for `Later` work."""
 
-    async def compute(self, work: Callable[[], bytes]) -> bytes:
+    async def compute(self, work: Callable[[], T]) -> T:
         """Runs a long computation on immutable values in a thread; for `Later` work."""
 
     def sessions(self) -> Iterable[Session]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import cast
+from typing import TypeVar, cast
 
 import trio
 
+from cluster.overview import Event
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.protocol.requests import RequestParser
 from meridian_resp.session.cluster_port import ClusterPort, SlotMarks
@@ -21,6 +22,8 @@ from meridian_resp.session.statistics import ServerStatistics
 from storage import StorageError, StorageStatistics
 from tests.harness.command_runner import START_MS, CommandRunner, NoScripts
 
+T = TypeVar("T")
+
 
 class FakeServer:
     """`ServerPort` for tests: its clients are a list, its answers are attributes."""
@@ -34,6 +37,7 @@ class FakeServer:
         self.scripts = NoScripts()
         self.cluster: ClusterPort | None = None
         self.slot_marks = SlotMarks()
+        self.cluster_events: list[Event] = []
         self.clients: list[Session] = []
         self.closed: list[Session] = []
         self.changed: list[Session] = []
@@ -66,7 +70,7 @@ class FakeServer:
         await trio.lowlevel.checkpoint()
         return 1
 
-    async def compute(self, work: Callable[[], bytes]) -> bytes:
+    async def compute(self, work: Callable[[], T]) -> T:
         await trio.lowlevel.checkpoint()
         return work()
 

@@ -38,6 +38,7 @@ HELP = (
     ("NODES", "All known nodes: their location, state and load."),
     ("RING", "The load of each member beside its share."),
     ("MAP", "All partitions with their slots, leaders, replicas and sizes."),
+    ("EVENTS", "Joins, failures and changes of leaders, as this node saw them."),
     ("PLAN", "What COMMIT would change now."),
     ("COMMIT <epoch>", "Carry out the plan that was shown for this epoch."),
     ("JOIN <host>[:<port>] ...", "Make contact with nodes, by their gossip ports."),
@@ -125,6 +126,16 @@ def meridian_plan(context: Context, arguments: list[bytes]) -> Later:
         return _json(plan_document(port, cluster_map, plan))
 
     return Later(work)
+
+
+@command(
+    "EVENTS", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER, since="0.1.0",
+    summary="Joins, failures and changes of leaders, as JSON.", complexity="O(1)",
+)  # fmt: skip
+def meridian_events(context: Context, arguments: list[bytes]) -> Reply:
+    """MERIDIAN EVENTS."""
+    cluster_of(context)
+    return _json(plain(context.server.cluster_events))
 
 
 @command(

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from cluster.overview import PartitionState
+from cluster.overview import Event, PartitionState
 from cluster.slots import SLOT_COUNT, SlotSet
 from tools.ctl.cluster import (
     ClusterMap,
@@ -40,6 +41,7 @@ def add(commands: Commands) -> None:
     command.add_argument("--moves", action="store_true", help="only partitions that are moving")
     command.add_argument("--slot", type=int, metavar="N", help="only the partition of this slot")
     command.add_argument("--node", help="only partitions of this node")
+    add_command(commands, "events", run_events, "show joins, failures and changes of leaders")
     add_command(commands, "phi", run_phi, "show the suspicion level (phi) of each monitored node")
     add_command(
         commands,
@@ -156,6 +158,14 @@ def _partition_row(partition: PartitionState, names: Mapping[str, str]) -> list[
         if set(voters) == set(partition.wanted)
         else " ".join(names[n] for n in partition.wanted),
     ]
+
+
+def run_events(options: argparse.Namespace) -> Iterator[Line]:
+    with cluster_of(options) as cluster:
+        events = cluster.document("EVENTS").shaped(list[Event])
+    for event in events:
+        when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event.time_ms // 1000))
+        yield Line(f"{when}  {event.text}", {"time_ms": event.time_ms, "text": event.text})
 
 
 def run_phi(options: argparse.Namespace) -> Iterator[Line]:

@@ -1,0 +1,118 @@
+"""The history of the cluster as this node has seen it: joins, failures and changes of leaders.
+
+Each node keeps its own, so that events are also recorded while the metadata log has no leader.
+The file has one JSON object per line and is not fsynced. Nothing depends on it, so damaged lines
+are skipped and write errors are only logged.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import trio
+
+from cluster.identity import NodeId
+from cluster.membership.messages import MemberStatus
+from cluster.metadata.values import ClusterMap
+from cluster.metadata.views import SlotView
+from cluster.overview import Event
+from meridian_resp.session.cluster_port import ClusterPort
+
+logger = logging.getLogger(__name__)
+
+FILE_NAME: Final = "events.jsonl"
+EVENTS_MAX: Final = 1000
+INTERVAL_S: Final = 2.0
+
+
+class ClusterHistory:
+    """Compares the cluster with its last state at intervals, and appends the differences."""
+
+    def __init__(self, port: ClusterPort, events: list[Event], now_ms: Callable[[], int]) -> None:
+        self._port = port
+        self._events = events
+        self._now_ms = now_ms
+        self._map: ClusterMap | None = None
+        self._view: SlotView | None = None
+        self._down: set[NodeId] = set()
+
+    async def run(self, directory: Path) -> None:
+        """Loads the earlier events, and records new ones until cancelled."""
+        path = directory / FILE_NAME
+        self._events += await trio.to_thread.run_sync(_load, path)
+        while True:
+            await trio.sleep(INTERVAL_S)
+            if new := [Event(self._now_ms(), text) for text in self._changes()]:
+                self._events[:] = (self._events + new)[-EVENTS_MAX:]
+                data = msgspec.json.Encoder().encode_lines(self._events)
+                await trio.to_thread.run_sync(_save, path, data)
+
+    def _changes(self) -> Iterator[str]:
+        current, view = self._port.map(), self._port.slot_view()
+        if current is None or view is None:
+            return
+        if self._map is None or self._map.cluster != current.cluster:
+            yield f"this node is up in cluster {current.cluster}, members: {len(current.members)}"
+        if self._map is not None and self._map is not current:
+            yield from _map_changes(self._map, current)
+        for seen in self._port.members():
+            if seen.node in current.members and seen.status.is_live == (seen.node in self._down):
+                self._down ^= {seen.node}
+                verbs = {MemberStatus.LEFT: "was stopped", MemberStatus.DEAD: "died"}
+                yield f"{current.members[seen.node].label} {verbs.get(seen.status, 'is back')}"
+        if self._view is not None and self._view is not view:
+            yield from _takeovers(current, self._view, view)
+        self._map, self._view = current, view
+
+
+def _map_changes(old: ClusterMap, new: ClusterMap) -> Iterator[str]:
+    for node, member in new.members.items():
+        if node not in old.members:
+            yield f"{member.label} joined"
+        elif member.state is not old.members[node].state:
+            yield f"{member.label} is {member.state.name.lower()}"
+    for node in sorted(old.members.keys() - new.members.keys()):
+        yield f"{old.members[node].label} left the cluster"
+    if old.cluster == new.cluster or new.continues:
+        if lost := old.partitions.keys() - new.partitions.keys():
+            yield f"{len(lost)} partitions were given up with their keys"
+    if len(new.partitions) > len(old.partitions):
+        yield f"there are now {len(new.partitions)} partitions"
+    if bool(moves := new.moves()) != bool(old.moves()):
+        yield f"{len(moves)} partitions began to move" if moves else "all moves have ended"
+
+
+def _takeovers(current: ClusterMap, old: SlotView, new: SlotView) -> Iterator[str]:
+    slots = [partition.slots.ranges[0][0] for partition in current.partitions.values()]
+    gains = Counter(new.leaders[s] for s in slots if old.leaders[s] not in (None, new.leaders[s]))
+    for node, member in current.members.items():
+        if gains[node]:
+            yield f"{member.label} took over {gains[node]} of {len(slots)} partitions"
+
+
+def _load(path: Path) -> list[Event]:
+    events: deque[Event] = deque(maxlen=EVENTS_MAX)
+    try:
+        for line in path.read_bytes().splitlines():
+            with suppress(msgspec.DecodeError, UnicodeDecodeError):
+                events.append(msgspec.json.decode(line, type=Event))
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        logger.warning("The history of events cannot be read: %s", error)
+    return list(events)
+
+
+def _save(path: Path, data: bytes) -> None:
+    temporary = path.with_suffix(".new")
+    try:
+        temporary.write_bytes(data)
+        temporary.replace(path)
+    except OSError as error:
+        logger.warning("The history of events cannot be saved: %s", error)

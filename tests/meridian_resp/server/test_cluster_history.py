@@ -1,0 +1,54 @@
+"""The history of events."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+import trio.testing
+
+from cluster.metadata import commands as c
+from cluster.overview import Event
+from meridian_resp.server.cluster_history import FILE_NAME, ClusterHistory
+from tests.cluster.metadata.maps import first_map, member, node_id, run
+from tests.harness.told_cluster import ToldCluster, told_cluster
+
+
+def observe(directory: Path, *steps: tuple[ToldCluster, str]) -> list[Event]:
+    """Shows each state of the cluster to a new history, until its last event has the text."""
+    port = ToldCluster()
+    events: list[Event] = []
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ClusterHistory(port, events, lambda: 7).run, directory)
+            for state, text in steps:
+                port.current, port.views = state.current, state.views
+                while not events or text not in events[-1].text:
+                    await trio.sleep(1)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    return events
+
+
+def test_events_survive_a_restart_and_a_damaged_line(tmp_path: Path) -> None:
+    first = first_map(3)
+    joined = run(first, c.AddMember(member(3)))
+    before = observe(
+        tmp_path,
+        (told_cluster(first), "this node is up"),
+        (told_cluster(joined), "17404) joined"),
+        (told_cluster(joined, node_id(1)), "17402) died"),
+        (told_cluster(joined), "17402) is back"),
+        (told_cluster(run(joined, c.AcceptLoss((node_id(1),), 9))), "took over"),
+    )
+    assert before[4].text.endswith("17402) left the cluster")
+    with (tmp_path / FILE_NAME).open("ab") as file:
+        file.write(b'{"time_ms": \xff')
+    assert observe(tmp_path, (told_cluster(first), "this node is up"))[:-1] == before
+
+
+def test_events_are_shown_although_they_cannot_be_saved(tmp_path: Path) -> None:
+    steps = (told_cluster(first_map(2)), "is up"), (told_cluster(first_map(3)), "took over")
+    assert observe(tmp_path / "missing", *steps)[1].text.endswith("joined")
