@@ -79,9 +79,9 @@ def _map_changes(old: ClusterMap, new: ClusterMap) -> Iterator[str]:
             yield f"{member.label} is {member.state.name.lower()}"
     for node in sorted(old.members.keys() - new.members.keys()):
         yield f"{old.members[node].label} left the cluster"
-    if old.cluster == new.cluster or new.continues:
-        if lost := old.partitions.keys() - new.partitions.keys():
-            yield f"{len(lost)} partitions were given up with their keys"
+    lost = old.partitions.keys() - new.partitions.keys()
+    if lost and (old.cluster == new.cluster or new.continues):
+        yield f"{len(lost)} partitions were given up with their keys"
     if len(new.partitions) > len(old.partitions):
         yield f"there are now {len(new.partitions)} partitions"
     if bool(moves := new.moves()) != bool(old.moves()):

@@ -12,8 +12,6 @@ import ipaddress
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-import trio
-
 from cluster.control import requests
 from cluster.identity import Endpoint
 from cluster.metadata.values import nodes_in
@@ -135,7 +133,7 @@ def cluster_forget(context: Context, arguments: list[bytes]) -> Outcome:
         except CommandError:
             if not _is_removed(port, node.node):
                 raise
-        await _wait_removed(port, node.node)
+        await _wait_removed(context, node.node)
         return OK
 
     return Later(work)
@@ -146,22 +144,19 @@ def _is_removed(port: ClusterPort, node: NodeId) -> bool:
     return cluster_map is not None and node in cluster_map.removed
 
 
-async def _wait_removed(port: ClusterPort, node: NodeId) -> None:
+async def _wait_removed(context: Context, node: NodeId) -> None:
     """Moves the replicas off a decommissioned node, also with `auto-rebalance no`."""
-    with trio.move_on_after(FORGET_TIMEOUT_S):
-        planned_epoch = 0
-        while not _is_removed(port, node):
-            current = port.map()
-            if (
-                current is not None
-                and current.epoch != planned_epoch
-                and any(node in nodes_in(p.target) for p in current.partitions.values())
-            ):
-                with suppress(requests.ClusterRequestRefused):  # the next round repeats it
+    port, planned_epoch = cluster_of(context), 0
+    for _ in range(round(FORGET_TIMEOUT_S / FORGET_POLL_S)):
+        if _is_removed(port, node):
+            return
+        current = port.map()
+        if current is not None and current.epoch != planned_epoch:
+            with suppress(requests.ClusterRequestRefused):  # the next round repeats it
+                if any(node in nodes_in(p.target) for p in current.partitions.values()):
                     await port.request(requests.CommitPlan(current.epoch, away_from=node))
-                    planned_epoch = current.epoch
-            await trio.sleep(FORGET_POLL_S)
-        return
+                planned_epoch = current.epoch
+        await context.server.sleep(FORGET_POLL_S)
     raise CommandError(
         "ERR The node still has replicas. It is removed when they have moved; see "
         "meridian-ctl status"

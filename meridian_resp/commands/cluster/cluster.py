@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from attrs import evolve
+
 from cluster.redis_ids import to_redis_id
-from cluster.slots import SLOT_COUNT, slot_of
+from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.cluster.arguments import cluster_of, node_argument, picture_of
 from meridian_resp.commands.cluster.texts import (
@@ -86,8 +88,12 @@ def cluster_info(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER INFO."""
     port = cluster_of(context)
     cluster_map = port.map()
+    partitions = {} if cluster_map is None else cluster_map.partitions
+    numbers = partitions.keys() & context.server.replication().leaderless
     lines = info_text(
-        picture_of(context),
+        evolve(
+            picture_of(context), leaderless=SlotSet.union(partitions[n].slots for n in numbers)
+        ),
         port.statistics(),
         epoch=0 if cluster_map is None else cluster_map.epoch,
         needs_coverage=context.settings.cluster_require_full_coverage,

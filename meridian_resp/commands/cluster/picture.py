@@ -65,6 +65,7 @@ class ClusterPicture:
     is_formed: bool
     #: Slots with their actual leader and voters.
     ranges: tuple[RangeEntry, ...]
+    leaderless: SlotSet = SlotSet()
 
     @property
     def own(self) -> PicturedNode:
@@ -80,13 +81,14 @@ class ClusterPicture:
         return tuple(one for one in self.nodes if one.master == node)
 
     def unserved_slots(self) -> int:
-        """Returns the number of assigned slots without a live majority of voters."""
+        """Returns the number of assigned slots without a leader or a live majority of voters."""
         failed = {node.node for node in self.nodes if node.is_failed}
-        return sum([
-            entry.last - entry.first + 1
+        without_majority = SlotSet.union(
+            SlotSet.span(entry.first, entry.last)
             for entry in self.ranges
             if 2 * len(failed & {entry.leader, *entry.replicas}) > len(entry.replicas)
-        ])  # fmt: skip
+        )
+        return len(without_majority | self.leaderless)
 
     def is_ok(self, *, needs_coverage: bool) -> bool:
         """Returns the `cluster_state`: whether most of the assigned slots are served.

@@ -24,7 +24,7 @@ def observe(directory: Path, *steps: tuple[ToldCluster, str]) -> list[Event]:
             nursery.start_soon(ClusterHistory(port, events, lambda: 7).run, directory)
             for state, text in steps:
                 port.current, port.views = state.current, state.views
-                while not events or text not in events[-1].text:
+                while not events or text not in events[-1].text:  # noqa: ASYNC110 # no signal
                     await trio.sleep(1)
             nursery.cancel_scope.cancel()
 
