@@ -86,8 +86,8 @@ def health(node: Node) -> list[str]:
             f"{dispatcher.read_failures} commands have failed because data could not be read, "
             f"most recently: {dispatcher.last_read_failure}"
         )
-    if node.cluster is not None:
-        reasons += unserved(node.cluster.map(), node.cluster.members())
+    if node.cluster is not None and (replication := node.replication()):
+        reasons += replication.unserved or unserved(node.cluster.map(), node.cluster.members())
     return reasons
 
 

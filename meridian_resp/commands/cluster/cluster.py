@@ -89,7 +89,8 @@ def cluster_info(context: Context, arguments: list[bytes]) -> Reply:
     port = cluster_of(context)
     cluster_map = port.map()
     partitions = {} if cluster_map is None else cluster_map.partitions
-    numbers = partitions.keys() & context.server.replication().leaderless
+    replication = context.server.replication()
+    numbers = partitions.keys() & (replication.leaderless if replication else ())
     lines = info_text(
         evolve(
             picture_of(context), leaderless=SlotSet.union(partitions[n].slots for n in numbers)
