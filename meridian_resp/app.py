@@ -187,12 +187,23 @@ def _look_for_lost_data(directory: str) -> None:
         )
 
 
+def _look_for_replicas(engine: Engine, directory: str) -> None:
+    """Prevents starting as a single node with the keys of a cluster node. Raises OSError."""
+    logs = engine.groups.logs.values()
+    if any(log.counts.keys or log.is_estimate or log.waiting for log in logs):
+        raise OSError(
+            f"{os.path.abspath(directory)} contains partitions of a cluster, whose keys a single"
+            " node would not show. Start with cluster-enabled yes, or choose another directory"
+        )
+
+
 async def _serve(
     engine: Engine, io: Io, settings: Settings, table: CommandTable, supervisor: Supervisor
 ) -> None:
     """Runs the node on an open engine until it is stopped."""
     keyspace = open_keyspace(engine, settings, io.wall_ms())
     if not settings.cluster_enabled:
+        _look_for_replicas(engine, settings.dir)
         node = Node(engine, io, keyspace, settings, table, random.Random())
         await _serve_clients(node, settings, supervisor)
         return

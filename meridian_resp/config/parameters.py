@@ -505,6 +505,11 @@ class Parameters:
         "Total size of the log segments that are kept for other nodes: a node that was away for"
         " longer needs a copy of all data.", unit="MB", change=Change.NEVER,
     )
+    transfer_throughput_mb: int = integer(
+        "transfer-throughput-mb", 100, 0, 1 << 20, Section.CLUSTER,
+        "Limit for the copies of partitions that this node sends and receives, per second. 0 means"
+        " no limit.", unit="MB",
+    )
     auto_rebalance: bool = switch(
         "auto-rebalance", True, Section.CLUSTER,
         "Move partitions automatically after nodes have joined or left. With no, they move after"

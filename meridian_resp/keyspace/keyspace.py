@@ -284,6 +284,21 @@ class Keyspace:
         """Database 0 as it was before this node was in a cluster."""
         return self._numbered[0]
 
+    def forget_undivided(self) -> None:
+        """Gives `undivided` a new keyspace id, and leaves its records to the partitions.
+
+        Raises:
+            StorageError: the log could not be written, and nothing has changed.
+        """
+        new_id = self._next_keyspace_id
+        ids = [new_id, *[database.keyspace_id for database in self._numbered[1:]]]
+        batch = WriteBatch()
+        batch.entries.append((KEYSPACES_KEY, encode_keyspaces(self.version, ids, new_id + 1)))
+        batch.entries.append((COUNTS_KEY, encode_counts(self.version, {})))
+        self.store.commit(batch)
+        self.undivided.keyspace_id, self._next_keyspace_id = new_id, new_id + 1
+        self._read_counts()
+
     def find_database(self, index: int, key: bytes) -> Database | None:
         """Returns the database that has a key; None if another node leads its partition."""
         if self.partitions is None:

@@ -11,8 +11,11 @@ time, so no command sees a partition that the core has given up.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, cast
+
+import trio
 
 from cluster.raft import Role
 from cluster.replication.copies import Adopted
@@ -20,10 +23,14 @@ from cluster.replication.quorum_waits import Failed, Failure
 from cluster.replication.replicator import Replicator
 from cluster.replication.sender import Write
 from cluster.slots import SLOT_COUNT
+from cluster.transfers import Transfers
 from meridian_resp.config.component_options import replication_options
 from meridian_resp.errors import CommandError, writes_refused
 from meridian_resp.protocol.replies import error
 from storage.entry_format import KeyCounts
+from storage.errors import StorageError
+from storage.options import MEGABYTE
+from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -160,7 +167,10 @@ class Replicas:
         self.partitions = keyspace.divide()
         self.options = replication_options(settings)
         self.default_level: str = settings.consistency_default.value
-        self.core = self._new_core()
+        self.core, self.transfers = self._new_core()
+        self._transferring = trio.CancelScope()
+        #: The former core is installing a snapshot, so the new one must not open the logs yet.
+        self._is_store_busy = False
         self.map: ClusterMap | None = None
         self.by_slot: list[Partition | None] = [None] * SLOT_COUNT
         self.served: dict[int, Partition] = {}
@@ -171,8 +181,9 @@ class Replicas:
         #: Sessions that have used a partition in this tick.
         self._users: list[Session] = []
 
-    def _new_core(self) -> Replicator:
-        return Replicator(
+    def _new_core(self) -> tuple[Replicator, Transfers]:
+        wakeup = Wakeup()
+        core = Replicator(
             self._port.own_id,
             replication_options(self._settings),
             self._engine.groups,
@@ -180,7 +191,25 @@ class Replicas:
             boot=self._boot,
             random=self._random,
             now=self._monotonic(),
+            on_background_work=wakeup.ring,
         )
+        return core, Transfers(
+            core.state,
+            self._engine,
+            wakeup,
+            self._output.request_tick,
+            lambda: self._settings.transfer_throughput_mb * MEGABYTE,
+        )
+
+    async def run(self) -> None:
+        """Does the background work of the current core, until cancelled."""
+        while True:
+            with trio.CancelScope() as self._transferring:
+                await self.transfers.run()
+            if self._is_store_busy:
+                self._is_store_busy = False
+                self._place()
+                self._output.request_tick()
 
     # --- which partitions are served ---
 
@@ -190,13 +219,18 @@ class Replicas:
             for partition in list(self.served.values()):
                 self._close(partition)
             self._fail(self.core.give_up_waits(), "")
-            self.core = self._new_core()
+            self._is_store_busy |= bool(self.core.state.installing)
+            self._transferring.cancel()
+            self.core, self.transfers = self._new_core()
         self.map = cluster_map
-        if cluster_map is not None:
+        self._place()
+
+    def _place(self) -> None:
+        if self.map is not None and not self._is_store_busy:
             own = self._keyspace.undivided
             counts = KeyCounts(own.keyspace_id, own.count, own.expiring)
             adopted = Adopted(counts, self._keyspace.version) if own.count else None
-            self.core.place(cluster_map, self._monotonic(), adopted)
+            self.core.place(self.map, self._monotonic(), adopted)
         self.has_changed = True
 
     def refresh(self) -> None:
@@ -208,6 +242,8 @@ class Replicas:
             return
         numbers, self._unopened = [*dict.fromkeys(numbers + self._unopened)], []
         groups = self.core.groups
+        if self._keyspace.undivided.count:
+            self._end_adoption()
         # Close first: after a split, a new partition gets slots of an old one.
         for partition in filter(None, map(self.served.get, numbers)):
             if groups.get(partition.number) is not partition.group or not partition.is_current:
@@ -218,6 +254,13 @@ class Replicas:
                     self._unopened.append(group.number)
                 else:
                     self._open(group)
+
+    def _end_adoption(self) -> None:
+        """Empties the database from before the cluster once its records belong to partitions."""
+        keyspace, own = self._keyspace, self._keyspace.undivided
+        if any(g.log.counts.keyspace == own.keyspace_id for g in self.core.groups.values()):
+            with suppress(StorageError):  # it is tried again before a partition is opened
+                keyspace.forget_undivided()
 
     def _open(self, group: Group) -> None:
         database = self.partitions.open(group.log, group.slots.ranges)
@@ -254,7 +297,7 @@ class Replicas:
         group = None if number is None else self.core.groups.get(number)
         if group is None or self._port.own_id not in group.replicas or slot not in group.slots:
             return None
-        return group
+        return None if group.number in self.core.state.installing else group
 
     def key_count(self) -> int:
         """Returns the number of keys in all replicas on this node."""
@@ -360,11 +403,9 @@ class Replicas:
 
 
 def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
-    """Returns the number of keys in all replicas of a node, or from before it had any."""
+    """Returns the number of keys in all replicas of a node, and from before it had any."""
     logs = engine.groups.logs.values()
-    if not logs:
-        return keyspace.undivided.count
-    return sum([max(log.counts.keys, log.is_estimate) for log in logs])
+    return keyspace.undivided.count + sum([max(log.counts.keys, log.is_estimate) for log in logs])
 
 
 def _need_of(group: Group, level: str, *, is_write: bool) -> int:

@@ -310,6 +310,7 @@ class Node:
             nursery.start_soon(self._sync_on_request)
             if self.serving is not None:
                 nursery.start_soon(self.serving.run)
+                nursery.start_soon(self.serving.replicas.run)
             task_status.started()
             await self.reactor.run()
 
