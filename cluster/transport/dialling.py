@@ -1,13 +1,11 @@
-"""Endpoints that a node connects to, and how long it waits after a failure.
+"""Exponential backoff for outgoing connections.
 
-The pause after a failure doubles from `back_off_min_s` to `back_off_max_s`, and chance takes away
-up to `jitter` of it, so that nodes that lost the same peer do not knock in step. A link that held
-for as long as the longest pause starts the count anew; one that fails sooner does not, or a peer
-that accepts and drops would be asked ten times a second for ever.
+The delay doubles from `back_off_min_s` to `back_off_max_s`, less a random jitter. It is reset only
+by a link that lasts for the maximum delay. Otherwise a peer that accepts and then disconnects
+would be dialled ten times a second.
 
-While an endpoint rests, messages to it are refused at once: what they would say after ten seconds
-is of no use to anybody, and their sender can look for another way. That somebody asked is
-remembered, so the connection is tried again by itself when the pause is over.
+Messages to an endpoint are dropped during its backoff, so that the sender can try another node. If
+there were any, the endpoint is dialled when the backoff ends.
 """
 
 from __future__ import annotations
@@ -19,12 +17,12 @@ from cluster.transport.options import TransportOptions
 
 
 class Dial:
-    """One endpoint that this node connects to; identity object.
+    """The backoff state of one endpoint.
 
     Attributes:
-        failures: since the last link that held.
-        retry_at: when it may be tried again.
-        is_wanted: somebody wanted to send since the last failure.
+        failures: since the last stable link.
+        retry_at: the end of the backoff.
+        is_wanted: a message was sent to the endpoint since the last failure.
     """
 
     __slots__ = ("_options", "_rng", "endpoint", "failures", "is_wanted", "retry_at")
@@ -38,11 +36,11 @@ class Dial:
         self.is_wanted = False
 
     def may_try(self, now: float) -> bool:
-        """Return whether the pause is over."""
+        """Returns whether the backoff has ended."""
         return now >= self.retry_at
 
     def fail(self, now: float, *, up_s: float) -> None:
-        """Begin the next pause: there was no link, or the one that was up for so long ended."""
+        """Starts the next backoff, after a failed attempt or the end of a link."""
         options = self._options
         if up_s >= options.back_off_max_s:
             self.failures = 0
@@ -53,15 +51,15 @@ class Dial:
         self.is_wanted = False
 
     def hear_of(self, now: float) -> None:
-        """The peer has shown itself: the pause is over."""
+        """Ends the backoff, because the peer has connected to this node."""
         self.retry_at = min(self.retry_at, now)
 
     def is_forgettable(self, now: float) -> bool:
-        """Return whether nobody has asked for it for so long that it need not be kept."""
+        """Returns whether the endpoint has been unused for `forget_s`."""
         return not self.is_wanted and now >= self.look_at()
 
     def look_at(self) -> float:
-        """Return when it is time to try it again if it is wanted, else to forget it."""
+        """Returns when to dial again if the endpoint is wanted, otherwise when to forget it."""
         if self.is_wanted:
             return self.retry_at
         return self.retry_at + self._options.forget_s

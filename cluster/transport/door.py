@@ -11,11 +11,11 @@ logger = logging.getLogger(__name__)
 
 
 class Door:
-    """Takes connections from a listener.
+    """Accepts peer connections, a bounded number per tick. Pauses after an accept error.
 
     Attributes:
-        number: of the listening socket.
-        is_resting: accepting has failed, and the listener is not looked at until `resume`.
+        number: the descriptor of the listening socket.
+        is_paused: the listener is not polled until `resume`.
     """
 
     def __init__(self, listener: PeerListener, poller: Poller, options: TransportOptions) -> None:
@@ -27,10 +27,9 @@ class Door:
         poller.register(self.number, READABLE)
 
     def accept(self) -> list[tuple[Connection, str]]:
-        """Return the connections that wait, with their addresses; some of them if there are many.
+        """Returns new connections with their addresses.
 
-        When it fails it is mostly for too many open files. That would be reported again at once,
-        so the listener rests.
+        An error usually means too many open files. It would recur immediately, hence the pause.
         """
         accepted: list[tuple[Connection, str]] = []
         try:
@@ -38,7 +37,7 @@ class Door:
                 connection, address, _ = self._listener.accept()
                 accepted.append((connection, address))
         except BlockingIOError:
-            pass  # nobody waits any more
+            pass  # the backlog is empty
         except OSError as failure:
             logger.warning("A peer's connection could not be accepted: %s", failure)
             self._poller.modify(self.number, 0)
@@ -46,12 +45,10 @@ class Door:
         return accepted
 
     def resume(self) -> None:
-        """Listen again if it rests."""
         if self.is_resting:
             self.is_resting = False
             self._poller.modify(self.number, READABLE)
 
     def close(self) -> None:
-        """Stop listening."""
         self._poller.unregister(self.number)
         self._listener.close()

@@ -1,17 +1,13 @@
-"""Frames: how messages stand one behind the other in a stream of bytes.
+"""Splits a byte stream into frames (docs/protocols/peer.md).
 
     frame := length u32 of the body | crc32c u32 of the body | body
 
-A body is exactly one encoded message; an empty body is a keepalive. The length is checked against
-the bound before a byte is kept for it, and the checksum before the body is looked at. A stream
-with one wrong frame is of no more use: what follows can't be found, so the link is closed. Frames
-that came whole before the wrong one still count.
+A body is one encoded message, or empty for a keepalive. The reader checks the length before it
+buffers a body, and the checksum before it returns one. An invalid frame ends the stream; the
+frames before it are still delivered.
 
-The bytes are described in docs/protocols/peer.md.
-
-Rejected: several messages in a frame (one flush leaves in one send as it is, and a reader would
-need a second length), and a list of received pieces instead of one buffer (a stranger who sends
-two bytes at a time made it twenty times as large as what he sent).
+Incomplete frames are kept in one buffer. With a list of chunks, a peer that sends two bytes at a
+time would use twenty times as much memory.
 """
 
 from __future__ import annotations
@@ -30,34 +26,33 @@ KEEPALIVE: Final = HEADER.pack(0, checksum(b""))
 
 
 def encode_frame(body: bytes) -> bytes:
-    """Return the frame around a body, which is at most `FRAME_BYTES_MAX` long."""
+    """Returns the frame of a body of at most `FRAME_BYTES_MAX`."""
     assert len(body) <= FRAME_BYTES_MAX, len(body)
     return HEADER.pack(len(body), checksum(body)) + body
 
 
 class FrameReader:
-    """Finds the frames in a stream that arrives in pieces.
+    """An incremental parser of frames.
 
     Attributes:
-        failure: why nothing more can be read: "oversize" or "checksum"; empty while all is well.
+        failure: "oversize" or "checksum" after an invalid frame, otherwise empty.
     """
 
     def __init__(self, bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._data = b""
         self._at = 0
-        #: The beginning of a frame whose end has not arrived, and how long it will be at least.
+        #: An incomplete frame, and its minimum length.
         self._partial = bytearray()
         self._needed = 0
         self.failure = ""
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that wait for the rest of their frame."""
         return len(self._partial) + len(self._data) - self._at
 
     def push(self, data: bytes) -> None:
-        """Take in the next piece of the stream; what came before must have been read."""
+        """Adds a chunk. All complete frames before it must have been read."""
         if self._partial:
             self._partial += data
             if len(self._partial) < self._needed:
@@ -68,7 +63,7 @@ class FrameReader:
         self._at = 0
 
     def next(self) -> bytes | None:
-        """Return the body of the next whole frame, None when there is none."""
+        """Returns the body of the next complete frame, or None."""
         data, at = self._data, self._at
         if self.failure or not data:
             return None
@@ -92,10 +87,7 @@ class FrameReader:
         return body
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Take in a piece and return the bodies of all frames that are whole now.
-
-        The hot path: the same as `push` and `next` until None, without a call per frame.
-        """
+        """Adds a chunk and returns all complete bodies, faster than `push` and `next`."""
         if self.failure:
             return []
         self.push(data)
@@ -116,14 +108,14 @@ class FrameReader:
             at = end
         self._at = at
         if at < size:
-            left_over = self.next()  # keeps the rest, or says what is wrong with it
+            left_over = self.next()  # buffers the rest, or sets `failure`
             assert left_over is None, "the loop above stopped before a frame that is whole"
         else:
             self._data, self._at = b"", 0
         return bodies
 
     def rest(self) -> bytes:
-        """Return all bytes that no frame was made of yet, and forget them."""
+        """Removes and returns the bytes that have not been parsed."""
         rest = bytes(self._partial) + self._data[self._at :]
         self._partial.clear()
         self._data, self._at = b"", 0

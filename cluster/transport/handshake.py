@@ -1,25 +1,15 @@
-"""The beginning of a link: both sides say who they are and prove that they know the secret.
+"""The handshake of a link: mutual authentication with the cluster secret.
 
-    initiator                                   acceptor
-    magic, Hello        ------------------->
-                        <-------------------    magic, Hello
-    Proof               ------------------->
-                        <-------------------    Proof
+Both sides send a Hello, and then a Proof; the initiator is first each time. A proof is an
+HMAC-SHA256 over the sender's role and both Hellos, which contain random challenges. So it cannot
+be replayed, reflected, or used with a changed Hello. The acceptor sends its proof last, so a
+client without the secret gets nothing for an offline attack.
 
-A proof is HMAC-SHA256, keyed with the secret of the cluster, over the role of who proves and the
-bytes of both Hellos as they were sent. So it holds for this pair, these versions and these two
-challenges only: a recorded proof, one that is sent back to its maker (roles differ), and a Hello
-that somebody changed on the way do not verify. The acceptor proves itself last, so that a
-stranger gets nothing to try secrets on. An empty secret is computed with as well.
+A side that refuses sends a `Refusal` and closes, unless the magic bytes were wrong. No input
+raises an exception.
 
-Whoever refuses says why in a `Refusal` frame and closes; the reasons are those of `Refusal`.
-Only bytes that are not of this protocol at all (`MAGIC`) are left without an answer. Nothing here
-raises: whatever arrives, the machine ends as done or as refused.
-
-What it does not do: without TLS a man in the middle may hand both proofs on and then speak for
-either side. The secret keeps strangers out, TLS keeps listeners out.
-
-The bytes are described in docs/protocols/peer.md.
+Only TLS protects against a man in the middle, which could relay both proofs. See
+docs/protocols/peer.md.
 """
 
 from __future__ import annotations
@@ -54,7 +44,7 @@ _ACCEPTOR: Final = b"meridian peer proof 1 acceptor"
 
 
 class Refusal(enum.Enum):
-    """Why a link does not come to be; the values are words for counters."""
+    """Why a handshake failed. The values are labels of counters."""
 
     MAGIC = "magic"
     GARBAGE = "garbage"
@@ -69,7 +59,7 @@ class Refusal(enum.Enum):
     BY_PEER = "by_peer"
 
 
-#: What the other side is told. On the wire.
+#: The codes of refusals on the wire.
 _CODES: Final = {
     Refusal.GARBAGE: 1,
     Refusal.VERSION: 2,
@@ -84,20 +74,20 @@ _REASONS: Final = {code: reason for reason, code in _CODES.items()}
 
 
 def common_version(ours: PeerIdentity, theirs: PeerIdentity) -> int | None:
-    """Return the newest version of the protocol that both speak, None if there is none."""
+    """Returns the newest protocol version that both sides support, or None."""
     newest = min(ours.protocol_max, theirs.protocol_max)
     return newest if newest >= max(ours.protocol_min, theirs.protocol_min) else None
 
 
 class Handshake:
-    """One side of a handshake: bytes in, bytes out, done or refused in the end.
+    """One side of a handshake, without I/O.
 
     Attributes:
-        peer: who the other side says it is; proved once `is_done`.
-        protocol: the version that both will speak, 0 before it is known.
-        refusal: why there will be no link.
-        detail: more about that for people; empty if there is nothing more to say.
-        remainder: bytes behind the handshake that came along with its end.
+        peer: the identity of the other side; authenticated only when `is_done`.
+        protocol: the negotiated version; 0 until it is known.
+        refusal: why the handshake failed.
+        detail: optional text for the log.
+        remainder: bytes that arrived after the end of the handshake.
     """
 
     def __init__(
@@ -124,24 +114,23 @@ class Handshake:
 
     @property
     def has_output(self) -> bool:
-        """Whether `take` would return something."""
         return bool(self._out)
 
     def take(self) -> bytes:
-        """Return the bytes that are to be sent now, and forget them."""
+        """Removes and returns the bytes to send."""
         out = b"".join(self._out)
         self._out.clear()
         return out
 
     def announce(self, endpoint: Endpoint) -> None:
-        """Put another endpoint into the own hello, before anything is sent or received."""
+        """Changes the endpoint in this side's Hello. Only allowed before any I/O."""
         self._identity = evolve(self._identity, endpoint=endpoint)
         self._own_hello = encode_hello(Hello(self._identity, self._challenge))
         if self._is_outgoing:
             self._out = [MAGIC + encode_frame(self._own_hello)]
 
     def receive(self, data: bytes) -> None:
-        """Take in bytes of the other side; after the end they are not looked at."""
+        """Processes received bytes. They are ignored once the handshake has ended."""
         if self._is_over():
             return
         if len(self._opening) < len(MAGIC):
@@ -164,7 +153,7 @@ class Handshake:
             self.remainder = self._reader.rest()
 
     def refuse(self, reason: Refusal, detail: str = "") -> None:
-        """End the handshake, and tell the other side why if it has a word for it."""
+        """Fails the handshake, and sends the reason if it has a code."""
         assert not self.is_done, "refused after it was done"
         self.refusal = reason
         self.detail = detail

@@ -1,12 +1,7 @@
-"""Who speaks: what a node says of itself when a link begins, and its bytes.
+"""The Hello, with which each side of a link identifies itself (docs/protocols/peer.md).
 
-    hello := kind u8 = 1 | protocol min u8 | protocol max u8 | cluster name blob | node 16
-             | boot generation varint | boot nonce u64 | endpoint: host blob, port u16
-             | cluster id 16, zeros = unformed | challenge 32
-
-This layout holds for every version of the protocol, so that two nodes that have no version in
-common can still say so. A later version may add fields at the end; a reader skips what it does
-not expect. The bytes are described in docs/protocols/peer.md.
+Its layout is the same in all protocol versions, so that incompatible nodes can report the
+mismatch. Later versions may append fields, which older readers skip.
 """
 
 from __future__ import annotations
@@ -42,16 +37,13 @@ _GENERATION_MAX = 1 << 48
 
 @frozen
 class PeerIdentity:
-    """What a node tells its peers of itself.
+    """The identity that a node presents to its peers.
 
     Attributes:
-        cluster_name: peers of another name are refused; at most 255 bytes in UTF-8.
-        node: its id.
-        boot: the life it is in.
-        endpoint: where others reach it: its announced gossip endpoint.
-        protocol_min: the oldest version of the protocol that it speaks.
-        protocol_max: the newest.
-        cluster: the cluster that it belongs to, None while it is unformed.
+        cluster_name: at most 255 bytes of UTF-8. Peers with another name are refused.
+        endpoint: its announced gossip endpoint.
+        protocol_min, protocol_max: the supported protocol versions, inclusive.
+        cluster: None while the node is in no cluster.
     """
 
     cluster_name: str
@@ -63,11 +55,7 @@ class PeerIdentity:
     cluster: ClusterId | None = None
 
     def validate(self) -> None:
-        """Check that it can be sent.
-
-        Raises:
-            OptionError: with the name of what does not fit.
-        """
+        """Raises `OptionError` if a field cannot be encoded."""
         name_bytes = len(self.cluster_name.encode())
         host_bytes = len(self.endpoint.host.encode())
         versions_fit = 1 <= self.protocol_min <= self.protocol_max <= _VERSION_MAX
@@ -82,18 +70,17 @@ class PeerIdentity:
 
 @frozen
 class Hello:
-    """The first thing that each side says: who it is, and a random challenge."""
+    """An identity and a random challenge."""
 
     identity: PeerIdentity
     challenge: bytes
 
 
 class HelloError(ClusterError):
-    """These bytes are no hello."""
+    """The bytes are not a valid Hello."""
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """Return the bytes of a hello, its kind included."""
     identity = hello.identity
     assert len(hello.challenge) == CHALLENGE_BYTES, len(hello.challenge)
     return b"".join(
@@ -112,11 +99,7 @@ def encode_hello(hello: Hello) -> bytes:
 
 
 def decode_hello(data: bytes) -> Hello:
-    """Return the hello in `data`.
-
-    Raises:
-        HelloError: the bytes are not a whole hello, or a field is out of its bounds.
-    """
+    """Raises `HelloError` if the Hello is incomplete or a field is out of bounds."""
     try:
         return _decode(data)
     except (CorruptionError, UnicodeDecodeError, IndexError) as failure:

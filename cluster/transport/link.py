@@ -1,7 +1,7 @@
-"""One connection between two nodes: its socket, its core, and what the timers need to know.
+"""One connection between two nodes: socket, protocol state and timestamps.
 
-A `Link` is passive: `PeerSockets` reads and sends for it. Owners of messages see of it who is at
-the other end and `send`. Messages leave at the next flush, all of a link in one system call.
+`PeerSockets` does the I/O. Other modules use only the peer's identity and `send`. The next flush
+sends all queued messages of a link in one system call.
 """
 
 from __future__ import annotations
@@ -19,15 +19,13 @@ from cluster.transport.statistics import LinkView
 if TYPE_CHECKING:
     from cluster.transport.dialling import Dial
 
-#: A link that is nobody's yet has this node.
+#: The `node` of a link before its handshake.
 _NOBODY: Final = NodeId("")
 _NOWHERE: Final = Endpoint("", 0)
 
 
 class LinkState(enum.Enum):
-    """How far a link has come."""
-
-    NAMING = 1  # its host is a name that is being looked up
+    NAMING = 1  # the host name is being resolved
     CONNECTING = 2
     GREETING = 3
     UP = 4
@@ -35,14 +33,14 @@ class LinkState(enum.Enum):
 
 
 class Link:
-    """One end of a connection; identity object, valid until `on_link_down`.
+    """One end of a connection. It is valid until the link is reported as down.
 
     Attributes:
-        node: who is at the other end; start: which start of it, by the nonce of its boot.
-        endpoint: the gossip endpoint that it announces.
-        is_outgoing: whether this node opened the connection.
-        dial: the endpoint that was dialled, None for a connection that was accepted.
-        address: numeric address of the other end, for the log.
+        node, start: the peer's id and the nonce of its generation.
+        endpoint: the peer's announced gossip endpoint.
+        is_outgoing: this node opened the connection.
+        dial: the endpoint that was dialled; None for an accepted connection.
+        address: the peer's IP address, for the log.
     """
 
     __slots__ = (
@@ -90,42 +88,40 @@ class Link:
         self.number = -1
         self.state = LinkState.NAMING if dial is not None else LinkState.GREETING
         self.reason = ""
-        #: When naming, connecting or greeting has taken too long.
+        #: The deadline for resolving, connecting or the handshake.
         self.expires_at = 0.0
         self.created_ms = 0
         self.up_at = self.heard_at = self.sent_at = self.used_at = 0.0
         self.read_bytes = 0
-        #: Of the last send, what the kernel did not take.
+        #: The part of the last send that did not fit into the socket buffer.
         self.unsent: memoryview | None = None
         self.is_dirty = False
-        #: A message was sent or has arrived since the timers looked.
+        #: A message was sent or received since the last timer check.
         self.is_used = False
         self.is_writing = False
 
     @property
     def is_up(self) -> bool:
-        """Whether the other side has proved itself and the link is not ending."""
+        """Whether the peer is authenticated and the link is not closing."""
         return self.state is LinkState.UP
 
     @property
     def is_closing(self) -> bool:
-        """Whether its connection is closed at the end of the tick, or is closed already."""
+        """Whether the connection is closed, or will be at the end of the tick."""
         return self.state is LinkState.CLOSING
 
     @property
     def queued_bytes(self) -> int:
-        """What waits to be sent."""
         unsent = self.unsent
         return self.core.queued_bytes + (0 if unsent is None else len(unsent))
 
     def send(self, message: PeerMessage) -> bool:
-        """Queue a message for the next flush; False: it is dropped, queue full or link closed."""
+        """Queues a message; returns False if the queue is full or the link is closed."""
         is_queued = self.state is not LinkState.CLOSING and self.core.queue(message)
         self._touch(self, message if is_queued else None)
         return is_queued
 
     def view(self) -> LinkView:
-        """Return what CLUSTER LINKS shows of it."""
         queued = self.queued_bytes
         return LinkView(
             self.is_outgoing,
@@ -138,7 +134,7 @@ class Link:
         )
 
     def transmit(self, poller: Poller, bytes_max: int) -> int:
-        """Send what waits, one piece of about `bytes_max`; return how many bytes the kernel took.
+        """Sends about `bytes_max` of the queue; returns the number of bytes sent.
 
         Raises:
             OSError: the connection is broken.
@@ -160,19 +156,19 @@ class Link:
         return sent
 
     def want_to_write(self, poller: Poller, is_wanted: bool) -> None:
-        """Ask to be told when the kernel takes more, or no longer."""
+        """Starts or stops polling the socket for writability."""
         if is_wanted != self.is_writing:
             self.is_writing = is_wanted
             poller.modify(self.number, READABLE | WRITABLE if is_wanted else READABLE)
 
     def close(self, poller: Poller) -> None:
-        """Say what can still be said about a refusal, and close the connection."""
+        """Tries to send a pending refusal, and closes the connection."""
         connection = self.connection
         assert connection is not None, "closed without a connection"
         if self.core.has_output and self.unsent is None:
             try:
                 connection.send(self.core.take(0))
             except OSError:
-                pass  # the kernel does not take it, or the other side has gone
+                pass  # the buffer is full, or the peer has disconnected
         poller.unregister(self.number)
         connection.close()

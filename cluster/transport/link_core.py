@@ -1,17 +1,10 @@
-"""A link without its socket: bytes in, messages out, and the other way round.
+"""The protocol of a link without I/O: optional TLS, the handshake, then framed messages.
 
-It is put together of three machines, one inside the other: TLS if there is any, the handshake,
-then frames of messages. Messages may be queued from the beginning; they leave once the other
-side has proved itself. The queue is bounded by bytes; a message that does not fit is refused
-whole and nothing else is.
+Messages can be queued at any time and are sent once the peer is authenticated. The queue has a
+limit in bytes. After a `failure`, only a pending refusal is still sent.
 
-A core that has a `failure` reads and sends nothing more, except for the word about a refusal
-that `take` may still hold.
-
-Cost of a small Forward (SET with 64 bytes, 98 bytes encoded), both sides together, without system
-calls: 2.9 us alone in its flush, 1.5 us among 16, 1.4 us among 100; with the sockets of the kernel
-and `PeerSockets` around it 11.6, 3.2 and 2.3 us (2026-11-25, one core of an AMD EPYC, Python 3.11,
-msgspec 0.22). Hence frames are joined per flush and read per piece, not one by one.
+Frames are joined per flush and parsed per chunk. With real sockets, a message of 100 bytes costs
+both sides together 11.6 us alone, and 3.2 us in a flush of 16.
 """
 
 from __future__ import annotations
@@ -31,16 +24,14 @@ _NO_MESSAGES: Final[list[PeerMessage]] = []
 
 
 class LinkCore:
-    """One end of a connection between two nodes.
+    """The protocol state of one end of a link.
 
     Attributes:
-        is_up: the other side has proved itself.
-        peer: who it is, once `is_up`.
-        protocol: the version spoken, once `is_up`.
-        failure: why there is no link (any more), a word for a counter; empty while all is well.
-        detail: more about that for people.
-        queued_bytes: frames that were not taken yet.
-        queued: messages among them.
+        is_up: the peer is authenticated.
+        peer, protocol: its identity and the negotiated version, once `is_up`.
+        failure: why the link failed, as a label for a counter; otherwise empty.
+        detail: optional text for the log.
+        queued_bytes, queued: size of the send queue, and the number of messages in it.
     """
 
     def __init__(
@@ -60,13 +51,13 @@ class LinkCore:
         self.queued = 0
 
     def announce(self, endpoint: Endpoint) -> None:
-        """Tell the other side this endpoint; only before anything is sent or received."""
+        """Changes the endpoint in this side's Hello. Only allowed before any I/O."""
         self._handshake.announce(endpoint)
 
     # --- out ---
 
     def queue(self, message: PeerMessage) -> bool:
-        """Queue a message; False when it does not fit or the link has failed."""
+        """Queues a message; returns False if it does not fit or the link has failed."""
         body = encode_message(message)
         size = len(body)
         total = self.queued_bytes + size + HEADER_BYTES
@@ -78,7 +69,7 @@ class LinkCore:
         return True
 
     def queue_keepalive(self) -> None:
-        """Queue an empty frame, which keeps a quiet link from being taken for a broken one."""
+        """Queues an empty frame, so that the peer does not consider an idle link broken."""
         if self.is_up and not self.failure:
             self._frames.append(KEEPALIVE)
             self.queued_bytes += HEADER_BYTES
@@ -86,13 +77,12 @@ class LinkCore:
 
     @property
     def has_output(self) -> bool:
-        """Whether `take` would return something."""
         if self.is_up and self._frames:
             return True
         return self._handshake.has_output or (self._tls is not None and self._tls.has_output)
 
     def take(self, bytes_max: int) -> bytes:
-        """Return what is to be sent now: whole frames of about `bytes_max` bytes together."""
+        """Removes and returns whole frames of about `bytes_max` in total."""
         out = self._handshake.take() if self._handshake.has_output else b""
         if self.is_up and not self.failure and self._frames:
             out += self._take_frames(bytes_max)
@@ -124,9 +114,9 @@ class LinkCore:
     # --- in ---
 
     def receive(self, data: bytes) -> list[PeerMessage]:
-        """Take in bytes from the network and return the messages that are whole now.
+        """Returns the messages that these bytes complete, up to any failure.
 
-        Look at `is_up` and `failure` afterwards: messages before a failure are still returned.
+        The caller must check `is_up` and `failure` afterwards.
         """
         if self.failure:
             return _NO_MESSAGES
@@ -140,7 +130,7 @@ class LinkCore:
         return messages
 
     def refuse(self, reason: Refusal) -> None:
-        """Give up on a handshake that is not done, and say so to the other side."""
+        """Fails an unfinished handshake and queues the refusal."""
         assert not self.is_up, "refused after it was up"
         if not self.failure:
             self._handshake.refuse(reason)
@@ -160,7 +150,7 @@ class LinkCore:
         return messages
 
     def _shake(self, data: bytes) -> bytes:
-        """Let the handshake have its bytes; return those behind it."""
+        """Feeds the handshake; returns the bytes after its end."""
         handshake = self._handshake
         handshake.receive(data)
         if handshake.refusal is not None:

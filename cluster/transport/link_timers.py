@@ -1,11 +1,11 @@
-"""What is due on links, and when it is looked at next.
+"""Timeouts and keepalives of all links, with a single timer.
 
-One time for all links: a lower bound of what any of them waits for. Sending and receiving only
-move a link's own times later, so they need not touch it; a look that finds nothing to do sets the
-next bound. Looks are at least `check_interval_s` apart, which bounds their cost whatever peers do.
+The timer is a lower bound of all deadlines. Traffic only moves deadlines later, so it need not
+update the timer. Each check visits all links and sets the next bound. Checks are at least
+`check_interval_s` apart.
 
-A look that comes much later than it was due means that this process stood still. What peers sent
-meanwhile lies unread in the kernel, so their silence counts from now on.
+A very late check means that this process was paused and has unread input. The silence timeouts
+then start again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cluster.transport.options import TransportOptions
 
 
 class Duty(enum.Enum):
-    """What is to be done about a link."""
+    """The action that a link needs."""
 
     NONE = 0
     NAME = 1
@@ -28,11 +28,7 @@ class Duty(enum.Enum):
 
 
 class LinkTimers:
-    """The bound, and the judgement about single links.
-
-    Attributes:
-        due: when the next look is wanted; None while nothing is waited for.
-    """
+    """`due` is the time of the next check, or None if no deadline is pending."""
 
     def __init__(self, options: TransportOptions) -> None:
         self._options = options
@@ -41,7 +37,7 @@ class LinkTimers:
         self.due: float | None = None
 
     def wake_at(self, when: float) -> bool:
-        """Wish for a look at this time; return whether `due` has become earlier."""
+        """Requests a check at this time; returns whether `due` has become earlier."""
         when = max(when, self._floor)
         if self.due is not None and self.due <= when:
             return False
@@ -49,14 +45,14 @@ class LinkTimers:
         return True
 
     def begin(self, now: float) -> None:
-        """Begin a look that was due: each link is judged next, and wishes for the next one."""
+        """Starts a check. The caller then passes each link to `judge`."""
         assert self.due is not None, "a look that nobody wished for"
         self._stood_still = now - self.due > self._options.pause_s
         self._floor = now + self._options.check_interval_s
         self.due = None
 
     def judge(self, link: Link, now: float) -> Duty:
-        """Return what is to be done about a link now, and wish for the next look at it."""
+        """Returns the action that a link needs now, and schedules its next check."""
         state = link.state
         if state is LinkState.CLOSING:
             return Duty.NONE

@@ -1,9 +1,7 @@
-"""Addresses of hosts that are names, without waiting for them.
+"""Resolves host names without blocking the reactor.
 
-The reactor can't wait for DNS, so it asks `find`, which answers from memory or says that it does
-not know yet; `run` looks names up in a task of its own. An answer is kept for half a minute and
-then asked for again while the old one still holds, so a host that moves is found within a minute
-and a name server that is down takes nobody away who was known.
+`find` answers from a cache, and the task `run` does the lookups. An entry is refreshed after 30
+seconds. It stays valid until a lookup succeeds, so a DNS outage does not affect known hosts.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ logger = logging.getLogger(__name__)
 Lookup = Callable[[str], Awaitable[tuple[str, ...]]]
 
 FRESH_S: Final = 30.0
-#: After a failure a name is asked for again when it is wanted, but not sooner than this.
+#: The minimum time between a failed lookup and the next.
 RETRY_S: Final = 5.0
 LOOKUP_TIMEOUT_S: Final = 10.0
 HOSTS_MAX: Final = 1024
@@ -37,22 +35,17 @@ class _Answer:
 
 
 async def look_up(host: str) -> tuple[str, ...]:
-    """Return the numeric addresses of a host, none if it has none."""
+    """Returns the IP addresses of a host; empty if the lookup fails."""
     try:
         found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError) as failure:  # UnicodeError: not a possible name
+    except (OSError, UnicodeError) as failure:  # UnicodeError: an invalid name
         logger.debug("No address of %s: %s", host, failure)
         return ()
     return tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
 
 
 class NameCache:
-    """`Names` that looks up in a task; see the module.
-
-    Args:
-        monotonic: seconds of a clock that never goes back.
-        lookup: how one name is looked up; the system's resolver by default.
-    """
+    """Implements `Names`. `lookup` is the system's resolver by default."""
 
     def __init__(self, monotonic: Callable[[], float], lookup: Lookup = look_up) -> None:
         self._monotonic = monotonic
@@ -62,7 +55,6 @@ class NameCache:
         self._send, self._receive = trio.open_memory_channel[str](math.inf)
 
     def find(self, host: str) -> tuple[str, ...] | None:
-        """See `Names.find`."""
         if is_numeric(host):
             return (host,)
         answer = self._answers.get(host)
@@ -74,7 +66,7 @@ class NameCache:
         return None if answer is None else answer.addresses
 
     async def run(self) -> None:
-        """Look up what `find` was asked for, one name after the other, until cancelled."""
+        """Resolves the names that `find` has missed, one at a time, until cancelled."""
         async for host in self._receive:
             addresses: tuple[str, ...] = ()
             with trio.move_on_after(LOOKUP_TIMEOUT_S):

@@ -1,7 +1,7 @@
-"""Real TCP sockets for links: listening, dialling, and what is set on each.
+"""Listening, accepting and dialling on TCP.
 
-Links are for many small messages, so Nagle's delay is off. The kernel's keepalive is on as well:
-it finds a dead peer even while the process is busy, and forgets the connection.
+Links carry many small messages, so Nagle's algorithm is off. TCP keepalive is on, so the kernel
+detects a dead peer even while this process is busy.
 """
 
 from __future__ import annotations
@@ -16,44 +16,37 @@ from cluster.transport.poller import Connection
 _KEEPALIVE_IDLE_S = 10
 _KEEPALIVE_INTERVAL_S = 5
 _KEEPALIVE_PROBES = 3
-#: Addresses for documentation: the route to them is the default route.
+#: Addresses reserved for documentation, which use the default route.
 _ANYWHERE, _ANYWHERE_IPV6 = "192.0.2.1", "2001:db8::1"
 _ANY_PORT = 9
 _IN_PROGRESS = frozenset({0, errno.EINPROGRESS, errno.EWOULDBLOCK})
 
 
 def is_numeric(host: str) -> bool:
-    """Return whether a host is an IPv4 or IPv6 address and not a name."""
+    """Returns whether a host is an IP address."""
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
             socket.inet_pton(family, host)
-        except (OSError, ValueError):  # a name; ValueError: it holds a zero byte
+        except (OSError, ValueError):  # ValueError: a name with a zero byte
             continue
         return True
     return False
 
 
 class NumericNames:
-    """`Names` that knows numeric addresses only; every name is a host without an address."""
+    """`Names` without a resolver: only IP addresses are found."""
 
     def find(self, host: str) -> tuple[str, ...]:
-        """See `Names.find`."""
         return (host,) if is_numeric(host) else ()
 
 
 class SocketNetwork:
-    """`Network` on TCP.
-
-    Args:
-        bind_address: numeric address that outgoing connections come from, None to let the
-            kernel choose.
-    """
+    """`Network` on TCP. `bind_address` is the optional source address of its connections."""
 
     def __init__(self, bind_address: str | None = None) -> None:
         self._bind_address = bind_address
 
     def dial(self, address: str, port: int) -> Connection:
-        """See `Network.dial`."""
         dialling = socket.socket(family_of(address), socket.SOCK_STREAM)
         try:
             dialling.setblocking(False)
@@ -69,7 +62,6 @@ class SocketNetwork:
         return dialling
 
     def dial_failure(self, connection: Connection) -> str:
-        """See `Network.dial_failure`."""
         assert isinstance(connection, socket.socket), "dialled by another network"
         code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         return os.strerror(code) if code else ""
@@ -82,29 +74,25 @@ class SocketListener:
         self._socket = listening
 
     def fileno(self) -> int:
-        """See `PeerListener.fileno`."""
         return self._socket.fileno()
 
     @property
     def port(self) -> int:
-        """The port that is listened on."""
         port: int = self._socket.getsockname()[1]
         return port
 
     def accept(self) -> tuple[Connection, str, str]:
-        """See `PeerListener.accept`."""
         connection, peer = self._socket.accept()
         connection.setblocking(False)
         _tune(connection)
         return connection, address_text(peer), address_text(connection.getsockname())
 
     def close(self) -> None:
-        """See `PeerListener.close`."""
         self._socket.close()
 
 
 def listen(address: str, port: int, *, backlog: int = 128) -> SocketListener:
-    """Listen for links on a numeric address; port 0 lets the kernel choose. Raises OSError."""
+    """Listens on an IP address. With port 0, the kernel chooses. Raises OSError."""
     listening = socket.socket(family_of(address), socket.SOCK_STREAM)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -120,7 +108,6 @@ def listen(address: str, port: int, *, backlog: int = 128) -> SocketListener:
 
 
 def family_of(address: str) -> socket.AddressFamily:
-    """Return the family of a numeric address."""
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
@@ -144,7 +131,7 @@ def own_address_towards(peers: Iterable[str], family: socket.AddressFamily) -> s
 
 
 def address_text(address: tuple[str, int] | tuple[str, int, int, int]) -> str:
-    """Return `address:port`, with brackets around an IPv6 address."""
+    """Returns `address:port`, with brackets around an IPv6 address."""
     host, port = address[0], address[1]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

@@ -1,4 +1,4 @@
-"""Options of the transport: every bound, interval and timeout by name."""
+"""The limits and timeouts of the transport."""
 
 from __future__ import annotations
 
@@ -13,28 +13,27 @@ class TransportOptions:
     """Options of links and datagrams.
 
     Attributes:
-        queue_bytes_max: frames that wait for one peer; beyond it messages are dropped.
-        read_bytes: one read of a link; see `read_bytes_max`.
-        read_bytes_max: one read of a link whose last read was full, and the most that is read
-            from one link in a tick.
-        send_bytes: frames are joined to about this much per send.
-        connect_timeout_s: for the name to be found and the connection to be made.
-        handshake_timeout_s: from the connection to the end of the handshake, TLS included.
-        back_off_min_s: pause after the first failure to reach a peer.
-        back_off_max_s: the pause doubles up to this.
-        jitter: share of the pause that chance takes away, so that nodes do not knock in step.
-        keepalive_s: a link on which nothing was sent for so long carries an empty frame.
-        silence_s: a link on which nothing arrived for so long is broken.
-        idle_s: a link that we opened and nobody used for so long is closed.
-        pause_s: a timer later than this means that this process stood still, not the peer.
-        forget_s: how long a failed endpoint that nobody asks for is remembered.
-        check_interval_s: links are looked through at most this often.
-        pending_max: inbound connections that have not proved themselves; the oldest makes room.
-        links_max: connections altogether, and outgoing ones; above it new ones are refused.
-        accepts_max: connections taken in one tick.
-        accept_pause_s: pause after accepting failed (too many open files).
-        log_interval_s: a reason to refuse is logged once in this time.
-        receives_max: datagrams taken from the socket before other tasks run.
+        queue_bytes_max: size of a link's send queue. Further messages are dropped.
+        read_bytes: usual size of a read.
+        read_bytes_max: size of a read after a full one, and the limit per link and tick.
+        send_bytes: approximate size of a send.
+        connect_timeout_s: for resolving and connecting.
+        handshake_timeout_s: for TLS and the handshake.
+        back_off_min_s, back_off_max_s: first and longest delay before a new attempt to connect.
+        jitter: the largest fraction by which that delay is randomly shortened.
+        keepalive_s: time without output after which a keepalive is sent.
+        silence_s: time without input after which a link is considered broken.
+        idle_s: time without messages after which an outgoing link is closed.
+        pause_s: a timer that is this late means that this process was paused.
+        forget_s: how long the backoff state of an unused endpoint is kept.
+        check_interval_s: minimum time between two checks of all links.
+        pending_max: limit for unauthenticated inbound connections. Beyond it, the oldest is
+            closed.
+        links_max: limit for all connections. Beyond it, new ones are refused.
+        accepts_max: connections accepted per tick.
+        accept_pause_s: pause after an accept error.
+        log_interval_s: each reason for a refusal is logged once per interval.
+        receives_max: datagrams received before other tasks run.
     """
 
     queue_bytes_max: int = 64 << 20
@@ -60,11 +59,7 @@ class TransportOptions:
     receives_max: int = 64
 
     def validate(self) -> None:
-        """Check every bound and relation.
-
-        Raises:
-            OptionError: with the name of the first option that does not fit.
-        """
+        """Raises `OptionError` for the first invalid option."""
         longest = self.back_off_max_s
         for name, is_right, allowed in (
             (

@@ -1,8 +1,7 @@
-"""What links need of the world, as protocols: readiness, connections, a listener, a way to dial.
+"""The I/O interfaces of links, implemented by real and by simulated sockets.
 
-The reactor's `Io` is a `Poller` as it is, a non-blocking `socket.socket` is a `Connection`, and
-the reactor's listeners are `PeerListener`s. So the links of a node are driven by the same loop as
-its clients, on real sockets or on those of a simulation.
+The reactor's `Io` is a `Poller`, and a non-blocking socket is a `Connection`. So one event loop
+serves both links and clients.
 """
 
 from __future__ import annotations
@@ -18,66 +17,54 @@ WRITABLE: Final = select.EPOLLOUT
 class Poller(Protocol):
     """Readiness of sockets, level-triggered."""
 
-    def register(self, number: int, events: int) -> None:
-        """Report these events of a socket from now on."""
+    def register(self, number: int, events: int) -> None: ...
 
-    def modify(self, number: int, events: int) -> None:
-        """Report other events of a registered socket."""
+    def modify(self, number: int, events: int) -> None: ...
 
-    def unregister(self, number: int) -> None:
-        """Report nothing more of a socket."""
+    def unregister(self, number: int) -> None: ...
 
 
 class Connection(Protocol):
     """The part of a non-blocking stream socket that links use."""
 
-    def fileno(self) -> int:
-        """Number under which readiness is reported."""
+    def fileno(self) -> int: ...
 
     def recv(self, size: int, /) -> bytes:
-        """Bytes read, b"" at end of stream; BlockingIOError when there are none."""
+        """Returns b"" at the end of the stream. Raises `BlockingIOError` without input."""
 
     def send(self, data: bytes | memoryview, /) -> int:
-        """Number of bytes taken; BlockingIOError when none."""
+        """Returns the number of bytes sent. Raises `BlockingIOError` if the buffer is full."""
 
-    def getsockname(self) -> tuple[str, int] | tuple[str, int, int, int]:
-        """The own address of the connection, with its port."""
+    def getsockname(self) -> tuple[str, int] | tuple[str, int, int, int]: ...
 
-    def close(self) -> None:
-        """Close; the number may be reused at once."""
+    def close(self) -> None: ...
 
 
 class PeerListener(Protocol):
-    """A listening endpoint."""
-
-    def fileno(self) -> int:
-        """Number under which readiness is reported."""
+    def fileno(self) -> int: ...
 
     def accept(self) -> tuple[Connection, str, str]:
-        """(connection, peer address, own address); BlockingIOError when nobody waits."""
+        """Returns (connection, peer address, own address), or raises `BlockingIOError`."""
 
-    def close(self) -> None:
-        """Stop listening."""
+    def close(self) -> None: ...
 
 
 class Network(Protocol):
-    """How a connection to another node is begun."""
+    """Opens connections to other nodes."""
 
     def dial(self, address: str, port: int) -> Connection:
-        """Begin to connect to a numeric address and return at once.
-
-        The connection is made, or has failed, when it is reported writable.
+        """Starts connecting to an IP address. The socket becomes writable when that ends.
 
         Raises:
-            OSError: there is no way to that address.
+            OSError: there is no route.
         """
 
     def dial_failure(self, connection: Connection) -> str:
-        """Return why a dialled connection that was reported has failed, "" if it is made."""
+        """Returns why a connection attempt failed; empty if it succeeded."""
 
 
 class Names(Protocol):
-    """Numeric addresses of hosts."""
+    """Resolves host names."""
 
     def find(self, host: str) -> Sequence[str] | None:
-        """Return the addresses of a host, none if it has none, and None while that is asked."""
+        """Returns a host's addresses, possibly none; None while the lookup is pending."""

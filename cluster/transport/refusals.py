@@ -10,25 +10,24 @@ from collections.abc import Mapping
 
 from cluster.transport.handshake import Refusal
 
-#: Reason of a link that was refused because the process that answers has this node's own id.
+#: The reason of a failed link whose other end has this node's id.
 DUPLICATE = f"refused: {Refusal.BY_PEER.value} ({Refusal.DUPLICATE_ID.value})"
 
 
 class Refusals:
-    """Counters by reason. Reasons are words of ours, never a stranger's, so there are few.
+    """Counts refusals, and limits log lines to one per reason and `interval_s`.
 
-    Args:
-        interval_s: between two lines for the same reason.
+    Without the limit, any client could fill the log. Reasons are constants, never received text.
     """
 
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
         self._counts: dict[str, int] = {}
-        #: Reason -> (when it was said, the count then).
+        #: Time and count of the last log line, by reason.
         self._said: dict[str, tuple[float, int]] = {}
 
     def count(self, reason: str, now: float) -> int:
-        """Count one, and return how many are to be said now: 0 to say nothing."""
+        """Counts a refusal; returns the number to log now, or 0 if no line is due."""
         total = self._counts[reason] = self._counts.get(reason, 0) + 1
         said_at, said = self._said.get(reason, (now - self._interval_s, 0))
         if now - said_at < self._interval_s:
@@ -37,5 +36,4 @@ class Refusals:
         return total - said
 
     def counts(self) -> Mapping[str, int]:
-        """Return how often each reason was met."""
         return dict(self._counts)

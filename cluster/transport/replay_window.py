@@ -23,7 +23,7 @@ _MASK: Final = (1 << WINDOW) - 1
 
 
 class ReplayWindow:
-    """The numbers of one sender."""
+    """The last 1024 counters of one sender, as in RFC 6479. Older ones are rejected."""
 
     def __init__(self) -> None:
         self._newest = 0
@@ -31,7 +31,7 @@ class ReplayWindow:
         self._seen = 0
 
     def accept(self, number: int) -> bool:
-        """Return whether this number (at least 1) is new, and remember it."""
+        """Records a counter of at least 1; returns whether it is new."""
         ahead = number - self._newest
         if ahead > 0:
             self._seen = ((self._seen << ahead) & _MASK if ahead < WINDOW else 0) | 1
@@ -45,7 +45,11 @@ class ReplayWindow:
 
 
 class ReplayWindows:
-    """The windows of all senders."""
+    """A window per sender and generation. The least recently used one is evicted.
+
+    After an eviction or a restart of the receiver, a recorded datagram is accepted once more.
+    Gossip tolerates that, because its claims have a precedence.
+    """
 
     def __init__(self, windows_max: int = WINDOWS_MAX) -> None:
         assert windows_max >= 1, windows_max
@@ -54,11 +58,10 @@ class ReplayWindows:
         self._windows: dict[bytes, ReplayWindow] = {}
 
     def __len__(self) -> int:
-        """How many senders are remembered."""
         return len(self._windows)
 
     def accept(self, sender: bytes, number: int) -> bool:
-        """Return whether this number of this sender (id and nonce as bytes) is new."""
+        """Records a counter; returns whether it is new. `sender` is id and nonce."""
         window = self._windows.pop(sender, None)
         if window is None:
             window = ReplayWindow()

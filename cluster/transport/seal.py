@@ -1,16 +1,8 @@
-"""Datagrams under a seal: who does not know the secret can neither make nor change one.
+"""Authenticates datagrams and detects replays. It does not encrypt them.
 
-    sealed := "MS" | version u8 = 1 | sender 16 | boot nonce 8 | counter u64 | payload | tag 16
-
-The tag is BLAKE2b over all that stands before it, under a key made of the cluster's secret and
-its name, so a datagram of another cluster does not open either (nobody can tell the two cases
-apart). The counter starts at 1 in each life of a node; a receiver opens each number once (see
-`replay_window`). The payload is readable by anybody on the way: a seal is no envelope.
-
-The bytes are described in docs/protocols/peer.md.
-
-Rejected: HMAC-SHA256 (as fast, but its tag would have to be cut), encryption (the standard
-library has none, and gossip tells no data).
+The *seal* is a header with sender and counter, and a BLAKE2b tag over header and payload. The key
+is derived from the cluster's secret and name. The counter starts at 1 in each generation, and a
+receiver accepts each value once. See docs/protocols/peer.md.
 """
 
 from __future__ import annotations
@@ -38,13 +30,12 @@ _SENDER: Final = slice(3, 3 + ID_BYTES + 8)
 
 
 def seal_key(cluster_name: str, secret: bytes) -> bytes:
-    """Return the key under which the datagrams of a cluster are sealed."""
     return hmac.digest(secret, b"meridian datagram 1\x00" + cluster_name.encode(), sha256)
 
 
 @frozen
 class Opened:
-    """What was in a datagram whose seal was right."""
+    """The content of an authentic datagram."""
 
     sender: NodeId
     nonce: int
@@ -52,7 +43,7 @@ class Opened:
 
 
 class Sealer:
-    """Seals what one life of a node sends."""
+    """Seals the datagrams of one generation of a node."""
 
     def __init__(self, key: bytes, node: NodeId, generation: Generation) -> None:
         self._key = key
@@ -61,7 +52,7 @@ class Sealer:
         self._counter = 0
 
     def seal(self, payload: bytes) -> bytes:
-        """Return the datagram; no two are equal."""
+        """Returns the datagram with the next counter."""
         self._counter += 1
         head = _HEAD.pack(MAGIC, VERSION, self._sender, self._nonce, self._counter)
         text = head + payload
@@ -69,7 +60,7 @@ class Sealer:
 
 
 class Opener:
-    """Opens what others sent to this node."""
+    """Verifies received datagrams."""
 
     def __init__(self, key: bytes, own: NodeId, windows_max: int = WINDOWS_MAX) -> None:
         self._key = key
@@ -77,11 +68,11 @@ class Opener:
         self._windows = ReplayWindows(windows_max)
 
     def open(self, data: bytes) -> Opened:
-        """Return what is in a datagram.
+        """Returns the content of a datagram.
 
         Raises:
-            WireError: "short", "magic", "version", "seal" (another secret, another cluster or
-                changed on the way), "own" (it came back to us), "replay".
+            WireError: "short", "magic", "version", "seal" (wrong tag), "own" (sent by this
+                process), or "replay".
         """
         if not data.startswith(_PREFIX[: len(data)]):
             raise WireError("version" if data.startswith(MAGIC) else "magic")

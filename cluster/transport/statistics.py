@@ -1,4 +1,4 @@
-"""What the transport has counted, as frozen values for INFO, `/status`, `/metrics` and CLUSTER."""
+"""Counters of the transport, for INFO, `/status`, `/metrics` and CLUSTER LINKS."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cluster.identity import Endpoint, NodeId
 
 @frozen
 class LinkView:
-    """One link as CLUSTER LINKS shows it; `events` are those that it waits for: r, rw."""
+    """One link in CLUSTER LINKS. `events` is r or rw."""
 
     is_outgoing: bool
     node: NodeId
@@ -24,24 +24,20 @@ class LinkView:
 
 @frozen
 class PeerStatistics:
-    """Counters of all links since the start, and how many there are now.
+    """The current links, and counters since the start.
 
     Attributes:
-        links_from: links that peers opened.
-        links_to: links that this node opened.
-        pending: connections, of either direction, that are not links yet.
-        failed_endpoints: endpoints that are waited for after a failure.
-        queued_bytes: what waits to be sent.
-        accepted: connections taken in.
-        dialled: attempts to connect.
-        dial_failures: attempts that did not become a link.
-        lost: links that ended.
-        bytes_in: as on the network.
-        bytes_out: as on the network.
-        messages_in: by kind.
-        messages_out: by kind, when they are queued.
+        links_from, links_to: inbound and outbound links.
+        pending: connections whose handshake has not ended.
+        failed_endpoints: endpoints in backoff.
+        queued_bytes: total size of the send queues.
+        accepted, dialled: inbound connections and outbound attempts.
+        dial_failures: attempts that did not lead to a link.
+        lost: links that have ended.
+        bytes_in, bytes_out: as on the network.
+        messages_in, messages_out: by kind. Outgoing messages count when they are queued.
         refused: by reason; see `Refusal`, and "oversize", "checksum", "message", "msgpack".
-        dropped: messages that found the queue full or no link, or were lost with their link.
+        dropped: messages without room or link, and those lost with their link.
     """
 
     links_from: int
@@ -63,7 +59,7 @@ class PeerStatistics:
 
 @frozen
 class DatagramStatistics:
-    """Counters of datagrams; `dropped` were to be sent and were not; `refused` by reason."""
+    """Counters of datagrams. `dropped` are outgoing ones, `refused` incoming ones by reason."""
 
     sent: int
     received: int

@@ -1,12 +1,8 @@
-"""Mutual TLS around a link, without its socket.
+"""Mutual TLS for a link, on memory buffers.
 
-`TlsSession` is fed with what came from the network and gives what is to be sent there; between
-the two it hands plain bytes to the link and takes them from it. Both sides show a certificate
-that the authority of the cluster has signed, and both check it. Names in certificates are not
-compared: nodes move between addresses, and it is the authority that says who belongs to the
-cluster. Which node it is says the handshake inside.
-
-Nothing here raises for what a peer does; a session that can't go on has a `failure`.
+Both sides must present a certificate from the cluster's authority. Host names are not checked,
+because nodes change their addresses; the handshake inside TLS identifies the node. Invalid input
+sets `failure` and raises nothing.
 """
 
 from __future__ import annotations
@@ -21,17 +17,17 @@ _READ_BYTES: Final = 1 << 16
 
 @frozen
 class TlsContexts:
-    """The two roles of a node."""
+    """The contexts for outgoing and incoming links."""
 
     client: ssl.SSLContext
     server: ssl.SSLContext
 
 
 def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
-    """Return contexts for these PEM files: own certificate chain, its key, who signs peers.
+    """Loads the PEM files of certificate chain, key and authority.
 
     Raises:
-        OSError: a file can't be read or is not what it should be; the text names it.
+        OSError: a file is unreadable or invalid. The message names it.
     """
     for path in (certificate, key, authority):
         with open(path, "rb"):  # the errors of ssl do not name the file
@@ -60,9 +56,9 @@ class TlsSession:
     """One side of a TLS connection.
 
     Attributes:
-        is_established: the handshake of TLS is done, as far as this side can tell.
-        is_ended: the other side sends no more.
-        failure: why it can't go on; empty while it can.
+        is_established: this side has finished the TLS handshake.
+        is_ended: the peer has closed the session.
+        failure: why the session failed; otherwise empty.
     """
 
     def __init__(self, contexts: TlsContexts, *, is_outgoing: bool) -> None:
@@ -77,7 +73,7 @@ class TlsSession:
         self._shake()
 
     def receive(self, data: bytes) -> bytes:
-        """Take in bytes from the network and return the plain bytes that are whole now."""
+        """Returns the plaintext that these bytes complete."""
         if self.failure or self.is_ended:
             return b""
         self._inbound.write(data)
@@ -91,7 +87,7 @@ class TlsSession:
                 plain.append(piece)
             self.is_ended = True
         except ssl.SSLWantReadError:
-            pass  # all that is whole has been read
+            pass  # no further complete record
         except ssl.SSLZeroReturnError:
             self.is_ended = True
         except ssl.SSLError as failure:
@@ -99,7 +95,7 @@ class TlsSession:
         return b"".join(plain)
 
     def send(self, plain: bytes) -> None:
-        """Take plain bytes of the link; they wait for the end of the handshake if they must."""
+        """Encrypts plaintext, or buffers it until the TLS handshake is done."""
         if self.failure:
             return
         if not self.is_established:
@@ -111,12 +107,11 @@ class TlsSession:
             self._fail(failure)
 
     def take(self) -> bytes:
-        """Return what is to be sent to the network now, and forget it."""
+        """Removes and returns the bytes to send."""
         return self._outbound.read()
 
     @property
     def has_output(self) -> bool:
-        """Whether `take` would return something."""
         return self._outbound.pending > 0
 
     def _shake(self) -> None:

@@ -10,7 +10,7 @@ from cluster.transport.statistics import PeerStatistics
 
 
 class Traffic:
-    """What `PeerSockets` counts since its start; see `PeerStatistics` for the names."""
+    """The mutable counters behind `PeerStatistics`."""
 
     __slots__ = (
         "accepted",
@@ -33,7 +33,6 @@ class Traffic:
     def statistics(
         self, links: Collection[Link], *, failed_endpoints: int, refused: Mapping[str, int]
     ) -> PeerStatistics:
-        """Return the counters, together with what is told by the links there are."""
         up = [link for link in links if link.is_up]
         links_to = sum(link.is_outgoing for link in up)
         return PeerStatistics(

@@ -19,7 +19,6 @@ def dial(seed: int = 1) -> Dial:
 
 @given(st.integers(0, 2**32), st.integers(1, 100))
 def test_the_pause_doubles_between_its_bounds(seed: int, failures: int) -> None:
-    """Chance takes away up to half of it, never all."""
     tried = dial(seed)
     for _ in range(failures):
         tried.fail(100.0, up_s=0.0)
@@ -28,8 +27,7 @@ def test_the_pause_doubles_between_its_bounds(seed: int, failures: int) -> None:
     assert not tried.may_try(100.0) and tried.may_try(tried.retry_at)
 
 
-def test_a_link_that_held_begins_the_count_anew() -> None:
-    """One that was up for a moment does not."""
+def test_a_stable_link_resets_the_backoff() -> None:
     tried = dial()
     for _ in range(10):
         tried.fail(0.0, up_s=1.0)
@@ -38,8 +36,7 @@ def test_a_link_that_held_begins_the_count_anew() -> None:
     assert tried.retry_at <= 0.1
 
 
-def test_it_is_forgotten_when_nobody_wants_it() -> None:
-    """A wish keeps it, and is what it is looked at for."""
+def test_an_unused_endpoint_is_forgotten() -> None:
     tried = dial()
     tried.fail(0.0, up_s=0.0)
     assert tried.look_at() == tried.retry_at + OPTIONS.forget_s
@@ -48,8 +45,7 @@ def test_it_is_forgotten_when_nobody_wants_it() -> None:
     assert tried.look_at() == tried.retry_at and not tried.is_forgettable(1000.0)
 
 
-def test_a_peer_that_shows_itself_ends_the_pause() -> None:
-    """And never makes it longer."""
+def test_an_inbound_link_ends_the_backoff() -> None:
     tried = dial()
     tried.fail(0.0, up_s=0.0)
     tried.hear_of(0.01)

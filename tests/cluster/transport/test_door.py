@@ -5,8 +5,7 @@ from cluster.transport.options import TransportOptions
 from tests.harness.memory_io import MemoryIo
 
 
-def test_connections_are_taken_in_doses() -> None:
-    """A flood of connections does not hold up the tick."""
+def test_accepts_per_tick_are_limited() -> None:
     io = MemoryIo()
     door = Door(io.listener, io, TransportOptions(accepts_max=3))
     for _ in range(5):
@@ -14,8 +13,7 @@ def test_connections_are_taken_in_doses() -> None:
     assert [len(door.accept()) for _ in range(3)] == [3, 2, 0]
 
 
-def test_a_failure_rests_and_resumes() -> None:
-    """Connections that were taken before it are not lost."""
+def test_an_accept_error_pauses_the_listener() -> None:
     io = MemoryIo()
     door = Door(io.listener, io, TransportOptions())
     io.listener.failure = OSError(24, "Too many open files")
@@ -27,8 +25,7 @@ def test_a_failure_rests_and_resumes() -> None:
     assert io.poll() and len(door.accept()) == 1 and not door.is_resting
 
 
-def test_a_closed_door_is_not_looked_at() -> None:
-    """The listener is closed with it."""
+def test_a_closed_acceptor_is_not_polled() -> None:
     io = MemoryIo()
     door = Door(io.listener, io, TransportOptions())
     door.close()

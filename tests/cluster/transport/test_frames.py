@@ -20,7 +20,6 @@ def pieces_of(data: bytes, cuts: list[int]) -> list[bytes]:
 
 @given(bodies_of, st.lists(st.integers(0, 5000), max_size=20))
 def test_frames_are_found_however_they_are_cut(bodies: list[bytes], cuts: list[int]) -> None:
-    """The pieces in which a stream arrives mean nothing; both ways of reading agree."""
     stream = b"".join(map(encode_frame, bodies))
     reader, stepper = FrameReader(), FrameReader()
     found: list[bytes] = []
@@ -36,7 +35,6 @@ def test_frames_are_found_however_they_are_cut(bodies: list[bytes], cuts: list[i
 
 @given(bodies_of, st.binary(max_size=40))
 def test_the_rest_is_what_no_frame_was_made_of(bodies: list[bytes], tail: bytes) -> None:
-    """What follows a handshake in the same piece is not lost."""
     reader = FrameReader()
     start = HEADER.pack(1000, 0) + tail
     assert reader.feed(b"".join(map(encode_frame, bodies)) + start) == bodies
@@ -45,7 +43,6 @@ def test_the_rest_is_what_no_frame_was_made_of(bodies: list[bytes], tail: bytes)
 
 
 def test_a_length_above_the_bound_is_refused_before_anything_is_kept() -> None:
-    """Four bytes must not reserve gigabytes; what came before still counts."""
     reader = FrameReader(100)
     tracemalloc.start()
     try:
@@ -58,7 +55,6 @@ def test_a_length_above_the_bound_is_refused_before_anything_is_kept() -> None:
 
 
 def test_a_whole_frame_above_the_bound_is_refused_too() -> None:
-    """That all of it is there already makes it no better."""
     for is_fed in (True, False):
         reader = FrameReader(4)
         if is_fed:
@@ -70,7 +66,6 @@ def test_a_whole_frame_above_the_bound_is_refused_too() -> None:
 
 
 def test_small_pieces_cost_no_more_than_their_bytes() -> None:
-    """A stranger who sends two bytes at a time is not given forty for them."""
     reader = FrameReader()
     reader.feed(HEADER.pack(1 << 20, 0))
     tracemalloc.start()
@@ -84,7 +79,6 @@ def test_small_pieces_cost_no_more_than_their_bytes() -> None:
 
 
 def test_a_wrong_checksum_ends_the_stream() -> None:
-    """What follows can't be trusted to begin where it seems to."""
     damaged = bytearray(encode_frame(b"abc"))
     damaged[-1] ^= 1
     reader = FrameReader()
@@ -95,7 +89,6 @@ def test_a_wrong_checksum_ends_the_stream() -> None:
 
 
 def test_a_keepalive_is_an_empty_frame() -> None:
-    """It needs no message of its own."""
     assert encode_frame(b"") == KEEPALIVE
     assert FrameReader().feed(KEEPALIVE * 2) == [b"", b""]
 
@@ -104,7 +97,6 @@ def test_a_keepalive_is_an_empty_frame() -> None:
 def test_any_bytes_give_frames_or_a_failure_and_nothing_else(
     pieces: list[bytes], bound: int
 ) -> None:
-    """No bytes raise, and never is more kept than a frame may have."""
     reader = FrameReader(bound)
     for piece in pieces:
         for body in reader.feed(piece):
@@ -114,6 +106,5 @@ def test_any_bytes_give_frames_or_a_failure_and_nothing_else(
 
 
 def test_a_body_above_the_bound_is_a_mistake_of_ours() -> None:
-    """Senders look at the size first."""
     with pytest.raises(AssertionError):
         encode_frame(bytes((16 << 20) + 1))

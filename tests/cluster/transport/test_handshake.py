@@ -18,13 +18,13 @@ OURS, THEIRS = identity_of(1), identity_of(2)
 def side(
     identity: PeerIdentity, *, is_outgoing: bool, secret: bytes = b"secret", challenge: int = 0
 ) -> Handshake:
-    """One side; challenges differ by role unless told otherwise."""
+    """One side of a handshake. By default, each role has its own challenge."""
     filled = bytes((challenge or 1 + is_outgoing,)) * 32
     return Handshake(identity, secret, is_outgoing=is_outgoing, challenge=filled)
 
 
 def shake(initiator: Handshake, acceptor: Handshake) -> list[tuple[str, bytes]]:
-    """Carry bytes between two sides until both are silent; who sent what, in order."""
+    """Exchanges bytes until both sides are idle; returns the messages with their senders."""
     sent: list[tuple[str, bytes]] = []
     while initiator.has_output or acceptor.has_output:
         for name, near, far in (
@@ -37,8 +37,7 @@ def shake(initiator: Handshake, acceptor: Handshake) -> list[tuple[str, bytes]]:
     return sent
 
 
-def test_both_sides_learn_who_the_other_is() -> None:
-    """Hello, Hello, Proof, Proof; the acceptor proves itself last."""
+def test_both_sides_learn_the_identity_of_the_other() -> None:
     initiator = side(OURS, is_outgoing=True)
     acceptor = side(THEIRS, is_outgoing=False)
     sent = shake(initiator, acceptor)
@@ -50,8 +49,7 @@ def test_both_sides_learn_who_the_other_is() -> None:
 
 
 @given(st.lists(st.integers(1, 400), max_size=10))
-def test_pieces_mean_nothing(cuts: list[int]) -> None:
-    """Any cut of the bytes of one side leads to the same end, and what follows is kept."""
+def test_chunk_boundaries_do_not_matter(cuts: list[int]) -> None:
     initiator, acceptor = side(OURS, is_outgoing=True), side(THEIRS, is_outgoing=False)
     heard = b"".join(data for name, data in shake(initiator, acceptor) if name == "acceptor")
     heard += b"frames that follow"
@@ -66,8 +64,7 @@ def test_pieces_mean_nothing(cuts: list[int]) -> None:
     assert again.is_done and again.remainder + kept == b"frames that follow"
 
 
-def test_an_empty_secret_is_computed_with_too() -> None:
-    """Two nodes without a secret agree; one without does not agree with one that has one."""
+def test_an_empty_secret_differs_from_any_other() -> None:
     initiator = side(OURS, is_outgoing=True, secret=b"")
     acceptor = side(THEIRS, is_outgoing=False, secret=b"")
     shake(initiator, acceptor)
@@ -88,10 +85,9 @@ def test_an_empty_secret_is_computed_with_too() -> None:
     ],
 )
 @pytest.mark.parametrize("is_outgoing", [True, False])
-def test_refusals_have_a_name_and_the_other_side_hears_it(
+def test_both_sides_get_the_reason_of_a_refusal(
     theirs: PeerIdentity, reason: Refusal, is_outgoing: bool
 ) -> None:
-    """The acceptor sees the first hello, so it is the one that refuses."""
     initiator = side(OURS if is_outgoing else theirs, is_outgoing=True)
     acceptor = side(theirs if is_outgoing else OURS, is_outgoing=False)
     shake(initiator, acceptor)
@@ -101,7 +97,6 @@ def test_refusals_have_a_name_and_the_other_side_hears_it(
 
 
 def test_the_initiator_refuses_by_the_same_rules() -> None:
-    """An acceptor that lets everybody in does not get our proof."""
     initiator = side(OURS, is_outgoing=True)
     initiator.take()
     hello = encode_hello(Hello(identity_of(2, cluster_name="other"), bytes(32)))
@@ -111,7 +106,6 @@ def test_the_initiator_refuses_by_the_same_rules() -> None:
 
 
 def test_a_reflected_proof_does_not_verify() -> None:
-    """An acceptor without the secret sends the initiator's own proof back to it."""
     initiator = side(OURS, is_outgoing=True)
     initiator.take()
     initiator.receive(MAGIC + encode_frame(encode_hello(Hello(THEIRS, bytes(32)))))
@@ -120,7 +114,6 @@ def test_a_reflected_proof_does_not_verify() -> None:
 
 
 def test_a_recorded_handshake_does_not_verify_again() -> None:
-    """The acceptor's challenge is another one."""
     initiator, acceptor = side(OURS, is_outgoing=True), side(THEIRS, is_outgoing=False)
     recorded = [data for name, data in shake(initiator, acceptor) if name == "initiator"]
     again = side(THEIRS, is_outgoing=False, challenge=7)
@@ -130,7 +123,6 @@ def test_a_recorded_handshake_does_not_verify_again() -> None:
 
 
 def test_a_hello_changed_on_the_way_does_not_verify() -> None:
-    """Nobody can talk two nodes into an older version or another address."""
     initiator, acceptor = side(OURS, is_outgoing=True), side(THEIRS, is_outgoing=False)
     initiator.take()
     forged = encode_hello(Hello(identity_of(1, protocol_max=2), bytes((2,)) * 32))
@@ -140,8 +132,7 @@ def test_a_hello_changed_on_the_way_does_not_verify() -> None:
     assert acceptor.refusal is Refusal.SECRET
 
 
-def test_a_stranger_gets_no_proof_to_try_secrets_on() -> None:
-    """Before the initiator has proved itself the acceptor tells only its hello."""
+def test_the_acceptor_sends_its_proof_only_after_a_valid_one() -> None:
     acceptor = side(THEIRS, is_outgoing=False)
     stranger = side(OURS, is_outgoing=True, secret=b"guess")
     acceptor.receive(stranger.take())
@@ -165,8 +156,7 @@ def test_a_stranger_gets_no_proof_to_try_secrets_on() -> None:
         (MAGIC + encode_frame(bytes((REFUSAL, 99))), Refusal.BY_PEER, b""),
     ],
 )
-def test_what_is_no_hello_is_refused(data: bytes, reason: Refusal, answer: bytes | int) -> None:
-    """Programs that speak something else altogether are not answered."""
+def test_an_invalid_hello_is_refused(data: bytes, reason: Refusal, answer: bytes | int) -> None:
     acceptor = side(THEIRS, is_outgoing=False)
     acceptor.receive(data)
     assert acceptor.refusal is reason
@@ -178,7 +168,6 @@ def test_what_is_no_hello_is_refused(data: bytes, reason: Refusal, answer: bytes
 
 
 def test_anything_but_a_proof_after_the_hello_is_garbage() -> None:
-    """Messages must wait until both sides have proved themselves."""
     acceptor = side(THEIRS, is_outgoing=False)
     acceptor.receive(side(OURS, is_outgoing=True).take())
     acceptor.take()
@@ -191,10 +180,9 @@ def test_anything_but_a_proof_after_the_hello_is_garbage() -> None:
     ("ours", "theirs", "version"),
     [((1, 1), (1, 1), 1), ((1, 3), (2, 5), 3), ((2, 5), (1, 2), 2), ((1, 2), (3, 4), None)],
 )
-def test_the_newest_version_of_both_is_spoken(
+def test_the_newest_common_version_is_chosen(
     ours: tuple[int, int], theirs: tuple[int, int], version: int | None
 ) -> None:
-    """Ranges that do not meet have none."""
     one = identity_of(1, protocol_min=ours[0], protocol_max=ours[1])
     other = identity_of(2, protocol_min=theirs[0], protocol_max=theirs[1])
     assert common_version(one, other) == common_version(other, one) == version
@@ -204,7 +192,6 @@ def test_the_newest_version_of_both_is_spoken(
 def test_any_bytes_end_refused_or_wait(
     pieces: list[bytes], is_outgoing: bool, is_framed: bool, has_greeted: bool
 ) -> None:
-    """Nothing raises, and nobody who does not know the secret is done."""
     machine = side(OURS, is_outgoing=is_outgoing)
     machine.take()
     hello = encode_hello(Hello(THEIRS, bytes(32)))

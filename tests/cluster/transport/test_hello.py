@@ -30,13 +30,11 @@ hellos = st.builds(Hello, identities, st.binary(min_size=32, max_size=32))
 
 @given(hellos, st.binary(max_size=10))
 def test_a_hello_survives_its_bytes(hello: Hello, later: bytes) -> None:
-    """Fields that a later version adds at the end are not looked at."""
     assert decode_hello(encode_hello(hello) + later) == hello
 
 
 @given(hellos, st.data())
 def test_a_cut_hello_is_refused(hello: Hello, data: st.DataObject) -> None:
-    """Every field must be there."""
     encoded = encode_hello(hello)
     with pytest.raises(HelloError):
         decode_hello(encoded[: data.draw(st.integers(0, len(encoded) - 1))])
@@ -46,7 +44,6 @@ def test_a_cut_hello_is_refused(hello: Hello, data: st.DataObject) -> None:
 def test_any_bytes_are_a_hello_or_refused(
     garbage: bytes, hello: Hello, data: st.DataObject
 ) -> None:
-    """Garbage, and a hello with one byte changed, raise nothing else."""
     changed = bytearray(encode_hello(hello))
     changed[data.draw(st.integers(0, len(changed) - 1))] = data.draw(st.integers(0, 255))
     for candidate in (garbage, bytes(changed)):
@@ -66,6 +63,5 @@ def test_any_bytes_are_a_hello_or_refused(
     ],
 )
 def test_what_can_not_be_sent_is_refused_at_start(changes: dict[str, object], name: str) -> None:
-    """A name that is too long would be cut off by every peer."""
     with pytest.raises(OptionError, match=name):
         evolve(identity_of(1), **changes).validate()

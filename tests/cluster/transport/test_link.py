@@ -19,7 +19,7 @@ ENDPOINT = Endpoint("10.0.0.2", 7400)
 
 
 class Desk:
-    """A link with its socket in memory, and what it told its owner."""
+    """A link on a socket in memory, which records its callbacks."""
 
     def __init__(self, buffer_bytes: int = 1000) -> None:
         self.io = MemoryIo()
@@ -43,7 +43,6 @@ class Desk:
 
 
 def test_nothing_is_sent_before_there_is_a_connection() -> None:
-    """Messages are queued meanwhile."""
     desk = Desk()
     assert desk.link.endpoint == ENDPOINT and not desk.link.is_up
     assert desk.link.send(ClaimsRequest(1)) and desk.link.transmit(desk.io, 1000) == 0
@@ -51,7 +50,6 @@ def test_nothing_is_sent_before_there_is_a_connection() -> None:
 
 
 def test_what_the_kernel_does_not_take_waits_for_it() -> None:
-    """The link asks to be told, and no longer once all is sent."""
     expected = len(Desk().link.core.take(0))
     desk = Desk(buffer_bytes=50)
     desk.connect()
@@ -69,14 +67,12 @@ def test_what_the_kernel_does_not_take_waits_for_it() -> None:
 
 
 def test_a_closing_link_takes_nothing() -> None:
-    """The message is dropped, and its owner is told so at once."""
     desk = Desk()
     desk.link.state = LinkState.CLOSING
     assert not desk.link.send(ClaimsRequest(1)) and desk.touched == [None]
 
 
-def test_a_broken_connection_is_told_to_the_caller() -> None:
-    """Who sends ends the link."""
+def test_a_broken_connection_raises() -> None:
     desk = Desk()
     desk.connect()
     desk.connection.is_reset = True
@@ -85,7 +81,6 @@ def test_a_broken_connection_is_told_to_the_caller() -> None:
 
 
 def test_a_view_shows_what_waits() -> None:
-    """The kernel's share is counted as well as the queue."""
     desk = Desk(buffer_bytes=50)
     desk.connect()
     desk.link.transmit(desk.io, 1000)

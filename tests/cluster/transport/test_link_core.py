@@ -22,7 +22,7 @@ def core(seed: int, *, is_outgoing: bool, queue_bytes_max: int = 1 << 20) -> Lin
 
 
 def carry(near: LinkCore, far: LinkCore) -> list[PeerMessage]:
-    """Let both speak until they are silent; what the far end received."""
+    """Exchanges bytes until both ends are idle; returns what the far end received."""
     received: list[PeerMessage] = []
     while near.has_output or far.has_output:
         received += far.receive(near.take(SEND_BYTES))
@@ -39,7 +39,6 @@ def linked() -> tuple[LinkCore, LinkCore]:
 
 
 def test_messages_wait_for_the_handshake_and_keep_their_order() -> None:
-    """What is queued before is not sent to a stranger."""
     near, far = core(1, is_outgoing=True), core(2, is_outgoing=False)
     hello = near.take(SEND_BYTES)
     for number in range(3):
@@ -52,7 +51,6 @@ def test_messages_wait_for_the_handshake_and_keep_their_order() -> None:
 
 
 def test_the_queue_is_bounded_by_bytes() -> None:
-    """A message that does not fit is refused whole; room comes back when frames are taken."""
     near = core(1, is_outgoing=True, queue_bytes_max=100)
     frame_bytes = len(encode_frame(encode_message(ClaimsRequest(1))))
     fitting = 100 // frame_bytes
@@ -61,7 +59,6 @@ def test_the_queue_is_bounded_by_bytes() -> None:
 
 
 def test_frames_are_joined_up_to_a_size() -> None:
-    """A long queue leaves in pieces of whole frames."""
     near, far = linked()
     for number in range(10):
         near.queue(GroupMessages(bytes((number,)) * 90))
@@ -93,7 +90,6 @@ def test_keepalives_are_not_messages() -> None:
     ],
 )
 def test_messages_before_a_wrong_frame_count(data: bytes, reason: str) -> None:
-    """After it nothing is read or queued any more."""
     near, far = linked()
     near.queue(ClaimsRequest(1))
     assert far.receive(near.take(SEND_BYTES) + data) == [ClaimsRequest(1)]
@@ -102,8 +98,7 @@ def test_messages_before_a_wrong_frame_count(data: bytes, reason: str) -> None:
     assert not far.queue(ClaimsRequest(3))
 
 
-def test_a_refusal_is_still_told() -> None:
-    """The queue is not."""
+def test_a_failed_link_sends_only_its_refusal() -> None:
     near, far = core(1, is_outgoing=True), core(2, is_outgoing=False)
     far.queue(ClaimsRequest(1))
     far.refuse(Refusal.TIMEOUT)
@@ -118,7 +113,6 @@ def test_a_refusal_is_still_told() -> None:
 def test_any_bytes_give_messages_or_a_failure_and_nothing_else(
     pieces: list[bytes], is_framed: bool
 ) -> None:
-    """On a link that is up even an authenticated peer may send anything."""
     _, far = linked()
     for piece in pieces:
         far.receive(encode_frame(piece) if is_framed else piece)

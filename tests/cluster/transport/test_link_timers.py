@@ -28,15 +28,14 @@ def link(state: LinkState, *, is_outgoing: bool = True) -> Link:
 
 
 def looked(now: float, due: float | None = None) -> LinkTimers:
-    """Timers whose look begins now, on time unless said otherwise."""
+    """Timers at the start of a check."""
     timers = LinkTimers(OPTIONS)
     timers.wake_at(now if due is None else due)
     timers.begin(now)
     return timers
 
 
-def test_the_earliest_wish_counts_and_looks_are_apart() -> None:
-    """Looks are at least a tenth of a second apart, whatever is wished for."""
+def test_checks_follow_the_earliest_deadline_at_a_limited_rate() -> None:
     timers = LinkTimers(OPTIONS)
     assert timers.wake_at(9.0) and timers.wake_at(7.0) and not timers.wake_at(8.0)
     assert timers.due == 7.0
@@ -57,7 +56,6 @@ def test_the_earliest_wish_counts_and_looks_are_apart() -> None:
 def test_links_on_their_way_up_are_given_up_in_time(
     state: LinkState, before: Duty, after: Duty
 ) -> None:
-    """Until then a name is asked for again at each look."""
     timers = looked(4.9)
     assert timers.judge(link(state), 4.9) is before
     assert timers.due == (None if state is LinkState.CLOSING else 5.0)
@@ -69,13 +67,11 @@ def test_links_on_their_way_up_are_given_up_in_time(
     [(4.9, Duty.NONE), (5.0, Duty.KEEP_ALIVE), (19.9, Duty.KEEP_ALIVE), (20.0, Duty.END_SILENT)],
 )
 def test_a_link_is_kept_alive_and_ends_in_silence(now: float, duty: Duty) -> None:
-    """Nothing was sent or heard since 0."""
     assert looked(now).judge(link(LinkState.UP), now) is duty
 
 
 @pytest.mark.parametrize(("is_outgoing", "duty"), [(True, Duty.END_IDLE), (False, Duty.NONE)])
-def test_only_who_opened_a_link_ends_it_for_idleness(is_outgoing: bool, duty: Duty) -> None:
-    """The other side can't know whether it will be wanted."""
+def test_only_the_initiator_closes_an_idle_link(is_outgoing: bool, duty: Duty) -> None:
     idle = link(LinkState.UP, is_outgoing=is_outgoing)
     idle.heard_at = idle.sent_at = 299.0
     assert looked(300.0).judge(idle, 300.0) is duty
@@ -84,15 +80,13 @@ def test_only_who_opened_a_link_ends_it_for_idleness(is_outgoing: bool, duty: Du
 
 
 def test_a_blocked_link_is_sent_no_keepalives() -> None:
-    """Its queue would fill with them; the silence of the other side ends it."""
     blocked = link(LinkState.UP)
     blocked.unsent = memoryview(b"rest")
     timers = looked(6.0)
     assert timers.judge(blocked, 6.0) is Duty.NONE and timers.due == 11.0
 
 
-def test_a_late_look_blames_nobody() -> None:
-    """Who stood still for a minute has not listened for a minute."""
+def test_a_late_check_ends_no_link() -> None:
     timers = looked(60.0, due=5.0)
     assert timers.judge(link(LinkState.UP), 60.0) is Duty.KEEP_ALIVE
     assert timers.judge(link(LinkState.GREETING), 60.0) is Duty.NONE

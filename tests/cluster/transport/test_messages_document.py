@@ -1,4 +1,4 @@
-"""docs/protocols/peer.md is executed: its examples are what is said, its tables are the code."""
+"""The examples and tables of docs/protocols/peer.md match the code."""
 
 from __future__ import annotations
 
@@ -35,13 +35,11 @@ def rows_below(title: str) -> list[list[str]]:
 
 
 def test_the_example_of_a_handshake() -> None:
-    """Four steps, byte by byte."""
     names = ("initiator-hello", "acceptor-hello", "initiator-proof", "acceptor-proof")
     assert [example(name) for name in names] == [data for _, data in peer_captures.conversation()]
 
 
 def test_the_example_of_a_frame() -> None:
-    """A NodeStateReply, as the text says."""
     message = NodeStateReply(
         7, ClusterId(id_from_bytes(b"\xcc" * 16)), epoch=9, keys=300, leaderless_ms=0
     )
@@ -49,25 +47,21 @@ def test_the_example_of_a_frame() -> None:
 
 
 def test_the_example_of_a_datagram() -> None:
-    """Sealed by node 1 with its first number."""
     assert dict(peer_captures.captures())["datagram"] == example("datagram")
 
 
 def test_the_table_of_messages_is_complete() -> None:
-    """Tags, names and fields, in order; written by `python -m tests.harness.peer_captures`."""
     assert peer_captures.table() in TEXT
     assert len(rows_below("Messages")) == len(peer_captures.kinds())
 
 
 def test_the_table_of_refusals_is_complete() -> None:
-    """Words and codes."""
     shown = {row[0]: row[1] for row in rows_below("Handshake")}
     codes = {reason.value: str(code) for reason, code in handshake._CODES.items()}
     assert shown == {reason.value: codes.get(reason.value, "-") for reason in Refusal}
 
 
 def test_the_figures_are_those_of_the_options() -> None:
-    """Where the text names a bound, it is the default."""
     named = evolve(
         TransportOptions(),
         queue_bytes_max=64 << 20,

@@ -1,4 +1,4 @@
-"""The bytes of each version of the protocol are kept, and are still what this code says."""
+"""The golden captures of each protocol version match the code."""
 
 from __future__ import annotations
 
@@ -15,18 +15,13 @@ from tests.harness.memory_peers import identity_of
 VERSIONS = range(PROTOCOL_MIN, PROTOCOL_MAX + 1)
 
 
-def test_what_is_said_now_is_what_was_captured() -> None:
-    """A changed byte is a new version, with a file of its own.
-
-    Before a version is released its file is written anew by
-    `python -m tests.harness.peer_captures`.
-    """
+def test_encoded_bytes_equal_the_captures() -> None:
+    """`python -m tests.harness.peer_captures` rewrites those of an unreleased version."""
     assert dict(peer_captures.captures()) == peer_captures.load(PROTOCOL_MAX)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_captured_handshake_is_understood(version: int) -> None:
-    """Each side, fed with the other's captured bytes, is done."""
     kept = peer_captures.load(version)
     initiator, acceptor = peer_captures.handshakes()
     initiator.take()
@@ -54,7 +49,6 @@ def test_captured_messages_are_understood(version: int) -> None:
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_captured_datagram_is_opened(version: int) -> None:
-    """By another node of the same cluster."""
     opener = Opener(seal_key("test", peer_captures.SECRET), NodeId(identity_of(2).node))
     opened = opener.open(peer_captures.load(version)["datagram"])
     assert (opened.sender, opened.payload) == (identity_of(1).node, peer_captures.PAYLOAD)

@@ -23,7 +23,6 @@ class Answers:
 
 
 async def test_a_name_is_known_after_its_lookup(nursery: trio.Nursery) -> None:
-    """Asking twice meanwhile looks up once; addresses need no lookup."""
     answers = Answers()
     names = NameCache(lambda: answers.now, answers.look_up)
     assert names.find("a.example") is None and names.find("a.example") is None
@@ -35,7 +34,6 @@ async def test_a_name_is_known_after_its_lookup(nursery: trio.Nursery) -> None:
 
 
 async def test_an_old_answer_holds_until_there_is_a_new_one(nursery: trio.Nursery) -> None:
-    """A host that moved is found; a name server that is down takes nobody away."""
     answers = Answers()
     names = NameCache(lambda: answers.now, answers.look_up)
     nursery.start_soon(names.run)
@@ -51,7 +49,6 @@ async def test_an_old_answer_holds_until_there_is_a_new_one(nursery: trio.Nurser
 
 
 async def test_a_failure_is_asked_again_after_a_while(nursery: trio.Nursery) -> None:
-    """Not at each call: a name that does not exist is wanted ten times a second."""
     answers = Answers()
     names = NameCache(lambda: answers.now, answers.look_up)
     nursery.start_soon(names.run)
@@ -73,6 +70,5 @@ async def test_the_system_is_asked(host: str) -> None:
 
 
 async def test_an_impossible_name_has_no_address() -> None:
-    """Names come from other nodes: nothing they hold is an exception."""
     assert await look_up("a" * 300) == ()
     assert await look_up("a..b") == ()

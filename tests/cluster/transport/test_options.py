@@ -8,7 +8,6 @@ from cluster.transport.options import TransportOptions
 
 
 def test_defaults_are_those_of_the_documents() -> None:
-    """The figures of docs/protocols/peer.md."""
     options = TransportOptions()
     options.validate()
     assert (options.back_off_min_s, options.back_off_max_s) == (0.1, 10.0)
@@ -29,7 +28,6 @@ def test_defaults_are_those_of_the_documents() -> None:
         ("handshake_timeout_s", 0.0),
     ],
 )
-def test_what_does_not_fit_is_refused_by_name(name: str, value: float) -> None:
-    """A bound that can't work is refused at start."""
+def test_invalid_options_are_named(name: str, value: float) -> None:
     with pytest.raises(OptionError, match=name):
         evolve(TransportOptions(), **{name: value}).validate()

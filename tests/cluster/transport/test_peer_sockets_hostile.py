@@ -1,4 +1,4 @@
-"""Whatever strangers and broken peers send is dropped and counted, and good links go on."""
+"""Invalid input is dropped and counted, and does not affect other links."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ garbage = st.binary(min_size=1, max_size=200)
 frames = garbage.map(encode_frame)
 oversized = st.integers((16 << 20) + 1, 2**32 - 1).map(lambda size: HEADER.pack(size, 0))
 messages = st.integers(0, 2**63 - 1).map(lambda n: encode_frame(encode_message(ClaimsRequest(n))))
-#: What comes from somebody who knows the protocol, and from somebody who does not.
+#: Input with and without the structure of the protocol.
 pieces = st.lists(
     st.one_of(garbage, frames, oversized, messages, st.just(MAGIC)), min_size=1, max_size=6
 )
@@ -28,7 +28,7 @@ def greeting(seed: int, **changes: object) -> bytes:
 
 
 def knock(group: PeerGroup, node: PeerNode) -> PeerEnd:
-    """A stranger's connection to a node."""
+    """An unauthenticated connection to a node."""
     return group.network.dial(
         group.nodes[0].io, "10.0.0.99", node.endpoint.host, node.endpoint.port
     )
@@ -54,8 +54,9 @@ def assert_serves(group: PeerGroup, first: PeerNode, second: PeerNode) -> None:
 
 
 @given(st.lists(pieces, min_size=1, max_size=4), st.booleans(), st.booleans())
-def test_strangers(conversations: list[list[bytes]], begins_right: bool, greets: bool) -> None:
-    """Nobody gets a message through without the secret, and each one is counted."""
+def test_no_message_is_accepted_without_the_secret(
+    conversations: list[list[bytes]], begins_right: bool, greets: bool
+) -> None:
     group, first, second = joined()
     opening = (greeting(7) if greets else MAGIC) if begins_right else b""
     for conversation in conversations:
@@ -97,8 +98,9 @@ def test_wrong_nodes(data: st.DataObject) -> None:
 
 
 @given(pieces)
-def test_a_broken_peer(conversation: list[bytes]) -> None:
-    """A peer that has proved itself may go mad as well: its link ends, the others do not."""
+def test_invalid_input_of_an_authenticated_peer_ends_only_its_link(
+    conversation: list[bytes],
+) -> None:
     group, first, second = joined()
     mad = group.add()
     mad.peers.send(second.endpoint, ClaimsRequest(3))

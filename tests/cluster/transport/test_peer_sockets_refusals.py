@@ -1,4 +1,4 @@
-"""Who does not belong is refused by name, counted, and harms no link that is there."""
+"""Refused connections are counted by reason and do not affect existing links."""
 
 from __future__ import annotations
 
@@ -29,10 +29,9 @@ from tests.harness.memory_peers import (
         ({}, b"guess", "secret"),
     ],
 )
-def test_who_does_not_belong_is_refused_and_told_why(
+def test_both_sides_count_a_refusal(
     changes: dict[str, object], secret: bytes, reason: str
 ) -> None:
-    """The side that refuses counts the reason, the other one that it was refused."""
     group = PeerGroup(1)
     (node,) = group.nodes
     stranger = group.add(secret=secret, **changes)
@@ -56,7 +55,6 @@ def test_calling_oneself_is_noticed() -> None:
 
 
 def test_a_second_process_with_our_id_is_refused() -> None:
-    """A cloned data directory has the id, but not the nonce of this boot."""
     group = PeerGroup(1)
     (node,) = group.nodes
     clone = group.add(node=node.identity.node, generation=Generation(1, 77))
@@ -66,7 +64,7 @@ def test_a_second_process_with_our_id_is_refused() -> None:
 
 
 def knock(group: PeerGroup, node: PeerNode, data: bytes = b"") -> PeerEnd:
-    """A stranger's connection, which has sent some bytes."""
+    """An unauthenticated connection that has sent some bytes."""
     stranger = group.network.dial(
         group.nodes[-1].io, "10.0.0.99", node.endpoint.host, node.endpoint.port
     )
@@ -75,8 +73,7 @@ def knock(group: PeerGroup, node: PeerNode, data: bytes = b"") -> PeerEnd:
     return stranger
 
 
-def test_who_says_nothing_is_cut_after_five_seconds() -> None:
-    """Slow strangers hold a connection for the time of a handshake only."""
+def test_a_silent_connection_is_closed_after_five_seconds() -> None:
     group, _, second = joined()
     knock(group, second)
     group.advance(4.0)
@@ -86,8 +83,7 @@ def test_who_says_nothing_is_cut_after_five_seconds() -> None:
     assert second.peers.statistics().refused == {"timeout": 1}
 
 
-def test_too_many_strangers_make_room_for_younger_ones() -> None:
-    """The oldest unproved connection goes, so that a real peer still comes through."""
+def test_the_oldest_unauthenticated_connection_is_closed_at_the_limit() -> None:
     group, first, second = joined()
     strangers = [knock(group, second) for _ in range(group.options.pending_max)]
     group.run()
@@ -101,7 +97,6 @@ def test_too_many_strangers_make_room_for_younger_ones() -> None:
 
 
 def test_strangers_that_have_gone_take_no_room() -> None:
-    """Only connections that are there count against the bound."""
     group, _, second = joined()
     for _ in range(3 * group.options.pending_max):
         knock(group, second).close()
@@ -111,7 +106,6 @@ def test_strangers_that_have_gone_take_no_room() -> None:
 
 
 def test_above_the_bound_of_links_new_ones_are_turned_away() -> None:
-    """Links that exist are not harmed."""
     group, first, second = joined(evolve(TransportOptions(), links_max=3, pending_max=2))
     third = group.add()
     for _ in range(2):
@@ -124,7 +118,6 @@ def test_above_the_bound_of_links_new_ones_are_turned_away() -> None:
 
 
 def test_no_more_links_are_opened_than_the_bound() -> None:
-    """Endpoints come from others: a table that is too large must not eat all sockets."""
     group, first, second = joined(evolve(TransportOptions(), links_max=3, pending_max=2))
     elsewhere = [Endpoint(f"10.9.9.{number}", 7400) for number in range(3)]
     sent = [first.peers.send(endpoint, ClaimsRequest(1)) for endpoint in elsewhere]
@@ -134,11 +127,10 @@ def test_no_more_links_are_opened_than_the_bound() -> None:
     assert first.peers.send(elsewhere[2], ClaimsRequest(1)), "there is room again"
 
 
-def test_failing_accepts_rest_for_a_second() -> None:
-    """Too many open files would be reported at once for ever."""
+def test_an_accept_error_pauses_the_listener_for_a_second() -> None:
     group, first, _ = joined()
     first.listener.failure = OSError(24, "Too many open files")
-    group.run()  # would not come to rest
+    group.run()  # would loop forever without the pause
     third = group.add()
     third.peers.send(first.endpoint, ClaimsRequest(3))
     group.run()
@@ -157,7 +149,6 @@ def test_failing_accepts_rest_for_a_second() -> None:
     ],
 )
 def test_a_frame_that_is_no_message_ends_the_link(data: bytes, reason: str) -> None:
-    """What came before it counts; the link is closed and counted, others go on."""
     group, first, second = joined()
     third = group.add()
     third.peers.send(second.endpoint, ClaimsRequest(3))
@@ -175,7 +166,6 @@ def test_a_frame_that_is_no_message_ends_the_link(data: bytes, reason: str) -> N
 
 
 def test_refusals_are_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
-    """Strangers must not fill the log; the line tells how many there were."""
     group, _, second = joined()
     caplog.set_level(logging.WARNING)
     for _ in range(61):

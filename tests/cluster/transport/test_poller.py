@@ -9,12 +9,10 @@ from meridian_resp.server import io
 
 
 def test_events_are_those_of_the_reactor() -> None:
-    """Links are registered in the reactor's poller, with its numbers for events."""
     assert (poller.READABLE, poller.WRITABLE) == (io.READABLE, io.WRITABLE)
 
 
 def test_real_things_fit_the_protocols() -> None:
-    """Checked by mypy: an epoll object, the reactor's port, a socket and its listener."""
 
     def fit(
         poller: poller.Poller,

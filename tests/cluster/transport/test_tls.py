@@ -32,7 +32,6 @@ def shake(client: TlsSession, server: TlsSession) -> None:
 
 
 def test_plain_bytes_cross_and_are_not_seen_on_the_way(authority: Authority) -> None:
-    """What is sent before the end of the handshake waits for it."""
     contexts = authority.issue("node")
     client = TlsSession(contexts, is_outgoing=True)
     server = TlsSession(contexts, is_outgoing=False)
@@ -49,7 +48,6 @@ def test_plain_bytes_cross_and_are_not_seen_on_the_way(authority: Authority) -> 
 def test_both_sides_refuse_a_foreign_authority(
     authority: Authority, strangers: Authority, tmp_path: Path
 ) -> None:
-    """A stranger that trusts us is still refused, and we do not trust it."""
     ours = authority.issue("ours")
     theirs = strangers.issue("theirs", trusts=authority)
     client = TlsSession(theirs, is_outgoing=True)
@@ -63,7 +61,6 @@ def test_both_sides_refuse_a_foreign_authority(
 
 
 def test_garbage_fails_the_session_by_name(authority: Authority) -> None:
-    """Nothing is raised, and what comes later is not looked at."""
     server = TlsSession(authority.issue("garbage"), is_outgoing=False)
     assert server.receive(b"GET / HTTP/1.1\r\n\r\n") == b""
     assert server.failure
@@ -72,7 +69,6 @@ def test_garbage_fails_the_session_by_name(authority: Authority) -> None:
 
 
 def test_a_link_over_tls_carries_messages(authority: Authority) -> None:
-    """The handshake of the protocol runs inside; large messages cross as well."""
     group = PeerGroup(0)
     first, second = (group.add(tls=authority.issue(name)) for name in ("first", "second"))
     packet = bytes(2 << 20)
@@ -90,7 +86,6 @@ def test_a_link_over_tls_carries_messages(authority: Authority) -> None:
 
 
 def test_links_with_and_without_tls_do_not_mix(authority: Authority, strangers: Authority) -> None:
-    """Each case is counted, and good links go on."""
     group = PeerGroup(1)
     (plain,) = group.nodes
     first, second = (group.add(tls=authority.issue(f"mixed{i}")) for i in range(2))

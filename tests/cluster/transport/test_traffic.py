@@ -5,7 +5,6 @@ from cluster.transport.traffic import Traffic
 
 
 def test_counters_are_shown_by_the_names_of_messages() -> None:
-    """Each reading is a copy: counting goes on."""
     traffic = Traffic()
     traffic.messages_in[ClaimsRequest] = 2
     traffic.messages_out[MapRequest] = 1
