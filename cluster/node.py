@@ -1,519 +1,540 @@
-"""The shell of a node: carries the world's events to the control plane and its wishes back.
+"""Runs the control plane of a node on real sockets and a real disk.
 
-    run
-    └─ nursery
-       ├─ control task     inbox or deadline -> plane -> outputs, in their order
-       ├─ journal task     saves -> disk -> Saved (one thread call at a time)
-       ├─ datagram task    UDP -> inbox
-       ├─ table task       member news -> SQLite (in a thread)
-       └─ others           what the parts bring along (names that are looked up)
+    ClusterNode.run
+    ├─ control task    messages, requests and deadlines -> control plane
+    ├─ datagram task   UDP -> control plane
+    ├─ journal task    save queue -> disk -> control plane
+    ├─ table task      membership -> SQLite
+    └─ name task       DNS lookups
 
-All rules are in the plane; here is only what waits. The control task is a plain Trio task, so it
-runs between the ticks of the reactor, which reads the links: messages of the control plane arrive
-within a tick and wait in the inbox, messages about data go straight to the attached handler. A
-turn takes a bounded number of inputs, then acts, so gossip never holds up clients for long.
-
-What may not happen before something is durable, the plane holds back until its `Saved`; a journal
-that can't be written therefore silences the node without anything here knowing why.
-
-`Retire` ends a life: journal and identity are renewed in the thread, links and datagrams go on
-with the next one, and a new plane begins. `Stop` ends the process.
+The reactor reads the links. Data messages go straight to the server. Control messages wait in an
+inbox until the tick has ended, so the map never changes during a tick.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import math
+import os
+import socket
+from collections import Counter, deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from random import Random, SystemRandom
+from typing import Final, Protocol
 
 import trio
 from attrs import evolve, frozen
 
-from cluster.control import outputs
-from cluster.control.data_handler import DATA_MESSAGES, DataHandler, PeerLink
-from cluster.control.heartbeats import PhiReading
-from cluster.control.inputs import (
-    Asked,
-    DatagramReceived,
-    EndpointChanged,
-    LinkFailed,
-    MessageReceived,
-)
-from cluster.control.requests import (
+from cluster import events
+from cluster.control_plane import ControlPlane
+from cluster.control_state import ControlState
+from cluster.data_plane import DATA_MESSAGES, DataHandler, DataPort, PeerLink
+from cluster.errors import ClusterStopped
+from cluster.identity import Endpoint, NodeId, is_wildcard
+from cluster.journal.journal import DIRECTORY_NAME
+from cluster.journal.state_directory import OpenedState, cluster_files, open_state, renew_state
+from cluster.journal.writer import JournalWriter
+from cluster.membership.events import MemberChanged, MemberForgotten, MemberView
+from cluster.membership.heartbeats import PhiReading
+from cluster.membership.membership_table import MemberRow, MembershipTable, member_row
+from cluster.membership.table_writer import MembershipWriter
+from cluster.metadata.metadata_log import MetadataStatus
+from cluster.metadata.values import Claim, ClusterMap
+from cluster.metadata.views import SlotView
+from cluster.options import ClusterOptions
+from cluster.replication.messages import JournalRecord
+from cluster.requests import (
     Answer,
     ClusterRequestRefused,
     Done,
     Leave,
     Request,
     RequestRefused,
+    ScaleSuspicions,
+    SetClientPort,
+    new_request_id,
 )
-from cluster.errors import ClusterStopped
-from cluster.identity import Endpoint, NodeId, is_wildcard
-from cluster.inbox import Inbox
-from cluster.journal.state_directory import OpenedState
-from cluster.journal_writer import JournalWriter
-from cluster.membership.events import MemberView
-from cluster.membership_writer import MembershipWriter, Table
-from cluster.metadata.status import MetadataStatus
-from cluster.metadata.values import Claim, ClusterMap
-from cluster.metadata.views import SlotView
-from cluster.options import ClusterOptions
-from cluster.ports import ControlMachine, DatagramPort, Peers
-from cluster.replication.messages import JournalRecord
 from cluster.statistics import ClusterStatistics, TableStatistics
+from cluster.transport.datagrams import Datagrams, bind_datagrams
 from cluster.transport.hello import PeerIdentity
 from cluster.transport.link import Link
-from cluster.transport.messages import PeerMessage
+from cluster.transport.messages import PeerMessage, encode_message
+from cluster.transport.names import NameCache
+from cluster.transport.network import SocketListener, listen, listen_failure
+from cluster.transport.peer_sockets import PeerSockets
+from cluster.transport.poller import Poller
 from cluster.transport.refusals import DUPLICATE
-from cluster.transport.seal import Opened
 from cluster.transport.statistics import LinkView
-from cluster.waiting_requests import RENEWED, STOPPED, OnAnswer, WaitingRequests
-from storage.blocking import BlockingRunner
+from cluster.transport.tls import TlsContexts, load_tls
+from storage.blocking import run_in_thread
+from storage.files import FileSystem
 from storage.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
-#: How often deadlines are looked at while a new life waits for the disk.
-_RENEWAL_LOOK_S = 1.0
+_TIMED_OUT: Final = "TIMEOUT the cluster has not agreed in time; the change may still be made"
+_STOPPING: Final = "SHUTDOWN this node is stopping; the change may still be made"
+_RESTARTED: Final = "RESET this node has left its cluster; the change may still be made"
+_TOO_MANY: Final = "BUSY too many requests to the cluster are pending"
 
 
-@frozen(kw_only=True)
-class NodeParts:
-    """What a node is put together from; `assembly` makes the real ones.
+class NodeIo(Poller, Protocol):
+    """The part of the reactor's `Io` that a node uses."""
 
-    Attributes:
-        make_plane: makes the control plane of a life that is durable.
-        renew: begins the next life as `Retire` says; blocks.
-        peers: links, whose sockets the reactor reads.
-        datagrams: the UDP socket.
-        table: the membership table; None for none.
-        background: further tasks that run as long as the node.
-        monotonic: the clock of everything here, the reactor's.
-        wall_ms: Unix milliseconds.
-        wake: lets the reactor begin a tick, since clients may have been answered.
-        run_blocking: calls journal and table in a thread.
+    def monotonic(self) -> float: ...
+
+    def wall_ms(self) -> int: ...
+
+    def wake(self) -> None: ...
+
+
+@frozen
+class _Resources:
+    files: FileSystem
+    listener: SocketListener
+    udp: socket.socket
+    tls: TlsContexts | None
+
+
+@frozen
+class _PendingRequest:
+    on_answer: Callable[[Answer], None]
+    expires_at: float
+
+
+async def open_node(
+    options: ClusterOptions, io: NodeIo, data: DataPort, files: FileSystem | None = None
+) -> ClusterNode:
+    """Opens the sockets and the journal of a node; `ClusterNode.run` closes them.
+
+    Sockets come first, so that nothing is written if the port is in use.
+
+    Raises:
+        ClusterError: an option is invalid, or a record cannot be read.
+        OSError: a socket, a TLS file or the directory cannot be opened.
+        StorageError: the journal is damaged.
     """
-
-    make_plane: Callable[[OpenedState], ControlMachine]
-    renew: Callable[[outputs.Retire], OpenedState]
-    peers: Peers
-    datagrams: DatagramPort
-    table: Table | None
-    background: Sequence[Callable[[], Awaitable[None]]] = ()
-    monotonic: Callable[[], float]
-    wall_ms: Callable[[], int]
-    wake: Callable[[], None]
-    run_blocking: BlockingRunner
+    options.validate()
+    host, port = options.listening.host, options.listening.port
+    with ExitStack() as cleanup:
+        try:
+            listener = cleanup.enter_context(closing(listen(host, port)))
+            udp = cleanup.enter_context(bind_datagrams(host, port))
+        except OSError as failure:
+            place = f"for other nodes on {host} port {port}"
+            raise listen_failure(
+                failure, place, port_option="gossip-port", address_option="gossip-bind"
+            ) from None
+        tls = None
+        if pem := options.tls:
+            tls = load_tls(certificate=pem.certificate, key=pem.key, authority=pem.authority)
+        if files is None:
+            files = await run_in_thread(cluster_files, options.data_directory)
+        opened = await run_in_thread(open_state, files, SystemRandom())
+        cleanup.callback(opened.journal.close)
+        if opened.journal.torn_bytes:
+            logger.info("Dropped an incomplete write at the end of the cluster journal")
+        node = ClusterNode(options, opened, _Resources(files, listener, udp, tls), io, data)
+        cleanup.pop_all()
+    return node
 
 
 class ClusterNode:
-    """One node of a cluster, as the server above sees it; implements `ClusterPort`.
+    """Implements the server's `ClusterPort`, which documents its methods.
 
     Attributes:
-        on_map_changed: called with the map that routes from now on, None for none.
-        on_member_news: called with what membership says about a node.
+        peers: the links; the reactor reads their sockets.
     """
 
-    def __init__(self, options: ClusterOptions, state: OpenedState, parts: NodeParts) -> None:
-        """Put a node together that has opened its state; nothing is said before `run`."""
-        self.on_map_changed: Callable[[ClusterMap | None], None] = lambda newer: None
-        self.on_member_news: Callable[[outputs.MemberNews], None] = lambda news: None
-        shell = options.shell
-        self._options = options
-        self._parts = parts
-        self._peers, self._datagrams = parts.peers, parts.datagrams
-        self._identity = state.identity
-        self._plane = parts.make_plane(state)
-        self._handler: DataHandler | None = None
-        self._inbox = Inbox(count_max=shell.inbox_count_max, bytes_max=shell.inbox_bytes_max)
-        self._wakeup = Wakeup()
-        self._requests = WaitingRequests(shell.requests_max)
-        self._journal = JournalWriter(
-            state.journal, options.journal, run_blocking=parts.run_blocking
+    def __init__(
+        self,
+        options: ClusterOptions,
+        opened: OpenedState,
+        resources: _Resources,
+        io: NodeIo,
+        data: DataPort,
+    ) -> None:
+        self._options, self._io, self._data, self._files = options, io, data, resources.files
+        self._rng = Random()
+        self._plane = self._create_plane(opened, options.announced)
+        identity = PeerIdentity(
+            options.cluster_name, self.own_id, opened.identity.generation, options.announced
         )
-        self._table: MembershipWriter | None = None
-        if parts.table is not None:
-            self._table = MembershipWriter(
-                parts.table,
-                self,
-                run_blocking=parts.run_blocking,
-                refresh_s=shell.table_refresh_s,
-                retention_s=shell.table_retention_s,
-            )
-        self._retirement: outputs.Retire | None = None
+        self._names = names = NameCache(io.monotonic)
+        self.peers = PeerSockets(
+            io,
+            identity,
+            options.transport,
+            handler=self,
+            secret=options.secret,
+            rng=SystemRandom(),
+            monotonic=io.monotonic,
+            wall_ms=io.wall_ms,
+            listener=resources.listener,
+            names=names,
+            tls=resources.tls,
+            learns_address=options.learns_address,
+        )
+        self._datagrams = Datagrams(
+            resources.udp,
+            identity,
+            options.transport,
+            secret=options.secret,
+            monotonic=io.monotonic,
+            names=names,
+        )
+        self._journal = JournalWriter(opened.journal, run_in_thread)
+        self._journal_wakeup = Wakeup()
+        table = MembershipTable(os.path.join(options.data_directory, DIRECTORY_NAME))
+        self._table = MembershipWriter(table, self._member_rows, io.wall_ms, run_in_thread)
+        self._handler: DataHandler | None = None
+        self._sleep = trio.CancelScope()
+        #: Inputs with their sizes.
+        self._inbox: deque[tuple[events.Input, int]] = deque()
+        self._inbox_bytes = 0
+        #: By request id, oldest first.
+        self._requests: dict[int, _PendingRequest] = {}
+        #: Changes at run time, which a new control plane needs too.
+        self._settings: dict[type, Request] = {}
+        self._counts: Counter[str] = Counter()
+        self._restart: events.Restart | None = None
         self._announced = options.announced
-        self._inputs = self._unclaimed = 0
         self._leaders: Mapping[int, NodeId] = {}
-        self._actual_view: SlotView | None = None
-        self._connect()
-
-    def _connect(self) -> None:
-        """Let the parts call this node."""
-        self._journal.on_saved = self._saved
-        self._datagrams.on_datagram = self._on_datagram
-        self._peers.on_message = self._on_message
-        self._peers.on_link_up = self._on_link_up
-        self._peers.on_link_down = self._on_link_down
-        self._peers.on_dial_failed = self._on_dial_failed
-        self._peers.on_earlier_deadline = self._wakeup.ring
-
-    # --- running ---
+        self._view: SlotView | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Be a node until cancelled; links and the UDP socket are closed at the end.
-
-        Raises:
-            ClusterStopped: in a group; this process must not go on.
-        """
+        """Runs until cancelled. Raises ClusterStopped, in a group, if the process must exit."""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._journal.run)
-                nursery.start_soon(self._datagrams.run)
-                if self._table is not None:
-                    nursery.start_soon(self._table.run)
-                for background in self._parts.background:
-                    nursery.start_soon(background)
-                logger.info(
-                    "Node %s in its life %d, reached at %s",
-                    self._identity.node,
-                    self._identity.generation.number,
-                    self.endpoint,
-                )
+                nursery.start_soon(self._write_journal)
+                nursery.start_soon(self._receive_datagrams)
+                nursery.start_soon(self._table.run)
+                nursery.start_soon(self._names.run)
+                number = self._plane.state.generation.number
+                logger.info("Node %s, generation %d, at %s", self.own_id, number, self.endpoint)
                 task_status.started()
-                self._act()
                 await self._control()
         finally:
-            self._requests.end(STOPPED)
-            self._peers.close()
+            self._abandon(list(self._requests), _STOPPING)
+            self.peers.close()
             self._datagrams.close()
+            self._journal.close()
 
     async def leave(self) -> None:
-        """Tell the others that this process goes, for at most `leave_timeout_s`.
-
-        Call it while `run` runs. A cancellation leaves without a word; others find out by probes.
-        """
-        with trio.move_on_after(self._options.shell.leave_timeout_s) as limit:
-            try:
+        """Announces the shutdown, so that other nodes need not detect it. Call during `run`."""
+        with trio.move_on_after(self._options.limits.leave_timeout_s):
+            with suppress(ClusterRequestRefused):
                 await self.request(Leave())
-            except ClusterRequestRefused as refusal:
-                logger.warning("The other nodes could not be told of the stop: %s", refusal)
-        if limit.cancelled_caught:
-            logger.warning("Not all other nodes were told of the stop in time")
-
-    async def _control(self) -> None:
-        while True:
-            if len(self._inbox):
-                await trio.lowlevel.checkpoint()
-            else:
-                await self._wakeup.wait(self._patience_s())
-            self._turn()
-            if self._retirement is not None:
-                await self._begin_anew(self._retirement)
-
-    def _patience_s(self) -> float | None:
-        """Return how long nothing has to be done."""
-        known = (self._plane.deadline(), self._peers.deadline(), self._requests.deadline())
-        earliest = min((when for when in known if when is not None), default=None)
-        return None if earliest is None else max(0.0, earliest - self._parts.monotonic())
-
-    def _turn(self) -> None:
-        """Take in what has come, let time pass, and act."""
-        plane, now = self._plane, self._parts.monotonic()
-        for _ in range(min(len(self._inbox), self._options.shell.turn_inputs_max)):
-            self._inputs += 1
-            plane.handle(self._inbox.take(), now)
-        due = plane.deadline()
-        if due is not None and due <= now:
-            plane.on_deadline(now)
-        self._keep_deadlines(now)
-        self._act()
-
-    def _keep_deadlines(self, now: float) -> None:
-        """Let links and requests run out that had their time."""
-        due = self._peers.deadline()
-        if due is not None and due <= now:
-            self._peers.on_deadline(now)
-        self._requests.expire(now)
-
-    def _act(self) -> None:
-        """Do what the plane asks for, in its order."""
-        concerns_clients = False
-        for wish in self._plane.take():
-            self._act_on(wish)
-            concerns_clients |= isinstance(wish, outputs.Answered | outputs.MapChanged)
-        self._peers.flush()
-        if concerns_clients:
-            self._parts.wake()
-
-    def _act_on(self, wish: outputs.Output) -> None:
-        match wish:
-            case outputs.SendDatagram(endpoint, payload):
-                self._datagrams.send(endpoint, payload)
-            case outputs.SendMessage(endpoint, message):
-                self._peers.send(endpoint, message)
-            case outputs.Save():
-                self._journal.save(wish)
-            case outputs.Answered(token, answer):
-                self._requests.answer(token, answer)
-            case outputs.MapChanged(newer):
-                self._change_map(newer)
-            case outputs.MemberNews():
-                self._tell_member_news(wish)
-            case outputs.Notice(level, text):
-                logger.log(level, "%s", text)
-            case outputs.Retire():
-                self._retirement = wish
-            case outputs.Stop(reason):
-                raise ClusterStopped(reason)
-
-    def _change_map(self, newer: ClusterMap | None) -> None:
-        cluster = None if newer is None else newer.cluster
-        if self._peers.identity.cluster != cluster:
-            self._peers.identity = evolve(self._peers.identity, cluster=cluster)
-        self.on_map_changed(newer)
-        if self._handler is not None:
-            self._handler.on_map_changed()
-
-    def _tell_member_news(self, news: outputs.MemberNews) -> None:
-        if self._options.learns_address and news.view is not None:
-            self._peers.learn_of(news.view.endpoint)
-            self._announce_endpoint()
-        if self._table is not None:
-            if news.view is None:
-                self._table.forgotten(news.node)
-            else:
-                self._table.changed(news.view)
-        self.on_member_news(news)
-
-    def _saved(self, number: int) -> None:
-        self._inbox.saved(number)
-        self._wakeup.ring()
-
-    async def _begin_anew(self, retirement: outputs.Retire) -> None:
-        """Begin the next life; what waits for the former one is given up."""
-        self._inbox.clear()
-        self._requests.end(RENEWED, spared=[token for token, _ in retirement.answers])
-        former = self._plane
-        renewed = trio.Event()
-        states: list[OpenedState] = []
-
-        def take(state: OpenedState) -> None:
-            states.append(state)
-            renewed.set()
-
-        self._journal.renew(lambda: self._parts.renew(retirement), take)
-        while not renewed.is_set():  # a disk that refuses makes it long, and others wait
-            with trio.move_on_after(_RENEWAL_LOOK_S):
-                await renewed.wait()
-            self._keep_deadlines(self._parts.monotonic())
-            self._peers.flush()
-        (state,) = states
-        self._identity = state.identity
-        identity = evolve(
-            self._peers.identity,
-            node=self.own_id,
-            generation=state.identity.generation,
-            cluster=None,
-        )
-        self._peers.renew(identity)
-        self._datagrams.renew(identity)
-        # What came for the former node meanwhile; requests of this node's own clients are new.
-        self._inbox.drop_received()
-        if self._table is not None:
-            for member in former.members():
-                self._table.forgotten(member.node)
-        self._plane = self._parts.make_plane(state)
-        if self.endpoint != self._options.announced:
-            self._plane.handle(EndpointChanged(self.endpoint), self._parts.monotonic())
-        self._retirement = None
-        logger.warning("This is node %s from now on", self.own_id)
-        for token, answer in retirement.answers:
-            self._requests.answer(token, answer)
-        self._act()
-
-    # --- what the parts tell ---
-
-    def _on_datagram(self, source: Endpoint, opened: Opened) -> None:
-        event = DatagramReceived(source, opened.payload, opened.sender, opened.nonce)
-        if self._inbox.offer(event):
-            self._wakeup.ring()
-
-    def _on_message(self, link: Link, message: PeerMessage) -> None:
-        if isinstance(message, DATA_MESSAGES):
-            if self._handler is None:
-                self._unclaimed += 1
-            else:
-                self._handler.on_message(link, message)
-        elif self._inbox.offer(MessageReceived(link.node, link.endpoint, message, link.start)):
-            self._wakeup.ring()
-
-    def _on_link_up(self, link: Link) -> None:
-        self._announce_endpoint()
-
-    def _announce_endpoint(self) -> None:
-        """Tell the control plane if other nodes reach this node somewhere else now."""
-        if self._announced != self.endpoint:
-            self._announced = self.endpoint
-            logger.info("Other nodes reach this node at %s", self.endpoint)
-            self._inbox.put(EndpointChanged(self.endpoint))
-            self._wakeup.ring()
-
-    def _on_link_down(self, link: Link, reason: str) -> None:
-        if link.is_outgoing:
-            self._inbox.put(LinkFailed(link.endpoint))
-            self._wakeup.ring()
-        if self._handler is not None:
-            self._handler.on_link_down(link)
-
-    def _on_dial_failed(self, endpoint: Endpoint, reason: str) -> None:
-        self._inbox.put(LinkFailed(endpoint, is_duplicate=reason == DUPLICATE))
-        self._wakeup.ring()
+                return
+        logger.warning("The shutdown could not be announced to all other nodes")
 
     # --- ClusterPort ---
 
     @property
     def own_id(self) -> NodeId:
-        """This node; another one after a reset or a removal."""
-        return self._identity.node
+        return self._plane.state.own_id
 
     @property
     def endpoint(self) -> Endpoint:
-        """Where other nodes reach this one."""
-        return self._peers.identity.endpoint
+        return self.peers.identity.endpoint
 
     def announce(self, host: str, port: int) -> None:
-        """Change where other nodes reach this one; "" and 0 mean the address it listens on."""
         listening = self._options.listening
         if not host and not is_wildcard(listening.host):
             host = listening.host
-        self._peers.announce(host, port or listening.port)
-        self._announce_endpoint()
+        self.peers.announce(host, port or listening.port)
+        self._check_endpoint()
 
     def map(self) -> ClusterMap | None:
-        """The newest map that this node holds; None while it belongs to no cluster."""
-        return None if self._plane.is_withheld else self._plane.map
+        return self._plane.state.serving_map
 
     def slot_view(self) -> SlotView | None:
-        """The same by slot; one object per epoch."""
-        view = None if self._plane.is_withheld else self._plane.slot_view
-        if view is None or self._plane.map is None or not self._leaders:
-            return view
-        if self._actual_view is None or self._actual_view.epoch != view.epoch:
-            self._actual_view = SlotView(self._plane.map, self._leaders)
-        return self._actual_view
+        current = self.map()
+        if current is None:
+            return None
+        if self._view is None or self._view.epoch != current.epoch:
+            self._view = SlotView(current, self._leaders)
+        return self._view
 
     def show_leaders(self, leaders: Mapping[int, NodeId]) -> None:
-        """Show the actual leaders of partitions instead of the preferred ones."""
-        self._leaders, self._actual_view = leaders, None
+        self._leaders, self._view = leaders, None
 
     def group_records(self) -> Mapping[int, JournalRecord]:
-        """What the journal has of each replicated partition."""
-        return self._plane.group_records()
+        return self._plane.state.groups.by_group
 
     def save_groups(self, records: Sequence[JournalRecord], on_saved: Callable[[], None]) -> None:
-        """Save terms and votes of partitions; `on_saved` is called when they are durable."""
-        self._plane.save_groups(records, on_saved, self._parts.monotonic())
-        self._wakeup.ring()
+        state = self._plane.state
+        state.outbox.saves.add((state.groups.add(records),), lambda now: on_saved())
+        self._journal_wakeup.ring()
 
     def members(self) -> Sequence[MemberView]:
-        """All nodes that membership knows, this one too."""
-        return self._plane.members()
+        return self._plane.state.swim.members()
 
     def is_member(self, node: NodeId, start: int) -> bool:
-        """Whether this process is a member of the cluster, by its id and the nonce of its boot."""
-        return self._plane.is_member(node, start)
+        state = self._plane.state
+        return state.map is not None and node in state.map.members and state.is_known(node, start)
 
     def claims(self) -> Claim:
-        """The slots that this node was told to own while it belongs to no cluster."""
-        return self._plane.claims()
+        return self._plane.state.bootstrap.durable.claim
 
     def phi(self) -> Mapping[NodeId, PhiReading]:
-        """How long nodes have been silent, for those whose heartbeats this node gets."""
-        return self._plane.phi(self._parts.monotonic())
+        return self._plane.heartbeats.readings(self._io.monotonic())
 
     def metadata(self) -> MetadataStatus:
-        """What is known of the metadata log."""
-        return self._plane.metadata_status()
+        return self._plane.state.log.status
 
     def links(self) -> Sequence[LinkView]:
-        """All links that are up."""
-        return self._peers.links()
+        return self.peers.links()
 
     async def request(self, request: Request) -> Done:
-        """Ask for a change; returns when it is done. A cancellation does not take it back.
-
-        Raises:
-            ClusterRequestRefused: it is not done, or its outcome is unknown.
-        """
-        answered = trio.Event()
-        answers: list[Answer] = []
-
-        def take(answer: Answer) -> None:
-            answers.append(answer)
-            answered.set()
-
-        self.request_nowait(request, take)
-        await answered.wait()
-        (answer,) = answers
+        sender, receiver = trio.open_memory_channel[Answer](1)
+        self.request_nowait(request, sender.send_nowait)
+        answer = await receiver.receive()
         if isinstance(answer, RequestRefused):
             raise ClusterRequestRefused(answer.text, is_unknown=answer.is_unknown)
         return answer
 
-    def request_nowait(self, request: Request, on_answer: OnAnswer) -> None:
-        """Ask for a change; the answer is handed over when it comes, between two ticks."""
-        expires_at = self._parts.monotonic() + self._options.shell.request_timeout_s
-        token = self._requests.add(request, on_answer, expires_at)
-        if token is not None:
-            self._inbox.put(Asked(token, request))
-            self._wakeup.ring()
+    def request_nowait(self, request: Request, on_answer: Callable[[Answer], None]) -> None:
+        limits, request_id = self._options.limits, new_request_id(self._rng)
+        self._counts["requests"] += 1
+        expires_at = self._io.monotonic() + limits.request_timeout_s
+        self._requests[request_id] = _PendingRequest(on_answer, expires_at)
+        if len(self._requests) > limits.requests_max:
+            self._answer(request_id, RequestRefused(_TOO_MANY))
+            return
+        if isinstance(request, SetClientPort | ScaleSuspicions):
+            self._settings[type(request)] = request
+        self._enqueue(events.Requested(request_id, request))
 
     def attach(self, handler: DataHandler) -> None:
-        """Let this handler have all messages about data from now on."""
         self._handler = handler
 
     def send(self, endpoint: Endpoint, message: PeerMessage) -> bool:
-        """Queue a message on the link to an endpoint, which is opened if need be.
-
-        False: nothing was queued, because the endpoint has just failed or the queue is full.
-        """
-        return self._peers.send(endpoint, message)
+        return self.peers.send(endpoint, message)
 
     def drop(self, link: PeerLink, reason: str) -> None:
-        """End a link, because it cannot be used any more."""
         assert isinstance(link, Link)
-        self._peers.drop(link, reason)
+        self.peers.drop(link, reason)
 
     def statistics(self) -> ClusterStatistics:
-        """The figures of this moment."""
-        table, requests = self._table, self._requests
+        counts = self._counts
         return ClusterStatistics(
             control=self._plane.statistics(),
-            peers=self._peers.statistics(),
+            peers=self.peers.statistics(),
             datagrams=self._datagrams.statistics(),
-            journal=self._journal.statistics(),
-            table=None if table is None else TableStatistics(table.batches, table.failures),
-            inputs=self._inputs,
-            inputs_dropped=self._inbox.dropped,
-            messages_unclaimed=self._unclaimed,
-            requests=requests.count,
-            requests_refused=requests.refused,
-            requests_timed_out=requests.timed_out,
-            requests_waiting=len(requests),
+            journal=self._journal.statistics(len(self._plane.state.outbox.saves)),
+            table=TableStatistics(self._table.batches, self._table.failures),
+            inputs=counts["inputs"],
+            inputs_dropped=counts["inputs_dropped"],
+            messages_unclaimed=counts["messages_unclaimed"],
+            requests=counts["requests"],
+            requests_refused=counts["requests_refused"],
+            requests_timed_out=counts["requests_timed_out"],
+            requests_waiting=len(self._requests),
         )
 
-    # --- clocks, for the membership table ---
+    # --- LinkHandler ---
 
-    def monotonic(self) -> float:
-        """Seconds of the clock of this node's views."""
-        return self._parts.monotonic()
+    def on_message(self, link: Link, message: PeerMessage) -> None:
+        if isinstance(message, DATA_MESSAGES):
+            if self._handler is None:
+                self._counts["messages_unclaimed"] += 1
+            else:
+                self._handler.on_message(link, message)
+            return
+        limits, size = self._options.limits, len(encode_message(message))
+        has_room = len(self._inbox) < limits.inbox_count_max
+        if has_room and self._inbox_bytes + size <= limits.inbox_bytes_max:
+            event = events.MessageReceived(link.node, link.endpoint, message, link.start)
+            self._enqueue(event, size)
+        else:
+            self._counts["inputs_dropped"] += 1  # all control protocols repeat their messages
 
-    def wall_ms(self) -> int:
-        """Unix milliseconds."""
-        return self._parts.wall_ms()
+    def on_link_up(self, link: Link) -> None:
+        self._check_endpoint()
 
+    def on_link_down(self, link: Link, reason: str) -> None:
+        if link.is_outgoing:
+            self._enqueue(events.LinkFailed(link.endpoint))
+        if self._handler is not None:
+            self._handler.on_link_down(link)
 
-def peer_identity(options: ClusterOptions, state: OpenedState) -> PeerIdentity:
-    """Return what a node says of itself to its peers before it knows its cluster."""
-    identity = state.identity
-    return PeerIdentity(
-        options.cluster_name, identity.node, identity.generation, options.announced
-    )
+    def on_dial_failed(self, endpoint: Endpoint, reason: str) -> None:
+        self._enqueue(events.LinkFailed(endpoint, is_duplicate=reason == DUPLICATE))
+
+    def on_earlier_deadline(self) -> None:
+        self._sleep.cancel()
+
+    # --- tasks ---
+
+    async def _control(self) -> None:
+        while True:
+            # From here on, new input cancels the sleep below and `_flush` sets its deadline.
+            is_due = self._sleep.deadline <= trio.current_time()
+            self._sleep = trio.CancelScope()
+            now = self._io.monotonic()
+            for _ in range(min(len(self._inbox), self._options.limits.turn_inputs_max)):
+                if self._plane.state.is_ended:
+                    break
+                event, size = self._inbox.popleft()
+                self._inbox_bytes -= size
+                self._handle(event, now)
+            if is_due:
+                self._plane.on_deadline(now)
+                self.peers.on_deadline(now)
+                if late := [key for key, r in self._requests.items() if r.expires_at <= now]:
+                    self._counts["requests_timed_out"] += len(late)
+                    self._abandon(late, _TIMED_OUT)
+            self._flush()
+            if self._inbox and self._restart is None:
+                self._sleep.cancel()
+            with self._sleep:
+                await trio.sleep_forever()
+
+    async def _receive_datagrams(self) -> None:
+        while True:
+            for source, opened in await self._datagrams.receive():
+                event = events.DatagramReceived(
+                    source, opened.payload, opened.sender, opened.nonce
+                )
+                self._handle(event, self._io.monotonic())
+            self._flush()
+
+    async def _write_journal(self) -> None:
+        while True:
+            saves = self._plane.state.outbox.saves
+            if self._restart is not None:
+                await self._restart_plane(self._restart)
+            elif not saves:
+                await self._journal_wakeup.wait()
+            elif await self._journal.write(write := saves.next_write()):
+                self._handle(events.Saved(write), self._io.monotonic())
+                self._flush()
+
+    async def _restart_plane(self, restart: events.Restart) -> None:
+        opened = await self._journal.replace(
+            partial(
+                renew_state,
+                self._files,
+                restart.records,
+                SystemRandom(),
+                is_same_node=restart.is_same_node,
+            )
+        )
+        node, generation = opened.identity.node, opened.identity.generation
+        identity = evolve(self.peers.identity, node=node, generation=generation, cluster=None)
+        self.peers.renew(identity)
+        self._datagrams.renew(identity)
+        for member in self.members():
+            self._table.remove(member.node)
+        self._plane = self._create_plane(opened, self.endpoint)
+        self._restart = self._view = None
+        self._leaders = {}
+        logger.warning("This is node %s from now on", node)
+        # Everything that is pending was meant for the previous control plane.
+        self._inbox.clear()
+        self._inbox_bytes = 0
+        pending = list(self._requests)
+        for request in self._settings.values():
+            self._enqueue(events.Requested(0, request))
+        self._flush()
+        for answered in restart.answers:
+            self._answer(answered.request_id, answered.answer)
+        self._abandon(pending, _RESTARTED)
+
+    # --- inputs and outputs ---
+
+    def _create_plane(self, opened: OpenedState, endpoint: Endpoint) -> ControlPlane:
+        state = ControlState(
+            opened.identity,
+            opened.records,
+            endpoint=endpoint,
+            metadata=self._options.metadata,
+            options=self._options.control,
+            data=self._data,
+            rng=self._rng,
+            now=self._io.monotonic(),
+        )
+        return ControlPlane(state, opened.records)
+
+    def _enqueue(self, event: events.Input, size: int = 0) -> None:
+        self._inbox.append((event, size))
+        self._inbox_bytes += size
+        self._sleep.cancel()
+
+    def _handle(self, event: events.Input, now: float) -> None:
+        self._counts["inputs"] += 1
+        self._plane.handle(event, now)
+
+    def _flush(self) -> None:
+        """Acts on the outputs of the control plane, and sets the timer of the control task."""
+        outbox = self._plane.state.outbox
+        for output in outbox.take():
+            self._act(output)
+        self.peers.flush()
+        if outbox.saves.queued_bytes:
+            self._journal_wakeup.ring()
+            if outbox.saves.queued_bytes > self._options.limits.unsaved_bytes_max:
+                raise ClusterStopped("the cluster journal could not be written for too long")
+        due = next(iter(self._requests.values())).expires_at if self._requests else math.inf
+        for time in (self._plane.deadline(), self.peers.deadline()):
+            if time is not None and time < due:
+                due = time
+        self._sleep.deadline = trio.current_time() + due - self._io.monotonic()
+
+    def _act(self, output: events.Output) -> None:
+        match output:
+            case events.SendDatagram():
+                self._datagrams.send(output.endpoint, output.payload)
+            case events.SendMessage():
+                self.peers.send(output.endpoint, output.message)
+            case events.Answered(request_id, answer):
+                self._answer(request_id, answer)
+            case events.MapChanged(newer):
+                cluster = None if newer is None else newer.cluster
+                self.peers.identity = evolve(self.peers.identity, cluster=cluster)
+                if self._handler is not None:
+                    self._handler.on_map_changed()
+                self._io.wake()
+            case MemberChanged(member):
+                if self._options.learns_address:
+                    self.peers.learn_of(member.endpoint)
+                    self._check_endpoint()
+                self._table.refresh_soon()
+            case MemberForgotten(node):
+                self._table.remove(node)
+            case events.LogLine(level, text):
+                logger.log(level, "%s", text)
+            case events.Restart():
+                self._restart = output
+                self._journal_wakeup.ring()
+            case events.Stop(reason):
+                raise ClusterStopped(reason)
+
+    def _answer(self, request_id: int, answer: Answer) -> None:
+        if pending := self._requests.pop(request_id, None):
+            self._counts["requests_refused"] += isinstance(answer, RequestRefused)
+            pending.on_answer(answer)
+            self._io.wake()
+
+    def _abandon(self, request_ids: list[int], error: str) -> None:
+        for request_id in request_ids:
+            if pending := self._requests.pop(request_id, None):
+                pending.on_answer(RequestRefused(error, is_unknown=True))
+
+    def _check_endpoint(self) -> None:
+        if self._announced != self.endpoint:
+            self._announced = self.endpoint
+            logger.info("Other nodes reach this node at %s", self.endpoint)
+            self._enqueue(events.EndpointChanged(self.endpoint))
+
+    def _member_rows(self) -> list[MemberRow]:
+        now, wall_ms, readings = self._io.monotonic(), self._io.wall_ms(), self.phi()
+        rows = []
+        for view in self.members():
+            reading = readings.get(view.node)
+            phi, silent_s = (reading.phi, reading.age_s) if reading else (None, None)
+            rows.append(member_row(view, phi=phi, silent_s=silent_s, now=now, wall_ms=wall_ms))
+        return rows

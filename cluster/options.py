@@ -1,58 +1,94 @@
-"""Options of a node of a cluster, put together: who it is, where, with whom, and every bound.
-
-The parts have options of their own (`swim`, `phi`, `transport`, ...); this is what the shell is
-built from. `validate` goes through all of them, so that a wrong one is refused at start.
-"""
+"""Options of a cluster node."""
 
 from __future__ import annotations
 
 from attrs import field, frozen
 
-from cluster.control.options import ControlOptions
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.errors import OptionError
 from cluster.identity import Endpoint
 from cluster.membership.node_metadata import NodeMetadata
+from cluster.membership.options import SwimOptions
+from cluster.membership.phi import PhiOptions
+from cluster.metadata.options import MetadataOptions
 from cluster.transport.frames import FRAME_BYTES_MAX
 from cluster.transport.options import TransportOptions
 
+#: Upper bound of the header and authentication tag of a datagram (docs/protocols/peer.md).
+SEAL_BYTES = 64
+
 
 @frozen(kw_only=True)
-class JournalOptions:
-    """Options of the task that writes the journal.
+class ControlOptions:
+    """Options of the control plane and its cores.
 
     Attributes:
-        retry_min_s: pause after the first failed write.
-        retry_max_s: the pause doubles up to this.
-        waiting_bytes_max: what may wait for a disk that refuses; beyond it the node stops.
+        seeds: gossip endpoints to contact at the start.
+        is_auto_rebalance: default of the cluster-wide setting `auto-rebalance`.
+        rebalance_settle_s: how long the members must be stable before a plan is committed.
+        rebalance_interval_s: interval between the leader's checks while work is pending.
+        moves_max: concurrent moves of partitions in the cluster.
+        survey_timeout_s: how long a recovery waits for the replies of other members.
+        partition_bytes_max: larger partitions are split.
+        removal_quarantine_s: how long gossip refuses the id of a removed node.
+        journal_rewrite_bytes: the journal is compacted when it has grown by this much.
+        dispute_s: timeout of the search for a second process with this node's id.
+        confirm_s: how long a restarted node waits for the answers of other members.
+        leaderless_s: after this long without a leader, no election is expected any more.
+        meet_timeout_s: how long CLUSTER MEET waits for the other node.
     """
 
-    retry_min_s: float = 0.1
-    retry_max_s: float = 5.0
-    waiting_bytes_max: int = 256 << 20
+    swim: SwimOptions = SwimOptions(packet_reserve_bytes=SEAL_BYTES)
+    phi: PhiOptions = field(factory=PhiOptions)
+    bootstrap: BootstrapOptions = field(factory=BootstrapOptions)
+    metadata: MetadataOptions = field(factory=MetadataOptions)
+    seeds: tuple[Endpoint, ...] = ()
+    is_auto_rebalance: bool = True
+    rebalance_settle_s: float = 5.0
+    rebalance_interval_s: float = 1.0
+    moves_max: int = 32
+    survey_timeout_s: float = 3.0
+    partition_bytes_max: int = 1 << 30
+    removal_quarantine_s: float = 24 * 3600.0
+    journal_rewrite_bytes: int = 4 << 20
+    dispute_s: float = 10.0
+    confirm_s: float = 5.0
+    leaderless_s: float = 10.0
+    meet_timeout_s: float = 2.0
 
     def validate(self) -> None:
-        """Check every bound. Raises OptionError."""
-        for name, is_right, allowed in (
-            ("retry_min_s", 0 < self.retry_min_s <= self.retry_max_s, "above 0, to retry_max_s"),
-            ("waiting_bytes_max", self.waiting_bytes_max > 0, "more than 0"),
+        """Raises OptionError for the first invalid option."""
+        self.swim.validate()
+        self.bootstrap.validate()
+        self.metadata.validate()
+        for name, is_valid, allowed in (
+            ("rebalance_settle_s", self.rebalance_settle_s >= 0, "at least 0"),
+            ("rebalance_interval_s", self.rebalance_interval_s > 0, "more than 0"),
+            ("moves_max", self.moves_max >= 1, "at least 1"),
+            ("survey_timeout_s", self.survey_timeout_s > 0, "more than 0"),
+            ("partition_bytes_max", self.partition_bytes_max >= 1, "at least 1"),
+            ("removal_quarantine_s", self.removal_quarantine_s > 0, "more than 0"),
+            ("journal_rewrite_bytes", self.journal_rewrite_bytes >= 1000, "at least 1000"),
+            ("confirm_s", self.confirm_s > 0, "more than 0"),
+            ("dispute_s", self.dispute_s > 0, "more than 0"),
+            ("leaderless_s", self.leaderless_s > 0, "more than 0"),
+            ("meet_timeout_s", self.meet_timeout_s > 0, "more than 0"),
         ):
-            if not is_right:
+            if not is_valid:
                 raise OptionError(name, getattr(self, name), allowed)
 
 
 @frozen(kw_only=True)
-class ShellOptions:
-    """Bounds of the shell.
+class NodeLimits:
+    """Limits of the queues of `ClusterNode`.
 
     Attributes:
-        inbox_count_max: packets and messages that wait for the control task; more are dropped.
-        inbox_bytes_max: the same in bytes.
-        turn_inputs_max: inputs taken in before outputs are acted on and other tasks run.
-        requests_max: requests that wait for their answers; more are refused.
-        request_timeout_s: a request that was not answered by then has an unknown outcome.
-        leave_timeout_s: how long a stop waits for the others to have heard of it.
-        table_refresh_s: pause between writing all rows of the membership table, below 30.
-        table_retention_s: how long the row of a node that is not heard of any more stays.
+        inbox_count_max, inbox_bytes_max: further control messages are dropped.
+        turn_inputs_max: inputs that are handled before other tasks may run.
+        requests_max: further requests are refused.
+        request_timeout_s: after this long the outcome of a request is reported as unknown.
+        leave_timeout_s: time for announcing a shutdown.
+        unsaved_bytes_max: the process exits if more than this waits for a failing disk.
     """
 
     inbox_count_max: int = 8192
@@ -61,29 +97,26 @@ class ShellOptions:
     requests_max: int = 1024
     request_timeout_s: float = 15.0
     leave_timeout_s: float = 5.0
-    table_refresh_s: float = 10.0
-    table_retention_s: float = 24 * 3600.0
+    unsaved_bytes_max: int = 256 << 20
 
     def validate(self) -> None:
-        """Check every bound. Raises OptionError."""
         least = FRAME_BYTES_MAX
-        for name, is_right, allowed in (
+        for name, is_valid, allowed in (
             ("inbox_count_max", self.inbox_count_max >= 1, "at least 1"),
             ("inbox_bytes_max", self.inbox_bytes_max >= least, f"at least a frame ({least})"),
             ("turn_inputs_max", self.turn_inputs_max >= 1, "at least 1"),
             ("requests_max", self.requests_max >= 1, "at least 1"),
             ("request_timeout_s", self.request_timeout_s > 0, "more than 0"),
             ("leave_timeout_s", self.leave_timeout_s >= 0, "at least 0"),
-            ("table_refresh_s", 0 < self.table_refresh_s < 30, "above 0 and below 30"),
-            ("table_retention_s", self.table_retention_s > 0, "more than 0"),
+            ("unsaved_bytes_max", self.unsaved_bytes_max > 0, "more than 0"),
         ):
-            if not is_right:
+            if not is_valid:
                 raise OptionError(name, getattr(self, name), allowed)
 
 
 @frozen
 class TlsFiles:
-    """PEM files of mutual TLS: own certificate chain, its key, and who signs those of peers."""
+    """Paths of the PEM files for mutual TLS."""
 
     certificate: str
     key: str
@@ -92,21 +125,14 @@ class TlsFiles:
 
 @frozen(kw_only=True)
 class ClusterOptions:
-    """Everything that a node of a cluster is built from.
+    """Everything that `open_node` needs.
 
     Attributes:
-        data_directory: its state is in the directory `cluster` there.
-        listening: numeric address and port, TCP and UDP, where it listens for other nodes.
-        announced: where they reach it.
-        learns_address: the host of `announced` is a guess, see `PeerSockets`.
-        cluster_name: nodes of another name are refused.
-        secret: shared by all nodes of the cluster; empty for none.
-        tls: files for mutual TLS; None for links in the clear.
-        facts: what it says about itself.
-        control: of the control plane: seeds, birth, moves.
-        transport: of links and datagrams.
-        journal: of the task that writes the journal.
-        shell: of the node itself.
+        listening: numeric address and port for TCP and UDP.
+        announced: where other nodes reach this one.
+        learns_address: the announced host is a guess, which the first link corrects.
+        cluster_name: nodes with another name are refused.
+        secret: shared by all nodes; empty for none.
     """
 
     data_directory: str
@@ -119,18 +145,12 @@ class ClusterOptions:
     metadata: NodeMetadata = field(factory=NodeMetadata)
     control: ControlOptions = field(factory=ControlOptions)
     transport: TransportOptions = field(factory=TransportOptions)
-    journal: JournalOptions = field(factory=JournalOptions)
-    shell: ShellOptions = field(factory=ShellOptions)
+    limits: NodeLimits = field(factory=NodeLimits)
 
     def validate(self) -> None:
-        """Check the options of all parts.
-
-        Raises:
-            OptionError: with the name of the first option that does not fit.
-        """
+        """Raises OptionError for the first invalid option."""
         self.control.validate()
         self.transport.validate()
-        self.journal.validate()
-        self.shell.validate()
+        self.limits.validate()
         if not self.data_directory:
             raise OptionError("data_directory", self.data_directory, "a directory")

@@ -1,25 +1,40 @@
-"""What a node of a cluster has counted, as frozen values for INFO, `/status` and `/metrics`."""
+"""Figures of a cluster node for INFO, `/status` and `/metrics`. Counters begin at its start."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from attrs import frozen
 
-from cluster.control.statistics import ControlStatistics
+from cluster.identity import ClusterId, NodeId
+from cluster.membership.swim import SwimStatistics
+from cluster.reports import NodeReport
 from cluster.transport.statistics import DatagramStatistics, PeerStatistics
 
 
 @frozen
-class JournalStatistics:
-    """Of the journal of the control plane.
+class ControlStatistics:
+    """Figures of the control plane.
 
     Attributes:
-        saves: saves made durable since the start.
-        syncs: in so many writes.
-        failures: writes that failed.
-        waiting: saves that are not durable yet.
-        size_bytes: of the file in use.
-        is_failing: the last write failed; nothing new is agreed to until one succeeds.
+        stage: of the bootstrap: unformed, proposing, prepared, committed or formed.
+        map_epoch: 0 without a map.
+        reports: by member, as of the last `CollectReports`.
+        counts: dropped packets and messages by reason.
     """
+
+    stage: str
+    cluster: ClusterId | None
+    map_epoch: int
+    swim: SwimStatistics
+    open_moves: int
+    reports: Mapping[NodeId, NodeReport]
+    counts: Mapping[str, int]
+
+
+@frozen
+class JournalStatistics:
+    """`waiting` saves are not durable yet. `is_failing`: the last write failed."""
 
     saves: int
     syncs: int
@@ -31,7 +46,7 @@ class JournalStatistics:
 
 @frozen
 class TableStatistics:
-    """Of the membership table in SQLite: transactions done, and failed."""
+    """Transactions on the membership table in SQLite."""
 
     batches: int
     failures: int
@@ -39,21 +54,12 @@ class TableStatistics:
 
 @frozen
 class ClusterStatistics:
-    """Of one node.
+    """Figures of the whole node.
 
     Attributes:
-        control: of the control plane.
-        peers: of the links.
-        datagrams: of the datagrams.
-        journal: of the control plane's journal.
-        table: of the membership table; None where there is none.
-        inputs: events that the control plane has taken in.
-        inputs_dropped: packets and messages dropped because too many waited.
-        messages_unclaimed: messages about data that nobody was attached for.
-        requests: requests to the control plane since the start.
-        requests_refused: of those, how many were refused.
-        requests_timed_out: of those, how many were not answered in time.
-        requests_waiting: how many wait for their answer now.
+        inputs: events that the control plane has handled.
+        inputs_dropped: messages that found the inbox full.
+        messages_unclaimed: data messages that arrived before the server was ready.
     """
 
     control: ControlStatistics

@@ -29,9 +29,9 @@ from pathlib import Path
 import trio
 
 from cluster import ClusterError
-from cluster.assembly import open_node
-from cluster.identity_store import DISPLAY_NAME
+from cluster.journal.identity_file import DISPLAY_NAME
 from cluster.journal.journal import DIRECTORY_NAME
+from cluster.node import open_node
 from cluster.transport.network import listen_failure
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.server.persistence import redis_files
@@ -209,8 +209,8 @@ async def _serve(
         return
     data = SlotData(keyspace, engine, lambda: node.serving.replicas if node.serving else None)
     data.require_one_database()
-    cluster, peers = await open_node(cluster_options(settings), io, data)
-    parts = ClusterParts(cluster, peers, _boot_id())
+    cluster = await open_node(cluster_options(settings), io, data)
+    parts = ClusterParts(cluster, cluster.peers, _boot_id())
     async with trio.open_nursery() as cluster_nursery:
         node = Node(engine, io, keyspace, settings, table, random.Random(), parts)
         await cluster_nursery.start(cluster.run)

@@ -1,1 +1,1 @@
-"""The birth of a cluster: claims, genesis, and clusters that become one; see `machine`."""
+"""From separate nodes to a cluster; see docs/protocols/bootstrap.md."""

@@ -20,7 +20,7 @@ from random import Random
 
 from attrs import frozen
 
-from cluster.identity_store import (
+from cluster.journal.identity_file import (
     DISPLAY_NAME,
     Identity,
     new_identity,

@@ -1,20 +1,13 @@
-"""What the leader of the metadata log does unasked, once a second.
+"""Changes that the leader of the metadata log proposes by itself.
 
-* A node that is alive, belongs to no cluster and has been so for a moment becomes a member.
-  Membership lets nobody near who belongs to another cluster, and a node that holds data never
-  shows itself as unformed, so there is nothing else to ask.
-* The newest start of each member is in the map, so that an older copy of its data directory is
-  recognised (`cluster.control.starts`).
-* A member's endpoint and facts in the map follow what it says of itself. Its weight does too, but
-  a weight that an operator set in the map holds instead (`MapMember.weight`).
-* The voters are chosen (`voters`).
-
-The only state is since when members have not been heard of at all, which membership does not tell.
+* It adds live nodes that belong to no cluster.
+* It records the address, the metadata and the newest start of each member.
+* It chooses the voters.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from attrs import frozen
 
@@ -27,47 +20,68 @@ from cluster.metadata.values import ClusterMap, MapMember
 from cluster.metadata.voters import Condition, VoterStep, VoterView, next_voter_step
 from cluster.raft import RaftStatus
 
+_IDLE_INTERVAL_S = 30.0
+
 
 @frozen
-class DutiesFound:
-    """What is to be done now: commands for the log, and a change of who runs it."""
-
+class Actions:
     commands: tuple[MapCommand, ...]
     voter_step: VoterStep | None
 
 
 class Duties:
-    """Looks at the members for the leader; start a new one with each leadership."""
+    """Created for each term in which this node leads. `run` is due at `due_at`."""
 
-    def __init__(self, node: NodeId, options: MetadataOptions) -> None:
+    def __init__(self, node: NodeId, options: MetadataOptions, now: float) -> None:
+        self.due_at = now
         self._node = node
         self._options = options
         self._absent_since: dict[NodeId, float] = {}
 
-    def look(
+    def run_soon(self, now: float) -> None:
+        self.due_at = min(self.due_at, now + self._options.duties_interval_s)
+
+    def postpone(self, now: float) -> None:
+        self.due_at = now + self._options.duties_interval_s
+
+    def members_changed(
+        self, current: ClusterMap, members: Mapping[NodeId, MemberView], now: float
+    ) -> None:
+        self.run_soon(now)
+        for node, view in members.items():
+            if node in current.members and view.generation.nonce != current.members[node].start:
+                self.due_at = now  # a restarted node serves nothing until the map has its nonce
+
+    def run(
         self,
-        held: ClusterMap,
+        current: ClusterMap,
         members: Mapping[NodeId, MemberView],
         status: RaftStatus,
-        *,
-        strays: frozenset[NodeId] = frozenset(),
+        former_voters: Collection[NodeId],
         now: float,
-    ) -> DutiesFound:
-        """Return what is to be done."""
-        conditions = self._conditions(held, members, now)
+    ) -> Actions:
+        conditions = self._conditions(current, members, now)
         view = VoterView(
             node=self._node,
             status=status,
-            map=held,
+            map=current,
             conditions=conditions,
-            strays=strays & held.members.keys(),
+            former_voters=frozenset(current.members).intersection(former_voters),
             caught_up_entries=self._options.caught_up_entries,
         )
-        commands = (*self._admitted(held, members, now), *_updated(held, members, status))
-        return DutiesFound(commands[: self._options.admissions_max], next_voter_step(view))
+        commands = (*self._admitted(current, members, now), *_updated(current, members, status))
+        step, configuration = next_voter_step(view), status.configuration
+        is_idle = (
+            not (commands or step or configuration.learners or configuration.is_joint)
+            and self._node in view.eligible
+            and all(condition is Condition.HEALTHY for condition in conditions.values())
+            and all(node in conditions for node, each in members.items() if each.status.is_live)
+        )
+        self.due_at = now + (_IDLE_INTERVAL_S if is_idle else self._options.duties_interval_s)
+        return Actions(commands[: self._options.admissions_max], step)
 
     def _admitted(
-        self, held: ClusterMap, members: Mapping[NodeId, MemberView], now: float
+        self, current: ClusterMap, members: Mapping[NodeId, MemberView], now: float
     ) -> list[MapCommand]:
         return [
             AddMember(member_of(view))
@@ -76,38 +90,37 @@ class Duties:
             and view.status is MemberStatus.ALIVE
             and view.is_met
             and now - view.changed_at >= self._options.admit_after_s
-            and view.node not in held.members
-            and view.node not in held.removed
+            and view.node not in current.members
+            and view.node not in current.removed
         ]
 
     def _conditions(
-        self, held: ClusterMap, members: Mapping[NodeId, MemberView], now: float
+        self, current: ClusterMap, members: Mapping[NodeId, MemberView], now: float
     ) -> dict[NodeId, Condition]:
-        for node in [n for n in self._absent_since if n in members or n not in held.members]:
+        for node in [n for n in self._absent_since if n in members or n not in current.members]:
             del self._absent_since[node]
         conditions: dict[NodeId, Condition] = {}
-        for node in sorted(held.members):
+        for node in sorted(current.members):
             view = members.get(node)
             if node == self._node:
-                conditions[node] = Condition.WELL
+                conditions[node] = Condition.HEALTHY
             elif view is None:
                 since = self._absent_since.setdefault(node, now)
-                conditions[node] = self._silence(since, now)
+                conditions[node] = self._after_outage(since, now)
             elif not view.status.is_live:
-                conditions[node] = self._silence(view.changed_at, now)
-            elif view.status is MemberStatus.ALIVE and view.cluster == held.cluster:
-                conditions[node] = Condition.WELL
+                conditions[node] = self._after_outage(view.changed_at, now)
+            elif view.status is MemberStatus.ALIVE and view.cluster == current.cluster:
+                conditions[node] = Condition.HEALTHY
             else:
-                conditions[node] = Condition.SILENT
+                conditions[node] = Condition.UNREACHABLE
         return conditions
 
-    def _silence(self, since: float, now: float) -> Condition:
+    def _after_outage(self, since: float, now: float) -> Condition:
         is_long = now - since >= self._options.voter_dead_s
-        return Condition.DEAD if is_long else Condition.SILENT
+        return Condition.DEAD if is_long else Condition.UNREACHABLE
 
 
 def member_of(view: MemberView) -> MapMember:
-    """Return a member as it shows itself."""
     metadata = view.metadata
     return MapMember(
         view.node,
@@ -124,25 +137,29 @@ def member_of(view: MemberView) -> MapMember:
 
 
 def _updated(
-    held: ClusterMap, members: Mapping[NodeId, MemberView], status: RaftStatus
+    current: ClusterMap, members: Mapping[NodeId, MemberView], status: RaftStatus
 ) -> list[MapCommand]:
     commands: list[MapCommand] = []
-    for node, member in sorted(held.members.items()):
+    for node, member in sorted(current.members.items()):
         view = members.get(node)
-        if view is None or view.status is not MemberStatus.ALIVE or view.cluster != held.cluster:
+        if (
+            view is None
+            or view.status is not MemberStatus.ALIVE
+            or view.cluster != current.cluster
+        ):
             continue
-        shown = member_of(view)
-        if shown.start != member.start and not _is_next_start(member, view, status):
+        announced = member_of(view)
+        if announced.start != member.start and not _is_next_start(member, view, status):
             continue
-        if member.with_metadata_of(shown) != member:
-            commands.append(UpdateMember(shown))
+        if member.with_metadata_of(announced) != member:
+            commands.append(UpdateMember(announced))
     return commands
 
 
 def _is_next_start(member: MapMember, view: MemberView, status: RaftStatus) -> bool:
-    """Whether a start comes after the one that the map holds, and not after an older one.
+    """Returns whether a process directly succeeds the one in the map.
 
-    A directory that was set back has forgotten votes: it counts once the node has left the log.
+    An accepted old copy has lost votes, so it must first cease to be a voter.
     """
     if member.is_set_back and status.configuration.is_voter(member.node):
         return False

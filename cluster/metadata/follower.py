@@ -1,32 +1,27 @@
-"""How a node that hears of a newer map gets it.
+"""The newest map of a node, and how maps spread outside the Raft group.
 
-Gossip tells who holds which epoch (`EpochSeen`). Of those who hold a newer map than this node,
-the one with the newest is asked: one request at a time, with a deadline, then somebody else. The
-answer is a delta or the whole map; a delta that does not fit is answered by asking for the whole.
-A map that came is made durable before it is shown.
+Gossip carries the epoch of each node's map. A node that sees a newer epoch requests the changes
+from that node, one request at a time. Members of the Raft group first wait for their log.
 
-A node without a cluster takes a map only if it is named in it, and only of the cluster that it was
-told of. Everybody else takes maps of its own cluster only. Epochs never go back.
-
-Members of the log get the map by applying it. They follow gossip too, but later
-(`member_patience_s`): the log may be out of reach when gossip is not.
+A map is used only when it is durable, so the epoch of a node never decreases, even by a restart.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 
 from attrs import frozen
 
-from cluster.identity import ClusterId, NodeId
+from cluster.encoding import encode
+from cluster.identity import ClusterId, Endpoint, NodeId
+from cluster.journal.save_queue import SaveQueue
 from cluster.membership.events import EpochSeen
-from cluster.metadata.deltas import Delta, DeltaMismatch, follow
-from cluster.metadata.held_map import HeldMap
+from cluster.metadata.commands import Proposal
+from cluster.metadata.deltas import Delta, DeltaLog, DeltaMismatch, follow
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.records import map_record
-from cluster.metadata.saving import SaveQueue
 from cluster.metadata.values import ClusterMap
 from cluster.transport.messages import MapReply, MapRequest
 
@@ -34,178 +29,167 @@ _TOKEN_BITS = 63
 
 
 @frozen
-class MapSource:
-    """A node that said that it holds a map of this epoch."""
-
-    seen: EpochSeen
-    cluster: ClusterId
-    order: int
+class Change:
+    before: ClusterMap
+    after: ClusterMap
+    proposal: Proposal
 
 
 @frozen
-class MapWanted:
-    """The request under way."""
-
-    source: MapSource
-    known_epoch: int
-    deadline: float
+class _Fetch:
+    source: EpochSeen
     token: int
+    expires_at: float
 
 
 class MapFollower:
-    """Asks for maps and takes them in.
-
-    Args (of the constructor):
-        send: carries a request to who was heard of; may lose it.
-        show: called when the held map has advanced, which is durable then.
-    """
+    """Keeps the newest durable map, fetches newer ones, and answers requests for it."""
 
     def __init__(
         self,
         node: NodeId,
         options: MetadataOptions,
-        held: HeldMap,
+        recovered: ClusterMap | None,
         *,
         saves: SaveQueue,
-        send: Callable[[EpochSeen, MapRequest], None],
-        show: Callable[[], None],
+        send: Callable[[NodeId, MapRequest, Endpoint], None],
         rng: Random,
     ) -> None:
+        self.map = recovered
         self._node = node
         self._options = options
-        self._held = held
         self._saves = saves
         self._send = send
-        self._show = show
         self._rng = rng
-        self._sources: dict[NodeId, MapSource] = {}
-        self._order = 0
-        self._wanted: MapWanted | None = None
-        self._arriving: ClusterMap | None = None
-        self._start_at: float | None = None
+        self._deltas = DeltaLog(commands_max=options.kept_changes)
+        self._map_bytes = 0
+        #: Nodes with a newer map, the most recently seen one last.
+        self._sources: dict[NodeId, EpochSeen] = {}
+        self._fetch: _Fetch | None = None
+        self._fetch_at: float | None = None
+        self._saving: ClusterMap | None = None
+
+    @property
+    def epoch(self) -> int:
+        return 0 if self.map is None else self.map.epoch
 
     @property
     def newest(self) -> ClusterMap | None:
-        """The newest map here, shown or still being saved."""
-        arriving = self._arriving
-        if arriving is not None and arriving.epoch > self._held.epoch:
-            return arriving
-        return self._held.map
+        """The newest map, even if it is still being saved."""
+        saving = self._saving
+        return saving if saving is not None and saving.epoch > self.epoch else self.map
 
-    def seen(self, event: EpochSeen, *, is_patient: bool, now: float) -> None:
-        """Take in that a node holds a map of some epoch."""
-        newest = self.newest
-        if event.map_epoch <= (newest.epoch if newest else 0):
-            return
-        cluster = event.cluster
-        if cluster is None or (newest is not None and cluster != newest.cluster):
-            return
-        self._order += 1
-        self._sources[event.node] = MapSource(event, cluster, self._order)
-        if len(self._sources) > self._options.map_sources_max:
-            oldest = min(self._sources, key=lambda node: self._sources[node].order)
-            del self._sources[oldest]
-        if self._start_at is None:
-            self._start_at = now + (self._options.member_patience_s if is_patient else 0.0)
-        self._ask(now)
-
-    def take_reply(self, node: NodeId, reply: MapReply, now: float) -> bool:
-        """Take in an answer; False: it is dropped, since this node was not asked."""
-        wanted = self._wanted
-        if wanted is None or (wanted.source.seen.node, wanted.token) != (node, reply.token):
-            return False
-        self._wanted = None
-        base = self.newest
-        try:
-            newer = self._read(reply, base, wanted.source.cluster)
-        except DeltaMismatch:
-            self._want(wanted.source, 0, now)
-            return True
-        if newer is not None:
-            self._arriving = newer
-            done = partial(self._saved, newer, base.epoch if base else 0, reply.delta)
-            self._saves.add((map_record(newer),), done, now=now)
-        elif self._sources.get(node) == wanted.source:
-            del self._sources[node]
-        self._ask(now)
-        return True
-
-    def link_failed(self, node: NodeId, now: float) -> None:
-        """Take in that what was asked of a node, or its answer, may be lost."""
-        if self._wanted is not None and self._wanted.source.seen.node == node:
-            self._give_up(now)
+    def advance(self, newer: ClusterMap, changes: Sequence[Change] = ()) -> None:
+        """Uses a durable map, unless a newer one is in use."""
+        assert self.map is None or self.map.cluster == newer.cluster, newer.cluster
+        if newer.epoch > self.epoch:
+            for change in changes:
+                if change.before.epoch >= self.epoch:
+                    self._deltas.note(change.before, change.after, change.proposal)
+            self.map, self._map_bytes = newer, 0
 
     def clear(self) -> None:
-        """Forget everything; what is being saved will not be shown."""
+        """Drops the map, also one that is being saved."""
+        if self.newest is not None:
+            self._saves.add((map_record(None),))
+        self.map = self._saving = self._fetch = self._fetch_at = None
+        self._deltas = DeltaLog(commands_max=self._options.kept_changes)
         self._sources.clear()
-        self._wanted = self._arriving = self._start_at = None
+
+    def reply_to(self, request: MapRequest, voters: list[NodeId]) -> MapReply | None:
+        """Returns a delta or the whole map, whichever is smaller; None if neither is newer."""
+        current, known = self.map, request.known_epoch
+        if current is None or known >= current.epoch or request.cluster != current.cluster:
+            return None
+        delta = self._deltas.delta_since(known, current) if known else None
+        if delta is not None:
+            self._map_bytes = self._map_bytes or len(encode(current))
+            if len(encode(delta)) < self._map_bytes:
+                return MapReply(current.cluster, delta, None, voters, request.token)
+        return MapReply(current.cluster, None, current, voters, request.token)
+
+    def add_source(self, source: EpochSeen, *, delay_s: float, now: float) -> None:
+        newest, sources = self.newest, self._sources
+        if newest and (source.map_epoch <= newest.epoch or source.cluster != newest.cluster):
+            return
+        sources.pop(source.node, None)
+        sources[source.node] = source
+        if len(sources) > self._options.map_sources_max:
+            del sources[next(iter(sources))]
+        if self._fetch_at is None:
+            self._fetch_at = now + delay_s
+        self._fetch_if_due(now)
+
+    def on_reply(self, node: NodeId, reply: MapReply, now: float) -> bool:
+        """Returns False if the reply does not belong to the current request."""
+        fetch, base = self._fetch, self.newest
+        if fetch is None or (fetch.source.node, fetch.token) != (node, reply.token):
+            return False
+        self._fetch = None
+        try:
+            newer = self._checked_map(reply, base.cluster if base else fetch.source.cluster)
+        except DeltaMismatch:
+            self._request(fetch.source, 0, now)
+            return True
+        if newer is not None:
+            self._saving = newer
+            saved = partial(self._saved, newer, base.epoch if base else 0, reply.delta)
+            self._saves.add((map_record(newer),), saved)
+        elif self._sources.get(node) is fetch.source:
+            del self._sources[node]
+        self._fetch_if_due(now)
+        return True
+
+    def skip_source(self, node: NodeId, now: float) -> None:
+        """Stops waiting for the reply of an unreachable node."""
+        if self._fetch is not None and self._fetch.source.node == node:
+            self._sources.pop(node, None)
+            self._fetch = None
+            self._fetch_if_due(now)
 
     def deadline(self) -> float | None:
-        """When `on_deadline` wants to be called."""
-        if self._wanted is not None:
-            return self._wanted.deadline
-        return self._start_at if self._sources else None
+        return self._fetch_at if self._fetch is None else self._fetch.expires_at
 
     def on_deadline(self, now: float) -> None:
-        """Let time pass."""
-        if self._wanted is not None and now >= self._wanted.deadline:
-            self._give_up(now)
-        self._ask(now)
+        if self._fetch is not None and now >= self._fetch.expires_at:
+            self.skip_source(self._fetch.source.node, now)
+        self._fetch_if_due(now)
 
-    def _give_up(self, now: float) -> None:
-        """Forget a node that does not answer, until gossip names it again."""
-        assert self._wanted is not None
-        self._sources.pop(self._wanted.source.seen.node, None)
-        self._wanted = None
-        self._ask(now)
-
-    def _ask(self, now: float) -> None:
-        newest = self.newest
-        epoch = newest.epoch if newest else 0
-        old = [n for n, source in self._sources.items() if source.seen.map_epoch <= epoch]
-        for node in old:
-            del self._sources[node]
+    def _fetch_if_due(self, now: float) -> None:
+        if self._fetch_at is None:
+            return
+        epoch = self.newest.epoch if self.newest else 0
+        self._sources = {n: seen for n, seen in self._sources.items() if seen.map_epoch > epoch}
         if not self._sources:
-            self._start_at = None
-        elif self._wanted is None and self._start_at is not None and now >= self._start_at:
-            best = max(self._sources.values(), key=lambda s: (s.seen.map_epoch, s.order))
-            self._want(best, epoch, now)
+            self._fetch_at = None
+        elif self._fetch is None and now >= self._fetch_at:
+            best = max(reversed(self._sources.values()), key=lambda seen: seen.map_epoch)
+            self._request(best, epoch, now)
 
-    def _want(self, source: MapSource, known_epoch: int, now: float) -> None:
-        deadline = now + self._options.map_request_timeout_s
+    def _request(self, source: EpochSeen, known_epoch: int, now: float) -> None:
+        assert source.cluster is not None
         token = self._rng.getrandbits(_TOKEN_BITS)
-        self._wanted = MapWanted(source, known_epoch, deadline, token)
-        self._send(source.seen, MapRequest(source.cluster, known_epoch, token))
+        self._fetch = _Fetch(source, token, now + self._options.map_request_timeout_s)
+        self._send(source.node, MapRequest(source.cluster, known_epoch, token), source.endpoint)
 
-    def _read(
-        self, reply: MapReply, base: ClusterMap | None, cluster: ClusterId
-    ) -> ClusterMap | None:
-        """Return the newer map in a reply; None if it is not newer, or no map of the cluster.
-
-        Raises:
-            DeltaMismatch: the whole map is needed.
-        """
-        if base is not None:
-            cluster = base.cluster
+    def _checked_map(self, reply: MapReply, cluster: ClusterId | None) -> ClusterMap | None:
+        """Returns the map in a reply if it is valid and newer. Raises DeltaMismatch."""
+        base, newer = self.newest, reply.whole
         if reply.delta is not None:
             newer = None if base is None else follow(base, reply.delta)
-        else:
-            newer = reply.whole
-            if newer is not None and next(newer.flaws(), None) is not None:
-                newer = None
-        if newer is None or reply.cluster != cluster or newer.cluster != cluster:
+        elif newer is not None and any(newer.flaws()):
             return None
-        if newer.epoch <= (base.epoch if base else 0):
+        if newer is None or not reply.cluster == newer.cluster == cluster:
             return None
-        if base is None and self._node not in newer.members:
-            return None
-        return newer.published()
+        is_wanted = self._node in newer.members if base is None else newer.epoch > base.epoch
+        return newer.published() if is_wanted else None
 
     def _saved(self, newer: ClusterMap, from_epoch: int, delta: Delta | None, now: float) -> None:
-        if self._arriving is None or self._arriving.cluster != newer.cluster:
-            return  # the cluster was left meanwhile
-        if self._arriving is newer:
-            self._arriving = None
-        if self._held.follow(newer, from_epoch, delta):
-            self._show()
-        self._ask(now)
+        if self._saving is None or self._saving.cluster != newer.cluster:
+            return  # `clear` was called meanwhile
+        if self._saving is newer:
+            self._saving = None
+        if delta is not None and newer.epoch > self.epoch:
+            self._deltas.note_followed(from_epoch, delta)
+        self.advance(newer)
+        self._fetch_if_due(now)

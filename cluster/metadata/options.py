@@ -1,5 +1,3 @@
-"""The limits and intervals of the metadata log, with their units, checked in one place."""
-
 from __future__ import annotations
 
 from attrs import field, frozen
@@ -9,11 +7,7 @@ from cluster.raft import RaftOptions
 
 
 def metadata_raft_options() -> RaftOptions:
-    """Return the options of the group. It is slow to elect, since no change of the map is urgent.
-
-    It does not hibernate: two heartbeats a second among five nodes cost little, and a dead leader
-    is noticed without help. The proposer forwards proposals itself, since it can repeat them.
-    """
+    """Returns long timeouts: nodes continue to serve while the metadata log has no leader."""
     return RaftOptions(
         election_timeout_s=1.5,
         heartbeat_interval_s=0.5,
@@ -25,48 +19,47 @@ def metadata_raft_options() -> RaftOptions:
 
 @frozen(kw_only=True)
 class MetadataOptions:
-    """Options of the metadata log; `validate` says whether they fit together."""
+    """Limits and intervals of the metadata log.
+
+    Attributes:
+        snapshot_entries: applied entries between two snapshots.
+        kept_entries: entries that stay in the log after a snapshot, for lagging members.
+        kept_changes: commands kept for deltas; a node that lags more gets the whole map.
+        proposals_max: pending proposals of this node; further ones are refused.
+        proposal_deadline_s: after this long the outcome of a proposal is reported as unknown.
+        proposal_retry_s: an unanswered proposal goes to the next node after this long.
+        proposal_pause_s: pause after all possible leaders have declined a proposal.
+        result_wait_s: how long an answer waits for the map that contains the change.
+        map_request_timeout_s: the map is then requested from another node.
+        map_sources_max: how many nodes with a newer map are remembered.
+        log_wait_s: how long a voter or learner waits for its log before it fetches a map.
+        duties_interval_s: interval between the leader's checks of members and voters.
+        admit_after_s: how long an unformed node must be alive before it is added.
+        admissions_max: commands that one check may propose.
+        voter_dead_s: a voter that has been dead for this long is replaced.
+        caught_up_entries: a learner that lacks at most this many entries may become a voter.
+    """
 
     raft: RaftOptions = field(factory=metadata_raft_options)
     snapshot_entries: int = 1000
-    """A snapshot is made when so many entries were applied since the last one."""
     kept_entries: int = 200
-    """Entries behind a snapshot that stay in the log, for members that are a little behind."""
     kept_changes: int = 128
-    """Changes of the map that are kept to be handed on one by one; older ones cost a whole map."""
     proposals_max: int = 1024
-    """Proposals of this node that wait for their outcome; beyond it they are refused."""
     proposal_deadline_s: float = 5.0
-    """After this long a proposal is given up; it may still come to be."""
     proposal_retry_s: float = 1.0
-    """A proposal that nobody answered is sent again, to somebody else, after this long."""
     proposal_pause_s: float = 0.1
-    """The same when somebody answered that it does not lead, and knows nobody who does."""
     result_wait_s: float = 1.0
-    """How long an answer waits for this node to hold the map that it speaks of."""
     map_request_timeout_s: float = 2.0
-    """A map that was asked for and has not come by then is asked of somebody else."""
     map_sources_max: int = 16
-    """Nodes remembered that said that they hold a newer map."""
-    member_patience_s: float = 2.0
-    """How long a member that hears its leader waits for its log, before it asks for a map."""
+    log_wait_s: float = 2.0
     duties_interval_s: float = 1.0
-    """How often a leader looks whether members, facts or voters need a change."""
     admit_after_s: float = 1.0
-    """How long an unformed node must have been alive before it is made a member."""
     admissions_max: int = 64
-    """Commands that one look at the members may lead to."""
     voter_dead_s: float = 300.0
-    """A voter that has been dead for so long is replaced, if there is somebody to replace it."""
     caught_up_entries: int = 10
-    """A learner this close to the end of the log may become a voter."""
 
     def validate(self) -> None:
-        """Check every bound.
-
-        Raises:
-            OptionError: names the first option that does not fit.
-        """
+        """Raises OptionError for the first invalid option."""
         self.raft.validate()
         for name in (
             "snapshot_entries",
@@ -84,6 +77,6 @@ class MetadataOptions:
         ):
             if getattr(self, name) <= 0:
                 raise OptionError(name, getattr(self, name), "greater than 0")
-        for name in ("kept_entries", "member_patience_s", "admit_after_s", "caught_up_entries"):
+        for name in ("kept_entries", "log_wait_s", "admit_after_s", "caught_up_entries"):
             if getattr(self, name) < 0:
                 raise OptionError(name, getattr(self, name), "at least 0")

@@ -1,18 +1,11 @@
-"""Which members run the log: the next change of its members, looked for by the leader.
+"""Chooses the next membership change of the metadata log.
 
-Wanted are 5 voters where 5 members could be one, 3 where 3 could, else 1. A member could be a
-voter if it has the role and is neither draining nor leaving (`able_members`). The set that is
-aimed at keeps the voters there are, this leader first, and is filled up with candidates that are
-alive, on other machines and racks where possible. A voter that is dead for long, or is to go,
-makes room only if somebody takes its place; one that was removed from the cluster always goes.
+The target is 5, 3 or 1 voters, depending on the number of eligible members. Current voters stay.
+New ones are spread over machines and racks, and are learners until they have caught up. A dead or
+leaving voter stays until there is a replacement.
 
-A candidate is a learner first, and votes when it has nearly all entries. All voters that come and
-go together do so in one change (joint, if more than one), never while less than a majority of the
-new set is alive. Voters that are alive become learners before they go, so that they hear of it; a
-node that campaigns although it was removed while it was away is made a learner for the same
-reason.
-
-Everything is a function of the arguments.
+All voters change in one step, and only if a majority of the new set is alive. A live voter becomes
+a learner before its removal, so that it learns of the change and stops campaigning.
 """
 
 from __future__ import annotations
@@ -31,39 +24,32 @@ from cluster.raft.progress import ProgressState
 
 
 class Condition(enum.Enum):
-    """How a member is at the moment."""
-
-    WELL = "well"
-    """Alive, and known to have adopted this cluster."""
-    SILENT = "silent"
-    """Not alive, or not quite sure to be; not for long."""
+    HEALTHY = "healthy"
+    UNREACHABLE = "unreachable"
+    #: Unreachable for `voter_dead_s`.
     DEAD = "dead"
-    """Not alive for so long that it is to be replaced."""
 
 
 @frozen(kw_only=True)
 class VoterView:
-    """What the choice depends on; `conditions` has all members of the map."""
+    """The input of the choice. `conditions` covers all members of the map."""
 
     node: NodeId
     status: RaftStatus
     map: ClusterMap
     conditions: Mapping[NodeId, Condition]
-    strays: frozenset[NodeId] = frozenset()
+    former_voters: frozenset[NodeId] = frozenset()
     caught_up_entries: int = 10
-    able: frozenset[NodeId] = field(init=False)
-    """The members that may be voters, alive or not."""
+    eligible: frozenset[NodeId] = field(init=False)
 
-    @able.default
-    def _able(self) -> frozenset[NodeId]:
-        return able_members(self.map)
+    @eligible.default
+    def _eligible(self) -> frozenset[NodeId]:
+        return eligible_members(self.map)
 
-    def is_well(self, node: NodeId) -> bool:
-        """Whether a member is alive and of this cluster."""
-        return self.conditions.get(node) is Condition.WELL
+    def is_healthy(self, node: NodeId) -> bool:
+        return self.conditions.get(node) is Condition.HEALTHY
 
     def is_caught_up(self, node: NodeId) -> bool:
-        """Whether a member of the log has nearly everything."""
         for progress in self.status.progress:
             if progress.node == node:
                 is_near = progress.match + self.caught_up_entries >= self.status.last_index
@@ -71,68 +57,61 @@ class VoterView:
         return False
 
 
-def able_members(held: ClusterMap) -> frozenset[NodeId]:
-    """Return who may be a voter: who has the role and stays.
+def eligible_members(current: ClusterMap) -> frozenset[NodeId]:
+    """Returns the active members with the rebalancer role.
 
-    Where that is nobody, whoever has the role; then anybody. A log that only removed nodes run
-    could never be changed again.
+    If there are none, the conditions are relaxed, because the log always needs a voter.
     """
-    whole = [member for member in held.members.values() if not member.is_set_back]
-    with_role = [member for member in whole if Role.REBALANCER in member.roles]
+    intact = [member for member in current.members.values() if not member.is_set_back]
+    with_role = [member for member in intact if Role.REBALANCER in member.roles]
     staying = [member for member in with_role if member.state is MemberState.ACTIVE]
-    return frozenset(m.node for m in staying or with_role or whole)
+    return frozenset(m.node for m in staying or with_role or intact)
 
 
 VoterStep = Union[ChangeMembership, TransferLeadership]
 
 
 def next_voter_step(view: VoterView) -> VoterStep | None:
-    """Return the next change of the log's members; None when there is nothing to do now."""
     configuration = view.status.configuration
     if configuration.is_joint:
         return None
     voters = sorted(NodeId(node) for node in configuration.voters)
-    if view.node not in view.able:
+    if view.node not in view.eligible:
         target = _successor(view, voters)
         if target is not None:
             return TransferLeadership(target)
-    wanted = wanted_voters(view)
+    wanted = target_voters(view)
     if set(wanted) != set(voters):
         return _towards(view, voters, wanted)
     return _learners_step(view)
 
 
-def voters_wanted(able: int) -> int:
-    """Return how many voters there should be where so many members could be one.
-
-    Five survive the loss of two, three that of one. Two or four survive no more than one less.
-    """
-    return next(size for size in (5, 3, 1) if able >= size or size == 1)
+def voters_wanted(eligible: int) -> int:
+    return next(size for size in (5, 3, 1) if eligible >= size or size == 1)
 
 
-def wanted_voters(view: VoterView) -> list[NodeId]:
-    """Return the set of voters to aim at."""
-    count = voters_wanted(len(view.able))
+def target_voters(view: VoterView) -> list[NodeId]:
+    count = voters_wanted(len(view.eligible))
     voters = sorted(NodeId(node) for node in view.status.configuration.voters)
-    fit = [v for v in voters if v in view.able and view.conditions[v] is not Condition.DEAD]
-    fit.sort(key=lambda node: (node != view.node, not view.is_well(node), node))
+    fit = [v for v in voters if v in view.eligible and view.conditions[v] is not Condition.DEAD]
+    fit.sort(key=lambda node: (node != view.node, not view.is_healthy(node), node))
     kept = fit[:count]
     new = _candidates(view, kept, count - len(kept))
-    if new and (len(kept) + len(new)) % 2 == 0 and not _weak(view, voters, fit):
-        new.pop()  # an even number survives no more failures than one less
+    if new and (len(kept) + len(new)) % 2 == 0 and not _replaceable(view, voters, fit):
+        new.pop()  # an even number of voters tolerates no additional failure
     chosen = [*kept, *new]
-    return [*chosen, *_weak(view, voters, fit)[: count - len(chosen)]]
+    return [*chosen, *_replaceable(view, voters, fit)[: count - len(chosen)]]
 
 
-def _weak(view: VoterView, voters: Sequence[NodeId], fit: Sequence[NodeId]) -> list[NodeId]:
-    """Return voters that go only when replaced: still members, but dead or on their way out."""
+def _replaceable(view: VoterView, voters: Sequence[NodeId], fit: Sequence[NodeId]) -> list[NodeId]:
+    """Returns voters that are dead or leaving, but still members of the cluster."""
     members = view.map.members
-    weak = [
+    replaceable = [
         node
         for node in voters
         if node in members and node not in fit and not members[node].is_set_back
     ]
-    return sorted(weak, key=lambda node: (not view.is_well(node), node))
+    return sorted(replaceable, key=lambda node: (not view.is_healthy(node), node))
 
 
 def _candidates(view: VoterView, kept: Sequence[NodeId], count: int) -> list[NodeId]:
@@ -141,8 +120,8 @@ def _candidates(view: VoterView, kept: Sequence[NodeId], count: int) -> list[Nod
     members = view.map.members
     left = [
         node
-        for node in sorted(view.able)
-        if view.is_well(node) and not configuration.is_voter(node)
+        for node in sorted(view.eligible)
+        if view.is_healthy(node) and not configuration.is_voter(node)
     ]
     chosen = [node for node in kept if node in members]
     found: list[NodeId] = []
@@ -177,13 +156,12 @@ def _machine(view: VoterView, node: NodeId) -> tuple[str, str, str]:
 
 
 def _successor(view: VoterView, voters: Sequence[NodeId]) -> NodeId | None:
-    """Return who should lead instead of this node."""
     ready = [
         node
         for node in voters
         if node != view.node
-        and node in view.able
-        and view.is_well(node)
+        and node in view.eligible
+        and view.is_healthy(node)
         and view.is_caught_up(node)
     ]
     return ready[0] if ready else None
@@ -193,36 +171,36 @@ def _towards(
     view: VoterView, voters: Sequence[NodeId], wanted: Sequence[NodeId]
 ) -> ChangeMembership | None:
     configuration = view.status.configuration
-    coming = sorted(set(wanted) - set(voters))
-    missing = tuple(node for node in coming if node not in configuration.learners)
+    promoted = sorted(set(wanted) - set(voters))
+    missing = tuple(node for node in promoted if node not in configuration.learners)
     if missing:
         return ChangeMembership(token=0, learners=missing)
-    if not all(view.is_caught_up(node) for node in coming):
+    if not all(view.is_caught_up(node) for node in promoted):
         return None
-    alive = sum(node == view.node or view.is_well(node) for node in wanted)
+    alive = sum(node == view.node or view.is_healthy(node) for node in wanted)
     if 2 * alive <= len(wanted):
         return None
-    going = sorted(set(voters) - set(wanted))
-    # Of a node that was set back the log must forget what it has acknowledged.
+    leaving = sorted(set(voters) - set(wanted))
+    # An old copy has lost entries. Only a removal resets the leader's progress for it.
     set_back = {node for node, member in view.map.members.items() if member.is_set_back}
-    heard = tuple(node for node in going if view.is_well(node) and node not in set_back)
-    removed = tuple(node for node in going if node not in heard)
-    return ChangeMembership(token=0, voters=tuple(coming), learners=heard, removed=removed)
+    demoted = tuple(node for node in leaving if view.is_healthy(node) and node not in set_back)
+    removed = tuple(node for node in leaving if node not in demoted)
+    return ChangeMembership(token=0, voters=tuple(promoted), learners=demoted, removed=removed)
 
 
 def _learners_step(view: VoterView) -> ChangeMembership | None:
-    """Let learners go that nobody needs; take those in that do not know that they went."""
+    """Removes unneeded learners, or adds former voters that have missed their removal."""
     configuration = view.status.configuration
     done = tuple(
         node
         for node in sorted(NodeId(learner) for learner in configuration.learners)
-        if view.is_caught_up(node) or not view.is_well(node)
+        if view.is_caught_up(node) or not view.is_healthy(node)
     )
     if done:
         return ChangeMembership(token=0, removed=done)
     lost = tuple(
         node
-        for node in sorted(view.strays)
-        if view.is_well(node) and node not in configuration.members()
+        for node in sorted(view.former_voters)
+        if view.is_healthy(node) and node not in configuration.members()
     )
     return ChangeMembership(token=0, learners=lost) if lost else None

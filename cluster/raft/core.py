@@ -338,6 +338,8 @@ def _is_disruptive(state: GroupState, message: messages.Message) -> bool:
     """Returns whether this vote request would disrupt a healthy leader (6)."""
     if not isinstance(message, messages.VoteRequest) or message.is_transfer:
         return False
+    if message.source == state.leader:
+        return False  # the leader itself has restarted or stepped down
     return state.options.is_check_quorum and state.has_heard_leader()
 
 

@@ -50,9 +50,6 @@ class Datagrams:
         bound: a non-blocking UDP socket.
         monotonic: seconds of a clock that never goes back, for the log.
         names: finds addresses of hosts that are names; by default there are none.
-
-    Attributes:
-        on_datagram: called with the source address and what was in the seal; set by the owner.
     """
 
     def __init__(
@@ -73,7 +70,6 @@ class Datagrams:
         self._names: Names = NumericNames() if names is None else names
         self._sealer = Sealer(self._key, identity.node, identity.generation)
         self._opener = Opener(self._key, identity.node)
-        self.on_datagram: Callable[[Endpoint, Opened], None] = lambda source, opened: None
         self._refusals = Refusals(options.log_interval_s)
         self._sent = self._received = self._bytes_out = self._bytes_in = self._dropped = 0
 
@@ -100,34 +96,33 @@ class Datagrams:
         self._bytes_out += len(sealed)
         return True
 
-    async def run(self) -> None:
-        """Receive until cancelled; a cancellation loses nothing that was taken from the socket."""
-        while True:
-            await trio.lowlevel.wait_readable(self._socket)
-            self.receive()
-
-    def receive(self) -> None:
-        """Take what has arrived, a bounded number at a time, and hand on what can be opened."""
+    async def receive(self) -> list[tuple[Endpoint, Opened]]:
+        """Waits for datagrams. Returns the valid ones, with their sources, and counts the rest."""
+        await trio.lowlevel.wait_readable(self._socket)
+        received = []
         for _ in range(self._options.receives_max):
             try:
-                data, source = self._socket.recvfrom(_DATAGRAM_BYTES_MAX)
+                data, address = self._socket.recvfrom(_DATAGRAM_BYTES_MAX)
             except BlockingIOError:
-                return
-            except OSError as failure:  # an error that belongs to a datagram sent before
+                break
+            except OSError as failure:  # caused by a datagram that was sent earlier
                 logger.debug("Receiving a datagram failed: %s", failure)
                 continue
-            self.accept(Endpoint(source[0], source[1]), data)
+            source = Endpoint(address[0], address[1])
+            if (opened := self.open(source, data)) is not None:
+                received.append((source, opened))
+        return received
 
-    def accept(self, source: Endpoint, data: bytes) -> None:
-        """Open one datagram and hand its payload on, or count why not."""
+    def open(self, source: Endpoint, data: bytes) -> Opened | None:
+        """Authenticates and counts one datagram."""
         self._bytes_in += len(data)
         try:
             opened = self._opener.open(data)
         except WireError as refusal:
             self._refuse(source, refusal.reason)
-            return
+            return None
         self._received += 1
-        self.on_datagram(source, opened)
+        return opened
 
     def _refuse(self, source: Endpoint, reason: str) -> None:
         count = self._refusals.count(reason, self._monotonic())

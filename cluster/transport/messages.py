@@ -24,7 +24,7 @@ from cluster.identity import ClusterId, NodeId
 from cluster.membership.messages import Packet
 from cluster.metadata.commands import Proposal
 from cluster.metadata.deltas import Delta
-from cluster.metadata.values import Claim, ClusterMap, InitialCluster
+from cluster.metadata.values import Claim, ClusterMap, CommandResult, InitialCluster
 from cluster.raft import Message
 from cluster.reports import NodeReport
 
@@ -168,6 +168,8 @@ class NodeStateReply(msgspec.Struct, frozen=True, array_like=True, tag=19):
     epoch: int
     keys: int
     leaderless_ms: int | None
+    #: Of its metadata log.
+    last_index: Number = 0
 
 
 class ClusterRecovered(msgspec.Struct, frozen=True, array_like=True, tag=8):
@@ -195,12 +197,10 @@ class ProposalRequest(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class ProposalReply(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """What became of it. `status`: 0 applied, 1 rejected, 2 not the leader (`leader` may know)."""
+    """The result of a proposal. None: the sender is not the leader, but `leader` may be."""
 
     identifier: Number
-    status: int
-    text: str
-    epoch: int
+    result: CommandResult | None
     leader: NodeId | None = None
 
 

@@ -22,6 +22,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from random import Random
+from typing import Protocol
 
 from attrs import evolve
 
@@ -59,6 +60,21 @@ from cluster.transport.traffic import Traffic
 logger = logging.getLogger(__name__)
 
 
+class LinkHandler(Protocol):
+    """The owner of the links. Its methods may send."""
+
+    def on_message(self, link: Link, message: PeerMessage) -> None: ...
+
+    def on_link_up(self, link: Link) -> None: ...
+
+    def on_link_down(self, link: Link, reason: str) -> None: ...
+
+    def on_dial_failed(self, endpoint: Endpoint, reason: str) -> None: ...
+
+    def on_earlier_deadline(self) -> None:
+        """`PeerSockets.deadline` has become earlier."""
+
+
 class PeerSockets:
     """The links of a node.
 
@@ -73,13 +89,6 @@ class PeerSockets:
         names: finds addresses of hosts that are names; by default there are none.
         learns_address: the host of `identity` is a guess. It is replaced by the address at which
             the first link reaches this node, and a loopback address by any other.
-
-    Attributes (callbacks that the owner sets):
-        on_message: a message has come.
-        on_link_up: the other side of a link has proved itself.
-        on_link_down: a link that was up has ended, for a reason.
-        on_dial_failed: an endpoint could not be reached, for a reason.
-        on_earlier_deadline: `deadline()` is earlier now than it was.
     """
 
     def __init__(
@@ -88,6 +97,7 @@ class PeerSockets:
         identity: PeerIdentity,
         options: TransportOptions,
         *,
+        handler: LinkHandler,
         secret: bytes,
         rng: Random,
         monotonic: Callable[[], float],
@@ -113,11 +123,8 @@ class PeerSockets:
         self._learns_address = learns_address
         self._has_link_address = False
         self._door: Door | None = None
-        self.on_message: Callable[[Link, PeerMessage], None] = lambda link, message: None
-        self.on_link_up: Callable[[Link], None] = lambda link: None
-        self.on_link_down: Callable[[Link, str], None] = lambda link, reason: None
-        self.on_dial_failed: Callable[[Endpoint, str], None] = lambda endpoint, reason: None
-        self.on_earlier_deadline: Callable[[], None] = lambda: None
+        self._handler = handler
+        self._is_closed = False
 
         self._dials: dict[Endpoint, Dial] = {}
         self._outgoing: dict[Endpoint, Link] = {}
@@ -256,7 +263,7 @@ class PeerSockets:
 
     def _deliver(self, link: Link, messages: list[PeerMessage]) -> None:
         counts = self._traffic.messages_in
-        on_message = self.on_message
+        on_message = self._handler.on_message
         link.is_used = True
         for message in messages:
             if link.is_closing:
@@ -403,7 +410,7 @@ class PeerSockets:
                 self._wake_at(now)
         if link.core.has_output:
             self._mark_dirty(link)
-        self.on_link_up(link)
+        self._handler.on_link_up(link)
 
     # --- ending ---
 
@@ -443,10 +450,12 @@ class PeerSockets:
                 self._wake_at(dial.look_at())
         level = logging.INFO if was_up else logging.DEBUG
         logger.log(level, "Link to %s (%s) ended: %s", link.endpoint, link.address, reason)
+        if self._is_closed:
+            return
         if was_up:
-            self.on_link_down(link, reason)
+            self._handler.on_link_down(link, reason)
         elif dial is not None:
-            self.on_dial_failed(dial.endpoint, reason)
+            self._handler.on_dial_failed(dial.endpoint, reason)
 
     def _close_now(self) -> None:
         closing, self._closing = self._closing, []
@@ -472,8 +481,7 @@ class PeerSockets:
 
     def close(self) -> None:
         """Send what the kernel still takes, then close everything; nobody is told."""
-        self.on_link_down = lambda link, reason: None
-        self.on_dial_failed = lambda endpoint, reason: None
+        self._is_closed = True
         self.flush()
         self._end_all("this node is stopping")
         self._close_now()
@@ -509,7 +517,7 @@ class PeerSockets:
 
     def _wake_at(self, when: float) -> None:
         if self._timers.wake_at(when):
-            self.on_earlier_deadline()
+            self._handler.on_earlier_deadline()
 
     def _look_after(self, link: Link, duty: Duty, now: float) -> None:
         if duty is Duty.NAME:

@@ -6,12 +6,11 @@ import ipaddress
 import socket
 
 from cluster.bootstrap.options import BootstrapOptions
-from cluster.control.options import SEAL_BYTES, ControlOptions
 from cluster.identity import Endpoint, is_loopback, is_wildcard, parse_endpoint
 from cluster.membership.node_metadata import TEXT_CHARACTERS_MAX, NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.phi import PhiOptions
-from cluster.options import ClusterOptions, TlsFiles
+from cluster.options import SEAL_BYTES, ClusterOptions, ControlOptions, TlsFiles
 from cluster.replication.options import ReplicationOptions
 from cluster.transport.network import family_of, is_numeric, own_address_towards
 from cluster.transport.options import TransportOptions

@@ -22,7 +22,7 @@ from storage.errors import CorruptionError
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from cluster.control.data_handler import PeerLink
+    from cluster.data_plane import PeerLink
     from cluster.identity import NodeId
     from cluster.replication.link import Link
     from cluster.replication.messages import Message

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from attrs import evolve, frozen
 
-from cluster.control.heartbeats import PhiReading
 from cluster.identity import NodeId
-from cluster.metadata.status import MetadataStatus
+from cluster.membership.heartbeats import PhiReading
+from cluster.metadata.metadata_log import MetadataStatus
 from cluster.overview import Event
 from cluster.statistics import ClusterStatistics
 from meridian_resp.commands.cluster.meridian_documents import (

@@ -33,7 +33,7 @@ from meridian_resp.server.replication_health import ReplicationHealth
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from cluster.control.data_handler import DataMessage, PeerLink
+    from cluster.data_plane import DataMessage, PeerLink
     from meridian_resp.config.settings import Settings
     from meridian_resp.routing.connections import Peer
     from meridian_resp.routing.forward_execution import ForwardExecution

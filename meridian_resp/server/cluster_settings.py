@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from cluster.control.requests import ChangeMetadata, ScaleSuspicions
+from cluster.requests import ScaleSuspicions, SetClientPort
 from meridian_resp.config.component_options import (
     announced_client_port,
     gossip_host,
@@ -28,7 +28,7 @@ def follow_settings(port: ClusterPort, settings: Settings) -> None:
         port.announce(settings.cluster_announce_ip, settings.cluster_announce_bus_port)
 
     def take_client_port() -> None:
-        change = ChangeMetadata(client_port=announced_client_port(settings))
+        change = SetClientPort(announced_client_port(settings))
         port.request_nowait(change, lambda answer: None)
 
     def check_protection() -> None:

@@ -15,15 +15,15 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from cluster.control.data_handler import DataHandler, PeerLink
-    from cluster.control.heartbeats import PhiReading
-    from cluster.control.requests import Answer, Done, Request
+    from cluster.data_plane import DataHandler, PeerLink
     from cluster.identity import Endpoint, NodeId
     from cluster.membership.events import MemberView
-    from cluster.metadata.status import MetadataStatus
+    from cluster.membership.heartbeats import PhiReading
+    from cluster.metadata.metadata_log import MetadataStatus
     from cluster.metadata.values import Claim, ClusterMap
     from cluster.metadata.views import SlotView
     from cluster.replication.messages import JournalRecord
+    from cluster.requests import Answer, Done, Request
     from cluster.statistics import ClusterStatistics as ClusterStatistics  # named here too
     from cluster.transport.messages import PeerMessage
     from cluster.transport.statistics import LinkView

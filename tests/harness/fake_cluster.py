@@ -7,24 +7,24 @@ from collections.abc import Callable, Mapping, Sequence
 import attrs
 import trio
 
-from cluster.control.data_handler import DataHandler
-from cluster.control.heartbeats import PhiReading
-from cluster.control.requests import (
+from cluster.data_plane import DataHandler
+from cluster.identity import ClusterId, Endpoint, Generation, NodeId
+from cluster.membership.events import MemberView
+from cluster.membership.heartbeats import PhiReading
+from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
+from cluster.membership.phi import Level
+from cluster.metadata.metadata_log import MetadataStatus
+from cluster.metadata.values import Claim, ClusterMap, MapMember, MapPartition
+from cluster.metadata.views import SlotView
+from cluster.replication.messages import JournalRecord
+from cluster.requests import (
     Answer,
     ClusterRequestRefused,
     Done,
     Request,
     RequestRefused,
 )
-from cluster.identity import ClusterId, Endpoint, Generation, NodeId
-from cluster.membership.events import MemberView
-from cluster.membership.messages import MemberStatus
-from cluster.membership.node_metadata import NodeMetadata
-from cluster.membership.phi import Level
-from cluster.metadata.status import MetadataStatus
-from cluster.metadata.values import Claim, ClusterMap, MapMember, MapPartition
-from cluster.metadata.views import SlotView
-from cluster.replication.messages import JournalRecord
 from cluster.slots import SlotSet
 from cluster.statistics import ClusterStatistics
 from cluster.transport.statistics import DatagramStatistics, LinkView, PeerStatistics

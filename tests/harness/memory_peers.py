@@ -181,7 +181,34 @@ def identity_of(seed: int, **changes: object) -> PeerIdentity:
     return evolve(identity, **changes)
 
 
-class PeerNode:
+class LinkRecorder:
+    """A `LinkHandler` that records its calls."""
+
+    def __init__(self) -> None:
+        self.received: list[tuple[NodeId, PeerMessage]] = []
+        self.up: list[NodeId] = []
+        self.links: list[Link] = []
+        self.down: list[tuple[NodeId, str]] = []
+        self.failed: list[tuple[Endpoint, str]] = []
+
+    def on_message(self, link: Link, message: PeerMessage) -> None:
+        self.received.append((link.node, message))
+
+    def on_link_up(self, link: Link) -> None:
+        self.up.append(link.node)
+        self.links.append(link)
+
+    def on_link_down(self, link: Link, reason: str) -> None:
+        self.down.append((link.node, reason))
+
+    def on_dial_failed(self, endpoint: Endpoint, reason: str) -> None:
+        self.failed.append((endpoint, reason))
+
+    def on_earlier_deadline(self) -> None:
+        """The tests poll the deadline."""
+
+
+class PeerNode(LinkRecorder):
     """One node: its links, and what it was told.
 
     Attributes:
@@ -210,10 +237,12 @@ class PeerNode:
             identity = evolve(identity, endpoint=Endpoint(guess, identity.endpoint.port))
         self.listener = network.listen(self.io, host, identity.endpoint.port)
         listener: PeerListener = self.listener
+        super().__init__()
         self.peers = PeerSockets(
             self.io,
             identity,
             options,
+            handler=self,
             secret=secret,
             rng=Random(identity.node),
             monotonic=self.io.monotonic,
@@ -224,19 +253,6 @@ class PeerNode:
             tls=tls,
             learns_address=bool(guess),
         )
-        self.received: list[tuple[NodeId, PeerMessage]] = []
-        self.up: list[NodeId] = []
-        self.links: list[Link] = []
-        self.down: list[tuple[NodeId, str]] = []
-        self.failed: list[tuple[Endpoint, str]] = []
-        self.peers.on_message = lambda link, message: self.received.append((link.node, message))
-        self.peers.on_link_up = self._came_up
-        self.peers.on_link_down = lambda link, reason: self.down.append((link.node, reason))
-        self.peers.on_dial_failed = lambda endpoint, why: self.failed.append((endpoint, why))
-
-    def _came_up(self, link: Link) -> None:
-        self.up.append(link.node)
-        self.links.append(link)
 
     @property
     def endpoint(self) -> Endpoint:

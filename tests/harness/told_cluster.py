@@ -11,9 +11,19 @@ import attrs
 import trio
 from attrs import define, field
 
-from cluster.control.data_handler import DataHandler, PeerLink
-from cluster.control.heartbeats import PhiReading
-from cluster.control.requests import (
+from cluster.data_plane import DataHandler, PeerLink
+from cluster.identity import Endpoint, Generation, NodeId
+from cluster.membership.events import MemberView
+from cluster.membership.heartbeats import PhiReading
+from cluster.membership.messages import MemberStatus
+from cluster.membership.node_metadata import NodeMetadata
+from cluster.membership.swim import SwimStatistics
+from cluster.metadata.metadata_log import MetadataStatus
+from cluster.metadata.values import Claim, ClusterMap, MapMember
+from cluster.metadata.views import SlotView
+from cluster.replication.messages import JournalRecord
+from cluster.reports import NodeReport, PartitionReport
+from cluster.requests import (
     Answer,
     ClusterRequestRefused,
     CollectReports,
@@ -21,19 +31,8 @@ from cluster.control.requests import (
     Request,
     RequestRefused,
 )
-from cluster.control.statistics import ControlStatistics
-from cluster.identity import Endpoint, Generation, NodeId
-from cluster.membership.events import MemberView
-from cluster.membership.messages import MemberStatus
-from cluster.membership.node_metadata import NodeMetadata
-from cluster.membership.swim import SwimStatistics
-from cluster.metadata.status import MetadataStatus
-from cluster.metadata.values import Claim, ClusterMap, MapMember
-from cluster.metadata.views import SlotView
-from cluster.replication.messages import JournalRecord
-from cluster.reports import NodeReport, PartitionReport
 from cluster.slots import SlotSet
-from cluster.statistics import ClusterStatistics, JournalStatistics
+from cluster.statistics import ClusterStatistics, ControlStatistics, JournalStatistics
 from cluster.transport.messages import PeerMessage
 from cluster.transport.statistics import DatagramStatistics, LinkView, PeerStatistics
 from meridian_resp.routing.forwarding import ForwardingStatistics

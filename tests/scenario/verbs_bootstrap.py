@@ -1,50 +1,28 @@
-"""The verbs of birth scenarios: a few cores, their messages in a row, time by command.
+"""Commands of the scenario files in tests/scenarios/bootstrap.
 
-Nothing happens by itself: messages wait until `deliver`, `stabilize` or `run`, time stands until
-`tick` or `run`, membership says what `meet`, `dead` and `alive` say, and disks finish at once
-unless `hold-disk` says otherwise. Nodes are called 1, 2, 3..., clusters A, B, C... in the order in
-which they come up.
+Messages wait for `deliver`, `stabilize` or `run`, and time for `tick` or `run`. Saves complete at
+once unless the disk is held. Nodes are named 1, 2, 3 and clusters A, B, C.
 """
 
 from __future__ import annotations
 
 import re
-from random import Random
+from collections.abc import Callable
 
 import attrs
 
-from cluster.bootstrap.events import (
-    Adopt,
-    Answer,
-    BirthMessage,
-    ClaimSlots,
-    ClusterFormed,
-    Contact,
-    DataChanged,
-    FormNow,
-    Hold,
-    Input,
-    MembersChanged,
-    Notice,
-    Output,
-    Release,
-    Save,
-    Saved,
-    Send,
-    SetClaimEpoch,
-    UnclaimSlots,
-)
-from cluster.bootstrap.machine import Bootstrap
+from cluster.bootstrap.core import Bootstrap, ClaimRequest
 from cluster.bootstrap.options import BootstrapOptions
-from cluster.control.requests import Done
+from cluster.events import Answered, LogLine, SendMessage
 from cluster.identity import ClusterId
-from cluster.journal.records import Record
 from cluster.membership.node_metadata import ALL_ROLES, Role
+from cluster.metadata.commands import AssignSlots, SetConfigEpoch
 from cluster.metadata.values import Claim, InitialCluster
+from cluster.requests import DelSlots, Done, FlushSlots, Form
 from cluster.slots import SlotSet
 from cluster.transport.messages import BootstrapCommit, BootstrapPrepare, ClaimsReply, PeerMessage
 from tests.scenario.runner import Command
-from tests.sim.bootstrap_nodes import endpoint, node_id, view
+from tests.sim.bootstrap_nodes import BootstrapProcess, endpoint, node_id, number_of, view
 
 _ROUNDS_MAX = 100
 _STEP_S = 0.1
@@ -53,22 +31,18 @@ _ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}
 
 @attrs.define(eq=False)
 class Node:
-    """One node of a scenario."""
-
     roles: Role = ALL_ROLES
     has_data: bool = False
-    core: Bootstrap | None = None
-    adopted: ClusterId | None = None
-    journal: list[Record] = attrs.field(factory=list)
-    saving: list[Save] = attrs.field(factory=list)
+    process: BootstrapProcess = attrs.field(factory=lambda: BootstrapProcess(0))
+    is_running: bool = False
     is_disk_held: bool = False
-    holds_entries: bool = False
+    #: As last reported in the output.
+    cluster: ClusterId | None = None
+    log: InitialCluster | None = None
     contacts: set[int] = attrs.field(factory=set)
 
 
 class BootstrapScenario:
-    """The world of one scenario file."""
-
     def __init__(self) -> None:
         self.now = 0.0
         self.options = BootstrapOptions()
@@ -78,9 +52,6 @@ class BootstrapScenario:
         self.names: dict[str, str] = {}
         self.cut: set[tuple[int, int]] = set()
         self.lines: list[str] = []
-        self.token = 0
-
-    # Setting the scene.
 
     def do_nodes(self, command: Command) -> str:
         """`nodes 3 [idle=2] [data=1] [bootstrap=yes]`: idle ones have no rebalancer role."""
@@ -92,95 +63,87 @@ class BootstrapScenario:
             if number in _numbers(command.options.get("idle", "")):
                 node.roles = Role.COORDINATOR | Role.STORAGE
             self._start(number)
-        return self._told()
+        return self._output()
 
     def do_meet(self, command: Command) -> str:
-        """`meet 1 2 3`: these nodes, and whom they know, are in contact from now on."""
+        """`meet 1 2 3`: connects these nodes and the nodes that they know."""
         met: set[int] = set()
         for argument in command.arguments:
             met |= self.nodes[int(argument)].contacts
         for number in met:
             self.nodes[number].contacts = set(met)
-        self._see()
-        return self._told()
+        self._show_members()
+        return self._output()
 
     def do_dead(self, command: Command) -> str:
-        """`dead 1 [for=2]`: the others, or those, hold it for dead."""
+        """`dead 1 [for=2]`: all other nodes, or the named ones, consider it dead."""
         gone = int(command.arguments[0])
         for number in _numbers(command.options.get("for", "")) or set(self.nodes) - {gone}:
             self.nodes[number].contacts.discard(gone)
-        self._see()
-        return self._told()
+        self._show_members()
+        return self._output()
 
     def do_alive(self, command: Command) -> str:
-        """`alive 1`: everybody holds it for alive, and it everybody."""
+        """`alive 1`: connects it with all nodes."""
         number = int(command.arguments[0])
         for other, node in self.nodes.items():
             node.contacts.add(number)
             self.nodes[number].contacts.add(other)
-        self._see()
-        return self._told()
-
-    # Requests and news.
+        self._show_members()
+        return self._output()
 
     def do_claim(self, command: Command) -> str:
         """`claim 1 0-99 200`: CLUSTER ADDSLOTS."""
         slots = SlotSet.parse(" ".join(command.arguments[1:]))
-        return self._tell(command, ClaimSlots(self._token(), slots))
+        return self._request(command, AssignSlots(node_id(int(command.arguments[0])), slots))
 
     def do_unclaim(self, command: Command) -> str:
         """`unclaim 1 0-99`: CLUSTER DELSLOTS; `unclaim 1`: all."""
         text = " ".join(command.arguments[1:])
-        slots = SlotSet.parse(text) if text else None
-        return self._tell(command, UnclaimSlots(self._token(), slots))
+        return self._request(command, DelSlots(SlotSet.parse(text)) if text else FlushSlots())
 
     def do_set_epoch(self, command: Command) -> str:
         """`set-epoch 1 3`: CLUSTER SET-CONFIG-EPOCH."""
-        return self._tell(command, SetClaimEpoch(self._token(), int(command.arguments[1])))
+        number, epoch = map(int, command.arguments)
+        return self._request(command, SetConfigEpoch(node_id(number), epoch))
 
     def do_form(self, command: Command) -> str:
         """`form 1`: meridian-ctl form."""
-        return self._tell(command, FormNow(self._token()))
+        return self._request(command, Form())
 
     def do_committed(self, command: Command) -> str:
-        """`committed A 1,2,3 [and=4]`: these nodes learn that its map names its founders and 4."""
+        """`committed A 1,2,3 [and=4]`: these nodes get a map with the first members and node 4."""
         initial = self._initial(command.arguments[0])
         members = {member.node for member in initial.members}
         members |= {node_id(n) for n in _numbers(command.options.get("and", ""))}
         for number in sorted(_numbers(command.arguments[1])):
-            self._handle(number, ClusterFormed(initial.identifier, members))
-        return self._told()
+            self._call(number, Bootstrap.join, initial.identifier, members)
+        return self._output()
 
     def do_entries(self, command: Command) -> str:
         """`entries 1`: its metadata group has appended an entry."""
-        self.nodes[int(command.arguments[0])].holds_entries = True
+        self.nodes[int(command.arguments[0])].process.log.has_entries = True
         return ""
 
-    def do_data(self, command: Command) -> str:
-        """`data 1 yes|no`: it holds keys, or none any more."""
-        return self._tell(command, DataChanged(command.arguments[1] == "yes"))
-
-    # Messages and time.
-
     def do_deliver(self, command: Command) -> str:
-        """`deliver [from=1] [to=2] [kind=BootstrapPrepare] [times=2]`: what waits now."""
+        """`deliver [from=1] [to=2] [kind=BootstrapPrepare] [times=2]`: queued messages arrive."""
         chosen = self._choose(command)
         for _ in range(int(command.options.get("times", "1"))):
             for source, target, message in chosen:
                 self.lines.append(self._show(source, target, message))
                 self._deliver(source, target, message)
-        return self._told()
+        return self._output()
 
     def do_drop(self, command: Command) -> str:
-        """`drop [from=1] [to=2] [kind=...]`: lose what waits now."""
+        """`drop [from=1] [to=2] [kind=...]`: queued messages are lost."""
         self.lines += [f"lost {self._show(*found)}" for found in self._choose(command)]
-        return self._told()
+        return self._output()
 
     def do_stabilize(self, command: Command) -> str:
         """`stabilize`: deliver until nothing is left; messages are not shown."""
         del command
         self._stabilize()
-        return self._told()
+        return self._output()
 
     def do_cut(self, command: Command) -> str:
         """`cut 1 2,3`: nothing passes between 1 and the others; membership does not notice."""
@@ -197,18 +160,16 @@ class BootstrapScenario:
     def do_tick(self, command: Command) -> str:
         """`tick 1.5 [only=1]`: time passes; messages wait."""
         only = _numbers(command.options.get("only", "")) or set(self.nodes)
-        self._pass(float(command.arguments[0]), only)
-        return self._told()
+        self._advance(float(command.arguments[0]), only)
+        return self._output()
 
     def do_run(self, command: Command) -> str:
-        """`run 70`: time passes and messages arrive; only what came of it is shown."""
+        """`run 70`: time passes; messages are delivered but not shown."""
         end = self.now + float(command.arguments[0])
         while self.now < end:
-            self._pass(min(_STEP_S, end - self.now), set(self.nodes))
+            self._advance(min(_STEP_S, end - self.now), set(self.nodes))
             self._stabilize()
-        return self._told()
-
-    # Disks and processes.
+        return self._output()
 
     def do_hold_disk(self, command: Command) -> str:
         """`hold-disk 1`: saves do not finish until `finish-disk`."""
@@ -217,146 +178,120 @@ class BootstrapScenario:
 
     def do_finish_disk(self, command: Command) -> str:
         """`finish-disk 1`: everything held is durable now."""
-        self._finish_disk(int(command.arguments[0]))
-        return self._told()
+        number = int(command.arguments[0])
+        self.nodes[number].is_disk_held = False
+        self._settle(number)
+        return self._output()
 
     def do_crash(self, command: Command) -> str:
         """`crash 1`: the process ends; saves that are held are lost."""
         node = self.nodes[int(command.arguments[0])]
-        node.core, node.saving, node.is_disk_held = None, [], False
+        node.is_running = False
         return ""
 
     def do_restart(self, command: Command) -> str:
-        """`restart 1 [compacted]`: it starts from its disk, or from what is still needed of it."""
+        """`restart 1 [compacted]`: starts from the journal, optionally after compacting it."""
         number = int(command.arguments[0])
         node = self.nodes[number]
         if "compacted" in command.arguments:
-            assert node.core is not None and not node.saving
-            node.journal = node.core.compacted()
+            node.process.journal = node.process.core.durable.records()
         self._start(number)
-        return self._told()
-
-    # Looking.
+        return self._output()
 
     def do_status(self, command: Command) -> str:
-        """`status [1]`: stage, cluster or genesis, and claims."""
+        """`status [1]`: prints stage, cluster and claims."""
         for number in map(int, command.arguments or map(str, self.nodes)):
-            core = self.nodes[number].core
-            if core is None:
+            process = self.nodes[number].process
+            core, claim = process.core, process.core.durable.claim
+            if not self.nodes[number].is_running:
                 self.lines.append(f"{number} is down")
                 continue
             core.check_invariants()
             parts = [str(number), core.stage.value]
-            cluster = core.cluster or core.undecided
+            cluster = process.bound_to
             parts += [self._name(cluster)] if cluster else []
-            parts += [f"claims {_claim(core.claim)}"] if core.has_claims else []
+            parts += [f"claims {_claim(claim)}"] if claim.slots.ranges else []
             self.lines.append(" ".join(parts))
-        return self._told()
-
-    # What surrounds a core.
+        return self._output()
 
     def _start(self, number: int) -> None:
         node = self.nodes[number]
-        node.saving, node.is_disk_held = [], False
-        node.core = Bootstrap(
-            node_id(number),
-            endpoint(number),
-            recovered=tuple(node.journal),
-            options=self.options,
-            rng=Random(f"{number} {self.now}"),
-            now=self.now,
-            has_data=node.has_data,
-            holds_entries=lambda: node.holds_entries,
+        before = node.process
+        node.process = BootstrapProcess(
+            number, before.journal, now=self.now, has_data=node.has_data, options=self.options
         )
-        node.adopted = node.core.cluster
+        node.process.log.has_entries = before.log.has_entries
+        node.is_running, node.is_disk_held = True, False
+        node.cluster, node.log = node.process.core.cluster, None
         self._settle(number)
-        self._see()
+        self._show_members()
 
-    def _see(self) -> None:
+    def _show_members(self) -> None:
         for number, node in self.nodes.items():
             seen = [
-                view(n, cluster=self.nodes[n].adopted, roles=self.nodes[n].roles)
+                view(n, cluster=self.nodes[n].cluster, roles=self.nodes[n].roles)
                 for n in sorted(node.contacts)
                 if n == number
-                or None in (node.adopted, self.nodes[n].adopted)
-                or node.adopted == self.nodes[n].adopted
+                or None in (node.cluster, self.nodes[n].cluster)
+                or node.cluster == self.nodes[n].cluster
             ]
-            self._handle(number, MembersChanged(tuple(seen)))
+            self._call(number, Bootstrap.set_members, seen)
 
-    def _pass(self, seconds: float, only: set[int]) -> None:
+    def _advance(self, seconds: float, only: set[int]) -> None:
         end = self.now + seconds
         while True:
             due = [
                 (deadline, number)
                 for number in only
-                if (core := self.nodes[number].core) is not None
-                and (deadline := core.deadline()) is not None
+                if self.nodes[number].is_running
+                and (deadline := self.nodes[number].process.core.deadline()) is not None
                 and deadline <= end
             ]
             if not due:
                 break
             deadline, number = min(due)
             self.now = max(self.now, deadline)
-            due_core = self.nodes[number].core
-            assert due_core is not None
-            due_core.on_deadline(self.now)
-            self._settle(number)
+            self._call(number, Bootstrap.on_deadline)
         self.now = end
 
-    def _tell(self, command: Command, event: Input) -> str:
-        self._handle(int(command.arguments[0]), event)
-        return self._told()
+    def _request(self, command: Command, request: ClaimRequest | Form) -> str:
+        self._call(int(command.arguments[0]), Bootstrap.request, 1, request)
+        return self._output()
 
-    def _handle(self, number: int, event: Input) -> None:
-        core = self.nodes[number].core
-        if core is not None:
-            core.handle(event, self.now)
+    def _call(self, number: int, method: Callable[..., None], *arguments: object) -> None:
+        if self.nodes[number].is_running:
+            method(self.nodes[number].process.core, *arguments, self.now)
             self._settle(number)
 
     def _settle(self, number: int) -> None:
-        core = self.nodes[number].core
-        assert core is not None
-        while outputs := core.take():
-            for output in outputs:
-                self._act(number, output)
-        core.check_invariants()
-
-    def _act(self, number: int, output: Output) -> None:
-        node = self.nodes[number]
-        match output:
-            case Send(target, message):
-                self.messages.append((number, target.port - 7400, message))
-            case Save():
-                node.saving.append(output)
-                if not node.is_disk_held:
-                    self._finish_disk(number)
-            case Hold(initial):
-                self.initials[initial.identifier] = initial
-                self._say(number, f"holds {self._name(initial.identifier)}")
-            case Release(cluster):
-                self._say(number, f"releases {self._name(cluster)}")
-            case Adopt(cluster):
-                node.adopted = cluster
-                self._say(number, f"adopts {self._name(cluster)}")
-                self._see()
-            case Answer(_, answer):
-                self._say(number, "OK" if isinstance(answer, Done) else answer.text)
-            case Notice(_, text):
-                self._say(number, f"notice: {text}")
-            case Contact(endpoints):
-                self._say(number, f"contacts {','.join(str(e.port - 7400) for e in endpoints)}")
-
-    def _finish_disk(self, number: int) -> None:
-        node = self.nodes[number]
-        node.is_disk_held = False
-        saving, node.saving = node.saving, []
-        for save in saving:
-            node.journal.extend(save.records)
-            self._handle(number, Saved(save.number))
+        node, process = self.nodes[number], self.nodes[number].process
+        if not node.is_disk_held:
+            process.sync(self.now)
+        process.core.check_invariants()
+        if node.log != process.log.initial:
+            if node.log is not None:
+                self._print(number, f"stops the log of {node.log.identifier}")
+            node.log = process.log.initial
+            if node.log is not None:
+                self.initials[node.log.identifier] = node.log
+                self._print(number, f"starts the log of {node.log.identifier}")
+        for output in process.outbox.take():
+            match output:
+                case SendMessage(target, message):
+                    self.messages.append((number, number_of(target), message))
+                case Answered(_, answer):
+                    self._print(number, "OK" if isinstance(answer, Done) else answer.text)
+                case LogLine(_, text):
+                    self._print(number, f"log: {text}")
+        while process.contacted:
+            self._print(number, f"contacts {number_of(process.contacted.pop())}")
+        if node.cluster != process.core.cluster:
+            node.cluster = process.core.cluster
+            self._show_members()
 
     def _deliver(self, source: int, target: int, message: PeerMessage) -> None:
         if (source, target) not in self.cut:
-            self._handle(target, BirthMessage(node_id(source), endpoint(source), message))
+            self._call(target, Bootstrap.receive, node_id(source), endpoint(source), message)
 
     def _stabilize(self) -> None:
         for _ in range(_ROUNDS_MAX):
@@ -365,7 +300,7 @@ class BootstrapScenario:
                 self._deliver(source, target, message)
             if not self.messages:
                 return
-        raise AssertionError("the nodes never come to rest")
+        raise AssertionError("messages never stop")
 
     def _choose(self, command: Command) -> list[tuple[int, int, PeerMessage]]:
         sources = _numbers(command.options.get("from", ""))
@@ -381,9 +316,7 @@ class BootstrapScenario:
         self.messages = [found for found in self.messages if found not in chosen]
         return chosen
 
-    # Showing.
-
-    def _say(self, number: int, text: str) -> None:
+    def _print(self, number: int, text: str) -> None:
         self.lines.append(f"{number}: {_ID.sub(lambda found: self._name(found[0]), text)}")
 
     def _name(self, identifier: str) -> str:
@@ -412,7 +345,6 @@ class BootstrapScenario:
                 cluster = getattr(message, "cluster", None)
                 parts += [self._name(cluster)] if cluster else []
                 parts += [message.reason] if hasattr(message, "reason") else []
-                parts += ["keys"] if getattr(message, "held_keys", False) else []
         return " ".join(parts)
 
     def _show_initial(self, initial: InitialCluster) -> str:
@@ -423,11 +355,7 @@ class BootstrapScenario:
         shown = f"{self._name(initial.identifier)} voters={voters} members={members}"
         return f"{shown} claims={claims}" if claims else shown
 
-    def _token(self) -> int:
-        self.token += 1
-        return self.token
-
-    def _told(self) -> str:
+    def _output(self) -> str:
         lines, self.lines = self.lines, []
         return "\n".join(line.rstrip() for line in lines)
 

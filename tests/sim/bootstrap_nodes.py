@@ -1,12 +1,14 @@
-"""What the simulated world of the birth core is made of: nodes, clusters, and their messages."""
+"""A bootstrap core with a fake metadata log and a journal in memory. Nodes are numbered from 1."""
 
 from __future__ import annotations
 
-import attrs
+from collections.abc import Sequence
+from random import Random
 
-from cluster.bootstrap.events import Save
-from cluster.bootstrap.machine import Bootstrap
-from cluster.control.requests import Done, RequestRefused
+from cluster.bootstrap.core import Bootstrap
+from cluster.bootstrap.options import BootstrapOptions
+from cluster.bootstrap.state import BootstrapState, DurableState
+from cluster.events import Outbox
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.journal.records import Record
 from cluster.membership.events import MemberView
@@ -16,67 +18,75 @@ from cluster.metadata.values import InitialCluster
 
 
 def node_id(number: int) -> NodeId:
-    """The id of node 1, 2, ...; their order is that of the numbers."""
     return NodeId(f"00000000-0000-4000-8000-{number:012d}")
 
 
 def endpoint(number: int) -> Endpoint:
-    """Where node `number` is."""
     return Endpoint("10.0.0.1", 7400 + number)
 
 
+def number_of(node: NodeId | Endpoint) -> int:
+    return node.port - 7400 if isinstance(node, Endpoint) else int(node[-12:])
+
+
 def view(number: int, *, cluster: ClusterId | None = None, roles: Role = ALL_ROLES) -> MemberView:
-    """What membership holds of a live node."""
+    generation, metadata = Generation(1, number), NodeMetadata(roles=roles)
     return MemberView(
-        node=node_id(number),
-        endpoint=endpoint(number),
-        generation=Generation(1, number),
-        incarnation=0,
-        cluster=cluster,
-        metadata=NodeMetadata(roles=roles),
-        status=MemberStatus.ALIVE,
-        changed_at=0.0,
+        node_id(number), endpoint(number), generation, 0, cluster, metadata, MemberStatus.ALIVE, 0
     )
 
 
-@attrs.define(eq=False)
-class Process:
-    """A node: its disk, and what runs while it is up."""
+class FakeLog:
+    def __init__(self) -> None:
+        self.initial: InitialCluster | None = None
+        self.has_entries = False
 
-    number: int
-    roles: Role = ALL_ROLES
-    has_data: bool = False
-    journal: list[Record] = attrs.field(factory=list)
-    entries: set[ClusterId] = attrs.field(factory=set)
-    core: Bootstrap | None = None
-    saving: list[Save] = attrs.field(factory=list)
-    appended: set[ClusterId] = attrs.field(factory=set)
-    group: InitialCluster | None = None
-    acknowledged: set[NodeId] = attrs.field(factory=set)
-    adopted: ClusterId | None = None
-    seen: tuple[MemberView, ...] = ()
-    life: int = 0
-    answers: dict[int, Done | RequestRefused] = attrs.field(factory=dict)
+    def start(self, initial: InitialCluster, now: float) -> None:
+        self.initial = initial
+
+    def abort(self, now: float) -> None:
+        self.initial, self.has_entries = None, False
 
 
-@attrs.define(eq=False)
-class ClusterModel:
-    """A formed cluster as its log has it."""
+class BootstrapProcess:
+    """One run of a node, from the records in `journal`."""
 
-    initial: InitialCluster
-    members: set[NodeId]
+    def __init__(
+        self,
+        number: int,
+        journal: Sequence[Record] = (),
+        *,
+        now: float = 0.0,
+        has_data: bool = False,
+        options: BootstrapOptions | None = None,
+    ) -> None:
+        options = options or BootstrapOptions()
+        self.number = number
+        self.journal = list(journal)
+        self.outbox, self.log = Outbox(), FakeLog()
+        self.contacted: list[Endpoint] = []
+        self.core = Bootstrap(
+            BootstrapState(
+                own=node_id(number),
+                durable=DurableState(node_id(number), journal, options.aborted_max),
+                options=options,
+                outbox=self.outbox,
+                log=self.log,
+                has_data=lambda: has_data,
+                contact=lambda endpoints, now: self.contacted.extend(endpoints),
+                rng=Random(f"{number} {now}"),
+                now=now,
+            )
+        )
 
+    @property
+    def bound_to(self) -> ClusterId | None:
+        """The node's cluster, or that of its pending proposal."""
+        durable = self.core.durable
+        return durable.pending.identifier if durable.pending else durable.cluster
 
-@attrs.frozen
-class GroupMessage:
-    """The stand-in's append, or its acknowledgement."""
-
-    cluster: ClusterId
-    is_reply: bool
-
-
-@attrs.frozen
-class FormedMessage(GroupMessage):
-    """A map that names the receiver."""
-
-    is_reply: bool = False
+    def sync(self, now: float) -> None:
+        """Makes all queued saves durable."""
+        write = self.outbox.saves.next_write()
+        self.journal += write.records
+        self.outbox.saves.complete(write, now)

@@ -18,8 +18,9 @@ from functools import partial
 
 from attrs import frozen
 
-from cluster.control.options import ControlOptions
-from cluster.control.requests import AddSlots, Meet, Reset, SetConfigEpoch
+from cluster.metadata.commands import AssignSlots, SetConfigEpoch
+from cluster.options import ControlOptions
+from cluster.requests import Meet, Reset
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.sim.cluster_checkers import EverybodyAgrees, Violation
 from tests.sim.cluster_faults import Faults, load, names
@@ -107,7 +108,7 @@ class Simulation:
 
     def _reset_smaller_clusters(self) -> None:
         """Do what an operator does after a partition has led to several clusters."""
-        formed = [m for m in self.world.running() if m.map is not None and not m.was_sent_away]
+        formed = [m for m in self.world.running() if m.map is not None and not m.has_left]
         clusters = Counter(machine.map.cluster for machine in formed if machine.map is not None)
         largest = max(clusters, key=lambda cluster: clusters[cluster], default=None)
         for machine in formed:
@@ -129,8 +130,10 @@ class Simulation:
             for number, machine in enumerate(self._first):
                 last = SLOT_COUNT - 1 if number == len(self._first) - 1 else None
                 end = last if last is not None else (number + 1) * share - 1
-                self.world.ask(machine, AddSlots(SlotSet.span(number * share, end)))
-                self.world.ask(machine, SetConfigEpoch(number + 1))
+                self.world.ask(
+                    machine, AssignSlots(machine.state.own_id, SlotSet.span(number * share, end))
+                )
+                self.world.ask(machine, SetConfigEpoch(machine.state.own_id, number + 1))
         first = self._first[0]
         for number, machine in enumerate(self._first[1:]):
             # In either direction: who is asked and who asks must not matter.

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from cluster.control import requests as r
-from cluster.control.options import ControlOptions
+from cluster import requests as r
+from cluster.metadata.commands import BumpEpoch, MoveSlots, SetMemberState, SetSetting, SetWeight
 from cluster.metadata.values import ClusterMap, MemberState
+from cluster.options import ControlOptions
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.sim.cluster_faults import Faults, Recurring
 from tests.sim.cluster_world import SimulatedMachine, World
@@ -84,18 +85,20 @@ class Workloads:
             self._network.after(5.0, partial(self._meet, machine, other))
 
     def _drain(self) -> None:
-        self._ask_about_member(lambda node, state: (
-            r.Activate(node) if state is not MemberState.ACTIVE else r.Drain(node)
-        ))  # fmt: skip
+        self._ask_about_member(
+            lambda node, state: SetMemberState(
+                node, MemberState.DRAINING if state is MemberState.ACTIVE else MemberState.ACTIVE
+            )
+        )
 
     def _weight(self) -> None:
         weight = self._random.choice((0.5, 1.0, 2.0))
-        self._ask_about_member(lambda node, state: r.SetWeight(node, weight))
+        self._ask_about_member(lambda node, state: SetWeight(node, weight))
 
     def _decommission(self) -> None:
         found = self._member()
         if found is not None and len(found[1].members) > _MEMBERS_MIN:
-            self._ask_about_member(lambda node, state: r.Decommission(node))
+            self._ask_about_member(lambda node, state: SetMemberState(node, MemberState.LEAVING))
 
     def _ask_about_member(self, make: Callable[..., r.Request]) -> None:
         found = self._member()
@@ -112,15 +115,15 @@ class Workloads:
         node = self._random.choice(sorted(cluster_map.members))
         first = self._random.randrange(SLOT_COUNT)
         last = min(SLOT_COUNT - 1, first + self._random.randrange(5))
-        self._world.ask(machine, r.MoveSlots(SlotSet.span(first, last), node))
+        self._world.ask(machine, MoveSlots(SlotSet.span(first, last), node))
 
     def _settings(self) -> None:
         found = self._member()
         if found is not None:
             value = str(self._random.randrange(1000))
-            self._world.ask(found[0], r.SetSetting("color", value))
+            self._world.ask(found[0], SetSetting("color", value))
 
     def _config(self) -> None:
         found = self._member()
         if found is not None:
-            self._world.ask(found[0], r.BumpEpoch())
+            self._world.ask(found[0], BumpEpoch(found[0].state.own_id))

@@ -1,9 +1,7 @@
-"""Whole control planes in a virtual world: the very cores, journals and codecs of a real node.
+"""Runs whole control planes on simulated machines, each with its own disk and clock.
 
-Each machine has a simulated disk, a clock of its own and, while its process runs, a
-`ControlPlane`. Messages cross the network as their bytes; saves reach the disk in order, after a
-while, in two steps (written, then synced), and only then count. A killed process leaves its disk
-as it is; a power cut takes pages that were not synced, or tears them.
+Messages are encoded and decoded. A write reaches the disk in two steps, append and fsync, so a
+power failure can drop or tear it.
 """
 
 from __future__ import annotations
@@ -15,18 +13,21 @@ from random import Random
 
 from attrs import define, field
 
-from cluster.control import inputs, outputs
-from cluster.control.options import ControlOptions
-from cluster.control.plane import ControlPlane
-from cluster.control.requests import Answer, Request
+from cluster import events
+from cluster.control_plane import ControlPlane
+from cluster.control_state import ControlState
 from cluster.identity import Endpoint, NodeId
 from cluster.journal.journal import Journal
 from cluster.journal.records import RecordKind
+from cluster.journal.save_queue import Write
 from cluster.journal.state_directory import OpenedState, open_state, renew_state
+from cluster.membership.events import MemberChanged
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import ReportVoters
 from cluster.metadata.values import ClusterMap
+from cluster.options import ControlOptions
 from cluster.reports import NodeReport
+from cluster.requests import Answer, Request, new_request_id
 from cluster.transport.messages import decode_message, encode_message
 from tests.cluster.metadata.maps import group_reports
 from tests.harness.crashable_files import CrashableFileSystem
@@ -41,7 +42,7 @@ from tests.sim.cluster_checkers import (
 )
 from tests.sim.cluster_network import Network, Port
 
-#: Invariants of whole planes are looked at in every so many events: that costs milliseconds.
+#: Events between two checks of invariants, which are slow.
 _CHECK_EVERY = 50
 
 
@@ -61,13 +62,10 @@ class SimulatedData:
 
 @define(eq=False)
 class Process:
-    """One life of a node."""
-
     plane: ControlPlane
     journal: Journal
     node: NodeId
     start: int
-    waiting_saves: deque[outputs.Save] = field(factory=deque)
     is_saving: bool = False
     wake_at: float | None = None
     is_over: bool = False
@@ -75,8 +73,6 @@ class Process:
 
 @define(eq=False)
 class SimulatedMachine:
-    """One machine: its disk, its clock, and its process while it runs."""
-
     name: str
     port: Port
     metadata: NodeMetadata
@@ -87,18 +83,20 @@ class SimulatedMachine:
     clock_rate: float = 1.0
     process: Process | None = None
     paused_until: float = 0.0
-    inbox: deque[inputs.Input] = field(factory=deque)
-    tokens: int = 0
+    inbox: deque[events.Input] = field(factory=deque)
     answers: dict[int, Callable[[Answer], None]] = field(factory=dict)
     stopped_for: str = ""
     node: NodeId | None = None
     map: ClusterMap | None = None
-    was_sent_away: bool = False
+    has_left: bool = False
+
+    @property
+    def state(self) -> ControlState:
+        assert self.process is not None, self.name
+        return self.process.plane.state
 
 
 class World:
-    """Machines on a network."""
-
     def __init__(self, network: Network, disk_s: tuple[float, float]) -> None:
         self.network = network
         self.random = network.random
@@ -110,7 +108,7 @@ class World:
         self._disk_s = disk_s
         #: Whether a test copies disks; otherwise no node may ever stop by itself.
         self.is_stop_expected = False
-        #: Whether all that the nodes hear comes from correct nodes.
+        #: False if the test forges messages.
         self.is_honest = True
 
     # Machines.
@@ -122,7 +120,7 @@ class World:
         clock_rate: float = 1.0,
         metadata: NodeMetadata | None = None,
     ) -> SimulatedMachine:
-        """Put a fresh machine there and start its process."""
+        """Adds a machine with an empty disk and starts it."""
         number = len(self.machines) + 1
         name = f"m{number}"
         endpoint = Endpoint(f"10.0.0.{number}", 7400)
@@ -138,22 +136,22 @@ class World:
         return machine
 
     def start(self, machine: SimulatedMachine) -> None:
-        """Start a process from what the disk holds."""
         self._begin(machine, open_state(machine.disk, machine.rng))
 
     def _begin(self, machine: SimulatedMachine, state: OpenedState) -> None:
         assert machine.process is None, machine.name
         self.network.note(f"start {machine.name} {state.identity.node[:4]}")
-        plane = ControlPlane(
-            identity=state.identity,
+        control = ControlState(
+            state.identity,
+            state.records,
             endpoint=machine.port.endpoint,
             metadata=machine.metadata,
-            recovered=state.records,
             options=machine.options,
             data=machine.data,
             rng=Random(machine.rng.getrandbits(64)),
             now=self.local(machine),
         )
+        plane = ControlPlane(control, state.records)
         machine.process = Process(
             plane, state.journal, state.identity.node, state.identity.generation.nonce
         )
@@ -163,7 +161,7 @@ class World:
         self._act(machine)
 
     def crash(self, machine: SimulatedMachine, mode: str) -> None:
-        """End the process; the disk is then as `mode` says (kept, dropped or torn)."""
+        """Kills the process. Unsynced pages are "kept", "dropped" or "torn"."""
         process = machine.process
         if process is None:
             return
@@ -178,7 +176,7 @@ class World:
         machine.disk = machine.disk.crash_clone(machine.rng, mode)
 
     def pause(self, machine: SimulatedMachine, seconds: float) -> None:
-        """Let the process stand still: what arrives waits, its timers are late."""
+        """Stops the process for a while, like SIGSTOP."""
         machine.paused_until = max(machine.paused_until, self.network.now + seconds)
         self.network.at(machine.paused_until, partial(self._resume, machine, machine.process))
 
@@ -187,22 +185,20 @@ class World:
         return 1000.0 + self.network.now * machine.clock_rate
 
     def running(self) -> list[SimulatedMachine]:
-        """Machines whose process runs."""
         return [machine for machine in self.machines.values() if machine.process is not None]
 
-    def _begin_anew(self, machine: SimulatedMachine, former: outputs.Retire) -> None:
-        """What a shell does for `Retire`: another journal, mostly another id, another plane."""
+    def _restart(self, machine: SimulatedMachine, restart: events.Restart) -> None:
         process = machine.process
         assert process is not None
         process.is_over = True
         process.journal.close()
         machine.process = None
-        machine.was_sent_away = machine.was_sent_away or not former.is_same_node
-        is_same_node = former.is_same_node
-        records = former.records
+        machine.has_left = machine.has_left or not restart.is_same_node
+        is_same_node = restart.is_same_node
+        records = restart.records
         state = renew_state(machine.disk, records, machine.rng, is_same_node=is_same_node)
-        for token, answer in former.answers:
-            machine.answers.pop(token)(answer)
+        for answered in restart.answers:
+            machine.answers.pop(answered.request_id)(answered.answer)
         self._begin(machine, state)
 
     # What is asked, and what is seen.
@@ -213,32 +209,32 @@ class World:
         request: Request,
         on_answer: Callable[[Answer], None] = lambda answer: None,
     ) -> None:
-        """Ask a running node something."""
-        machine.tokens += 1
-        machine.answers[machine.tokens] = on_answer
+        request_id = new_request_id(machine.rng)
+        machine.answers[request_id] = on_answer
         self.network.note(f"ask {machine.name} {request}")
-        self._feed(machine, machine.process, inputs.Asked(machine.tokens, request))
+        self._feed(machine, machine.process, events.Requested(request_id, request))
 
     def seen(self) -> list[Seen]:
-        """What the running nodes show."""
         result = []
         for machine in self.running():
             assert machine.process is not None
             plane = machine.process.plane
-            members = {m.node: m.status.name.lower() for m in plane.members()}
-            result.append(Seen(plane.own_id, plane.map, members, machine.was_sent_away))
+            members = {m.node: m.status.name.lower() for m in plane.state.swim.members()}
+            result.append(Seen(plane.state.own_id, plane.state.map, members, machine.has_left))
         return result
 
     # The shell of each process.
 
     def _feed(
-        self, machine: SimulatedMachine, process: Process | None, event: inputs.Input
+        self, machine: SimulatedMachine, process: Process | None, event: events.Input
     ) -> None:
         if process is None or process.is_over or process is not machine.process:
             return
         if self.network.now < machine.paused_until:
             machine.inbox.append(event)
             return
+        if isinstance(event, events.Saved):
+            process.is_saving = False
         process.plane.handle(event, self.local(machine))
         self._act(machine)
 
@@ -263,10 +259,11 @@ class World:
     def _act(self, machine: SimulatedMachine) -> None:
         process = machine.process
         assert process is not None
-        for output in process.plane.take():
+        for output in process.plane.state.outbox.take():
             self._do(machine, process, output)
             if process.is_over:
                 return
+        self._save_next(machine, process)
         self._watch_leader(process.plane)
         if self.network.events_count % _CHECK_EVERY == 0:
             process.plane.check_invariants()
@@ -284,38 +281,32 @@ class World:
         if process.wake_at == when:
             self._on_deadline(machine, process)
 
-    def _do(self, machine: SimulatedMachine, process: Process, output: outputs.Output) -> None:
+    def _do(self, machine: SimulatedMachine, process: Process, output: events.Output) -> None:
         network, port = self.network, machine.port
         match output:
-            case outputs.SendDatagram(endpoint, payload):
-                datagram = inputs.DatagramReceived(
+            case events.SendDatagram(endpoint, payload):
+                datagram = events.DatagramReceived(
                     port.endpoint, payload, process.node, process.start
                 )
                 network.send_datagram(
                     port, endpoint, payload, lambda: self._arrive(endpoint, datagram)
                 )
-            case outputs.SendMessage(endpoint, message):
+            case events.SendMessage(endpoint, message):
                 self._send(machine, process, endpoint, encode_message(message))
-            case outputs.Save():
-                self._watch_log(process.node, output)
-                process.waiting_saves.append(output)
-                self._save_next(machine, process)
-            case outputs.Answered(token, answer):
+            case events.Answered(request_id, answer):
                 network.note(f"answer {machine.name} {answer}")
-                machine.answers.pop(token)(answer)
-            case outputs.MapChanged(cluster_map):
+                machine.answers.pop(request_id)(answer)
+            case events.MapChanged(cluster_map):
                 machine.map = cluster_map
                 self._map_changed(process, cluster_map)
                 network.after(0.3, partial(self._finish_moves, machine, cluster_map))
-            case outputs.MemberNews(node, view, _):
-                status = "forgotten" if view is None else view.status.name
-                network.note(f"news {machine.name}: {node[:4]} {status}")
-            case outputs.Notice(level, text):
-                network.note(f"notice {machine.name} {level}: {text}")
-            case outputs.Retire(reason):
-                network.note(f"retire {machine.name}: {reason}")
-                self._begin_anew(machine, output)
-            case outputs.Stop(reason):
+            case MemberChanged(member):
+                network.note(f"member {machine.name}: {member.node[:4]} {member.status.name}")
+            case events.LogLine(level, text):
+                network.note(f"log {machine.name} {level}: {text}")
+            case events.Restart():
+                self._restart(machine, output)
+            case events.Stop(reason):
                 if not self.is_stop_expected:
                     raise Violation(f"{process.node} stops: {reason}")
                 network.note(f"stop {machine.name}: {reason}")
@@ -334,28 +325,32 @@ class World:
     def _send(
         self, machine: SimulatedMachine, process: Process, endpoint: Endpoint, data: bytes
     ) -> None:
-        event = inputs.MessageReceived(
+        event = events.MessageReceived(
             process.node, machine.port.endpoint, decode_message(data), process.start
         )
         self.network.send_message(
             machine.port,
             endpoint,
             data,
-            deliver=lambda: self._arrive(endpoint, event),
-            fail=lambda: self._feed(machine, process, inputs.LinkFailed(endpoint)),
+            deliver=lambda: self._arrive(endpoint, event, machine),
+            fail=lambda: self._feed(machine, process, events.LinkFailed(endpoint)),
         )
 
-    def _arrive(self, endpoint: Endpoint, event: inputs.Input) -> None:
-        for machine in self.machines.values():
-            if machine.port.endpoint == endpoint:
-                self._feed(machine, machine.process, event)
-                return
+    def _arrive(
+        self, endpoint: Endpoint, event: events.Input, dialer: SimulatedMachine | None = None
+    ) -> None:
+        target = self.machines[f"m{self.network.ports[endpoint].number + 1}"]
+        if dialer is not None and dialer is not target and dialer.node == target.node:
+            self._feed(dialer, dialer.process, events.LinkFailed(endpoint, is_duplicate=True))
+        else:
+            self._feed(target, target.process, event)
 
     def _save_next(self, machine: SimulatedMachine, process: Process) -> None:
-        if process.is_saving or not process.waiting_saves or process.is_over:
+        if process.is_saving or not process.plane.state.outbox.saves or process.is_over:
             return
         process.is_saving = True
-        save = process.waiting_saves.popleft()
+        save = process.plane.state.outbox.saves.next_write()
+        self._watch_log(process.node, save)
         delay_s = self.random.uniform(*self._disk_s)
 
         def write() -> None:
@@ -369,10 +364,8 @@ class World:
                 process.journal.rewrite(save.records)
             else:
                 process.journal.sync()
-            process.is_saving = False
-            self.network.note(f"saved {machine.name} {save.number}")
-            self._feed(machine, process, inputs.Saved(save.number))
-            self._save_next(machine, process)
+            self.network.note(f"saved {machine.name}")
+            self._feed(machine, process, events.Saved(save))
 
         self.network.after(delay_s / 2, write)
         self.network.after(delay_s, sync)
@@ -387,15 +380,15 @@ class World:
             self.one_map.map_changed(process.node, cluster_map)
 
     def _check_refusals(self, plane: ControlPlane) -> None:
-        """All nodes are correct here, so nothing that they say may be taken for impossible."""
+        """Messages of correct nodes must not be classified as invalid."""
         for reason, count in plane.statistics().counts.items():
-            # A member that lags behind may not know a new one yet, or a new start of one.
+            # A lagging node may not know a new member or a restarted one yet.
             known = ("stranger", "start", "cluster")
             is_expected = not reason.startswith("messages_refused") or reason.endswith(known)
             if count and not is_expected:
-                raise Violation(f"{plane.own_id} refused {count} messages: {reason}")
+                raise Violation(f"{plane.state.own_id} refused {count} messages: {reason}")
 
-    def _watch_log(self, node: NodeId, save: outputs.Save) -> None:
+    def _watch_log(self, node: NodeId, save: Write) -> None:
         if any(record.kind is RecordKind.RAFT_SNAPSHOT for record in save.records):
             return  # entries behind a snapshot were seen when they were first written
         for record in save.records:
@@ -404,6 +397,6 @@ class World:
                 self.logs_match.saved(node, cluster, entries)
 
     def _watch_leader(self, plane: ControlPlane) -> None:
-        if plane.is_leader and plane.map is not None:
-            term = plane.metadata_status().term
-            self.one_leader.leads(plane.own_id, plane.map.cluster, term)
+        if plane.state.log.is_leader and plane.state.map is not None:
+            term = plane.state.log.status.term
+            self.one_leader.leads(plane.state.own_id, plane.state.map.cluster, term)

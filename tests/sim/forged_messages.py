@@ -32,9 +32,10 @@ from cluster.membership import messages as gossip
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import AddMember, Proposal, RemoveMember, SetSetting
 from cluster.metadata.deltas import Delta
-from cluster.metadata.values import Claim, ClusterMap, InitialCluster, MapMember
+from cluster.metadata.values import Claim, ClusterMap, CommandResult, InitialCluster, MapMember
 from cluster.raft import Configuration, Entry, EntryKind, Snapshot
 from cluster.raft import messages as raft
+from cluster.reports import NodeReport
 from cluster.slots import SlotSet
 from cluster.transport.messages import (
     PeerMessage,
@@ -161,6 +162,9 @@ class Forger:
             "protocol": lambda: rng.choice((2, 3, 9)),
             "level": lambda: rng.choice(("", "one", "none")),
             "slot": lambda: rng.choice((0, 5, 16383, 16384, -1)),
+            "result": lambda: rng.choice((None, CommandResult(True, "forged", self._number(1)))),
+            "last_index": self._index,
+            "report": lambda: NodeReport(self._number(1)),
             "leader": self._node,
             "messages": lambda: [(rng.random() < 0.5, rng.randbytes(16), b"forged")],
         }

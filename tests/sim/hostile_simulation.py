@@ -17,11 +17,12 @@ from random import Random
 
 from attrs import frozen
 
-from cluster.control import inputs
-from cluster.control.data_handler import DATA_MESSAGES
-from cluster.control.requests import Form, SetSetting
+from cluster import events
+from cluster.data_plane import DATA_MESSAGES
 from cluster.identity import Endpoint, NodeId
+from cluster.metadata.commands import SetSetting
 from cluster.metadata.values import ClusterMap
+from cluster.requests import Form
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.sim.cluster_checkers import Violation
 from tests.sim.cluster_world import SimulatedMachine
@@ -69,10 +70,10 @@ class HostileWorld(CalmWorld):
         process = machine.process
         if process is None:
             raise Violation(f"{machine.name} has stopped: {machine.stopped_for}")
-        held = process.plane.map or self._other
+        held = process.plane.state.map or self._other
         if held is None:
             raise Violation(f"{machine.name} has left its cluster")
-        status = process.plane.metadata_status()
+        status = process.plane.state.log.status
         endpoints = tuple(other.port.endpoint for other in self.machines)
         known = Known(process.node, held, status.term, status.last_index, endpoints)
         now = self.world.local(machine)
@@ -82,23 +83,23 @@ class HostileWorld(CalmWorld):
             process.plane.handle(event, now)
         self.world._act(machine)
 
-    def _draw(self, machine: SimulatedMachine, known: Known) -> tuple[str, inputs.Input]:
+    def _draw(self, machine: SimulatedMachine, known: Known) -> tuple[str, events.Input]:
         rng, source = self._rng, Endpoint("10.66.6.6", 7400)
         chance = rng.random()
         if chance < 0.3:
             node, start, payload = self._forger.packet(known)
-            return "datagram", inputs.DatagramReceived(source, payload, node, start)
+            return "datagram", events.DatagramReceived(source, payload, node, start)
         if chance < 0.4:
             others = [other for other in self.machines if other is not machine]
             member = rng.choice(others).process
             if member is not None:
                 message = self._forger.of_member(known, member.node)
-                event = inputs.MessageReceived(member.node, source, message, member.start)
+                event = events.MessageReceived(member.node, source, message, member.start)
                 return "RaftMessage of a member", event
         forged = self._forger.message(known)
         while isinstance(forged.message, DATA_MESSAGES):
             forged = self._forger.message(known)
-        event = inputs.MessageReceived(forged.node, source, forged.message, forged.start)
+        event = events.MessageReceived(forged.node, source, forged.message, forged.start)
         return type(forged.message).__name__, event
 
     def check(self) -> None:
@@ -126,7 +127,7 @@ class HostileWorld(CalmWorld):
         ends = {machine.node: machine.port.endpoint for machine in self.machines}
         for machine in self.machines:
             assert machine.process is not None
-            rows = {m.node: m for m in machine.process.plane.members() if m.node in real}
+            rows = {m.node: m for m in machine.state.swim.members() if m.node in real}
             if rows.keys() != real or any(
                 not row.status.is_live or row.endpoint != ends[node] for node, row in rows.items()
             ):

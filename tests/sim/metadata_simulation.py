@@ -1,9 +1,7 @@
-"""Random histories of metadata logs under faults: `python -m tests.sim.metadata_simulation`.
+"""Simulates the metadata log under random faults: `python -m tests.sim.metadata_simulation`.
 
-A seed fixes everything: how many nodes, which of them are founders and voters, how bad network and
-disks are, who crashes when, who is cut off, what is proposed where. Most of a history is trouble;
-then everything heals, and all must agree on the newest map and run the log by the voters that the
-rules ask for.
+The seed determines nodes, faults and proposals. After the faults end, all nodes must converge on
+one map and the right voters.
 """
 
 from __future__ import annotations
@@ -15,21 +13,19 @@ from functools import partial
 import attrs
 
 from cluster.metadata.commands import RemoveMember, SetMemberState, SetSetting
-from cluster.metadata.events import Hold, Propose
+from cluster.metadata.metadata_log import MetadataLog
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.values import MemberState
-from cluster.metadata.voters import able_members, voters_wanted
+from cluster.metadata.voters import eligible_members, voters_wanted
 from tests.sim.metadata_world import MetadataWorld, NetworkOptions, SimulatedNode, initial_of
 from tests.sim.raft_checkers import Violation
 from tests.sim.seeds import play_seeds
 
-TROUBLE_S = 30.0
+FAULTS_S = 30.0
 HEALED_S = 60.0
 
 
 class MetadataSimulation:
-    """One history, from a seed."""
-
     def __init__(self, seed: int) -> None:
         options = MetadataOptions(voter_dead_s=4.0, snapshot_entries=15, kept_entries=4)
         options = attrs.evolve(options, kept_changes=6)
@@ -46,25 +42,18 @@ class MetadataSimulation:
         for number in range(1, self.count + 1):
             self.world.add(number)
         self.initial = initial_of(voters, members)
-        self.is_trouble = True
+        self.has_faults = True
         self.kills = 0
         self._values = 0
-        self._held_back: SimulatedNode | None = None
 
     def run(self) -> None:
-        """Play the history.
-
-        Raises:
-            Violation: a promise was broken.
-            AssertionError: an invariant inside was.
-        """
         world = self.world
-        world.hold(self.initial)
+        world.bootstrap(self.initial)
         world.after(0.1, world.gossip)
         world.after(0.5, self._work)
-        world.after(self.random.uniform(0.5, 5.0), self._strike)
+        world.after(self.random.uniform(0.5, 5.0), self._inject_fault)
         world.after(1.0, self._rewrite)
-        world.run_for(TROUBLE_S)
+        world.run_for(FAULTS_S)
         self._heal()
         self._check_convergence()
         world.checkers.check_once()
@@ -79,9 +68,9 @@ class MetadataSimulation:
             self._values += 1
             name, value = f"name{self._values % 3}", f"value{self._values}"
             chance = self.random.random()
-            if chance < 0.9 or not self.is_trouble:
+            if chance < 0.9 or not self.has_faults:
                 command = SetSetting(name, value)
-                world.propose(node, lambda token: Propose(token, command))
+                world.propose(node, command)
             else:
                 self._change_member(node)
         world.after(self.random.uniform(0.02, 0.4), self._work)
@@ -93,10 +82,10 @@ class MetadataSimulation:
         if self.random.random() < 0.5 or len(members) < 3:
             state = self.random.choice(list(MemberState))
             change = SetMemberState(target, state)
-            self.world.propose(node, lambda token: Propose(token, change))
+            self.world.propose(node, change)
         elif self.random.random() < 0.3:
             removal = RemoveMember(target)
-            self.world.propose(node, lambda token: Propose(token, removal))
+            self.world.propose(node, removal)
 
     def _rewrite(self) -> None:
         self.world.rewrite(self.random.choice(list(self.world.nodes.values())))
@@ -104,8 +93,8 @@ class MetadataSimulation:
 
     # Faults.
 
-    def _strike(self) -> None:
-        if not self.is_trouble:
+    def _inject_fault(self) -> None:
+        if not self.has_faults:
             return
         world = self.world
         chance = self.random.random()
@@ -124,71 +113,68 @@ class MetadataSimulation:
             world.after(self.random.uniform(0.5, 5.0), world.blocked.clear)
         else:
             world.network.disk_delay_max_s = self.random.choice((0.01, 0.3, 1.0))
-        world.after(self.random.uniform(0.2, 3.0), self._strike)
+        world.after(self.random.uniform(0.2, 3.0), self._inject_fault)
 
     def _restart(self, node: SimulatedNode) -> None:
         if node.log is None:
             self.world.start(node)
-            self._hold_again(node)
+            self._bootstrap_again(node)
 
-    def _hold_again(self, node: SimulatedNode) -> None:
-        """A genesis that holds is durable with the birth of the cluster, which tells it again."""
+    def _bootstrap_again(self, node: SimulatedNode) -> None:
         if node.node in self.initial.voters and node.log and node.log.map is None:
-            self.world.tell(node, Hold(self.initial))
+            self.world.call(node, MetadataLog.start, self.initial)
 
     # The end.
 
     def _heal(self) -> None:
-        self.is_trouble = False
+        self.has_faults = False
         self.world.blocked.clear()
         self.world.network = NetworkOptions(loss=0.0, straggler=0.0)
         for node in self.world.nodes.values():
             self._restart(node)
 
     def _check_convergence(self) -> None:
-        complaint = ""
+        problem = ""
         for _ in range(int(HEALED_S / 2)):
             self.world.run_for(2.0)
-            complaint = self._complaint()
-            if not complaint:
+            problem = self._problem()
+            if not problem:
                 return
-        raise Violation(f"after everything healed, {complaint}")
+        raise Violation(f"after everything healed, {problem}")
 
-    def _complaint(self) -> str:
+    def _problem(self) -> str:
         world = self.world
         leader, newest = world.leader(), world.newest()
         if leader is None or leader.log is None or newest is None:
             return "there is no leader"
-        held = leader.log.map
-        assert held is not None
-        if leader.node in held.removed:
+        current = leader.log.map
+        assert current is not None
+        if leader.node in current.removed:
             return "the leader was removed"
         behind = [
             node.node
             for node in world.running()
-            if node.node not in held.removed
-            and (node.log is None or node.log.map is None or held.epoch - node.log.map.epoch > 20)
+            if node.node not in current.removed
+            and (
+                node.log is None or node.log.map is None or current.epoch - node.log.map.epoch > 20
+            )
         ]
         if behind:
-            return f"{behind} did not get the newest map of epoch {held.epoch}"
-        left = [n for n in world.nodes if n not in held.members and n not in held.removed]
+            return f"{behind} did not get the newest map of epoch {current.epoch}"
+        left = [n for n in world.nodes if n not in current.members and n not in current.removed]
         if left:
             return f"{left} are no members"
-        able = able_members(held)
-        wanted = voters_wanted(len(able))
+        eligible = eligible_members(current)
+        wanted = voters_wanted(len(eligible))
         status = leader.log.status
         is_settled = len(status.voters) == wanted and not status.learners
-        if not (is_settled and set(status.voters) <= able):
-            return f"voters {status.voters}, learners {status.learners}, of {able}"
+        if not (is_settled and set(status.voters) <= eligible):
+            return f"voters {status.voters}, learners {status.learners}, of {eligible}"
         return ""
 
 
 def run_seed(seed: int, *, is_traced: bool = False) -> str:
-    """Play one seed; return a line about it.
-
-    Raises:
-        AssertionError: something was broken; the message says how to replay it.
-    """
+    """Returns a summary. An AssertionError says how to replay the seed."""
     simulation = MetadataSimulation(seed)
     if is_traced:
         simulation.world.trace = print
@@ -209,7 +195,6 @@ def run_seed(seed: int, *, is_traced: bool = False) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Play one seed or many."""
     return play_seeds(run_seed, __doc__, arguments)
 
 

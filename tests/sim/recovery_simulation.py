@@ -15,10 +15,11 @@ import sys
 from collections.abc import Callable
 from functools import partial
 
-from cluster.control import requests as r
-from cluster.control.options import ControlOptions
+from cluster import requests as r
 from cluster.identity import NodeId
+from cluster.metadata.commands import AcceptLoss
 from cluster.metadata.views import SlotView
+from cluster.options import ControlOptions
 from cluster.placement.planner import PARTITIONS_MIN
 from cluster.slots import SLOT_COUNT
 from tests.harness.crashable_files import CrashableFileSystem
@@ -105,7 +106,7 @@ class RecoverySimulation:
         shown = self._ask(asked, r.ShowLoss(tuple(self.given_up)))
         if not isinstance(shown, r.Done) or asked.process is None:
             return
-        accepted = self._ask(asked, r.AcceptLoss(tuple(self.given_up), shown.epoch))
+        accepted = self._ask(asked, AcceptLoss(tuple(self.given_up), shown.epoch))
         is_last = len(self.left) == 1
         if isinstance(accepted, r.Done) and not is_last and self.rng.random() < 0.3:
             # It is lost too, perhaps before any other node has heard of the new cluster.

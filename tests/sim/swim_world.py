@@ -7,8 +7,6 @@ from random import Random
 
 from attrs import define, field
 
-from cluster.control.heartbeats import HEARTBEAT
-from cluster.control.options import SEAL_BYTES
 from cluster.encoding import decode, encode
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId, first_generation, new_id
 from cluster.membership.events import (
@@ -18,12 +16,14 @@ from cluster.membership.events import (
     SendPacket,
     SendStream,
 )
+from cluster.membership.heartbeats import HEARTBEAT
 from cluster.membership.messages import MemberStatus, Packet
 from cluster.membership.monitors import heartbeat_targets
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.phi import PhiOptions
 from cluster.membership.swim import Swim
+from cluster.options import SEAL_BYTES
 from tests.sim.swim_network import HEADERS_BYTES, Machine, Network, NetworkOptions
 
 HEARTBEAT_INTERVAL_S = PhiOptions().heartbeat_interval_s

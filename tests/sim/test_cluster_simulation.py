@@ -9,11 +9,11 @@ import pytest
 from attrs import evolve
 from msgspec.structs import replace
 
-from cluster.control.requests import Form
 from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import ClusterMap, InitialCluster, MapMember
 from cluster.raft import Entry
+from cluster.requests import Form
 from tests.sim import cluster_simulation
 from tests.sim.cluster_checkers import (
     EverybodyAgrees,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from cluster.control.requests import ClusterRequestRefused
 from cluster.redis_ids import from_redis_id
+from cluster.requests import ClusterRequestRefused
 from cluster.slots import SLOT_COUNT, SlotSet
 from meridian_resp.commands.arguments import shown
 from meridian_resp.commands.cluster.picture import picture
@@ -18,7 +18,7 @@ from meridian_resp.session.outcomes import Later
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from cluster.control.requests import Done, Request
+    from cluster.requests import Done, Request
     from meridian_resp.commands.cluster.picture import ClusterPicture, PicturedNode
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context

@@ -12,9 +12,18 @@ import ipaddress
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from cluster.control import requests
+from cluster import requests
 from cluster.identity import Endpoint
-from cluster.metadata.values import nodes_in
+from cluster.metadata.commands import (
+    AssignSlots,
+    BumpEpoch,
+    MoveSlots,
+    RemoveMember,
+    SetConfigEpoch,
+    SetMemberState,
+    SetReplicates,
+)
+from cluster.metadata.values import MemberState, nodes_in
 from cluster.redis_ids import to_redis_id
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import integer_argument, shown
@@ -119,13 +128,13 @@ def cluster_forget(context: Context, arguments: list[bytes]) -> Outcome:
     if picture_of(context).own.master == node.node:
         raise CommandError("ERR Can't forget my master!")
     if cluster_map is None or node.node not in cluster_map.members:
-        return ask(context, requests.Forget(node.node))
+        return ask(context, RemoveMember(node.node))
     if node.slots:
         raise CommandError(
             f"ERR The node owns {len(node.slots)} slots. meridian-ctl decommission moves them "
             "with their keys, and then removes it"
         )
-    decommission = ask(context, requests.Decommission(node.node))
+    decommission = ask(context, SetMemberState(node.node, MemberState.LEAVING))
 
     async def work() -> Reply:
         try:
@@ -225,7 +234,10 @@ def _spans(context: Context, arguments: list[bytes]) -> list[tuple[int, int]]:
 
 
 def _add_slots(context: Context, spans: list[tuple[int, int]]) -> Outcome:
-    return ask(context, requests.AddSlots(wanted_slots(context, spans, must_be_free=True)))
+    return ask(
+        context,
+        AssignSlots(cluster_of(context).own_id, wanted_slots(context, spans, must_be_free=True)),
+    )
 
 
 def _delete_slots(context: Context, spans: list[tuple[int, int]]) -> Outcome:
@@ -303,7 +315,7 @@ def _give_slot(context: Context, slot: int, node: NodeId) -> Outcome:
     if not is_own and cluster_map and slot in cluster_map.chosen_owners().get(node, ()):
         marks.clear([slot])
         return OK
-    request = ask(context, requests.MoveSlots(SlotSet.of([slot]), node))
+    request = ask(context, MoveSlots(SlotSet.of([slot]), node))
 
     async def work() -> Reply:
         # The old owner may get the new map first, and some node must claim the slot at all times.
@@ -336,7 +348,7 @@ def cluster_replicate(context: Context, arguments: list[bytes]) -> Outcome:
         raise CommandError(
             "ERR To set a master the node must be empty and without assigned slots."
         )
-    return ask(context, requests.Replicate(node.node))
+    return ask(context, SetReplicates(own.node, node.node))
 
 
 @command(
@@ -366,7 +378,7 @@ def cluster_bumpepoch(context: Context, arguments: list[bytes]) -> Outcome:
         now = _own_config_epoch(port)
         return simple(f"{'STILL' if now == before else 'BUMPED'} {now}")
 
-    return ask(context, requests.BumpEpoch(), answer)
+    return ask(context, BumpEpoch(port.own_id), answer)
 
 
 def _own_config_epoch(port: ClusterPort) -> int:
@@ -393,7 +405,7 @@ def cluster_set_config_epoch(context: Context, arguments: list[bytes]) -> Outcom
         )
     if _own_config_epoch(port):
         raise CommandError("ERR Node config epoch is already non-zero")
-    return ask(context, requests.SetConfigEpoch(epoch))
+    return ask(context, SetConfigEpoch(port.own_id, epoch))
 
 
 @command(
@@ -420,7 +432,7 @@ def cluster_reset(context: Context, arguments: list[bytes]) -> Outcome:
         marks.clear()
         return OK
 
-    return ask(context, requests.Reset(kind == b"HARD"), settle)
+    return ask(context, requests.Reset(), settle)
 
 
 @command(

@@ -10,9 +10,9 @@ import re
 from collections.abc import Collection, Container
 from typing import TYPE_CHECKING, Final
 
-from cluster.control.rebalancing import AUTO_REBALANCE
 from cluster.identity import Endpoint, NodeId, parse_endpoint
 from cluster.membership.node_metadata import WEIGHT_MAX, WEIGHT_MIN
+from cluster.rebalancing import AUTO_REBALANCE
 from cluster.redis_ids import from_redis_id
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import shown

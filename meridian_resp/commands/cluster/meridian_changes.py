@@ -9,8 +9,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from cluster.control import requests
+from cluster import requests
 from cluster.encoding import NUMBER_MAX
+from cluster.metadata.commands import (
+    AcceptLoss,
+    AcceptOldCopy,
+    CancelMove,
+    ReplaceMember,
+    SetMemberState,
+    SetSetting,
+    SetWeight,
+    Unpin,
+)
+from cluster.metadata.values import MemberState
 from meridian_resp.commands.arguments import bounded_integer_argument
 from meridian_resp.commands.cluster import arguments as cluster_arguments
 from meridian_resp.commands.cluster.arguments import cluster_of
@@ -95,7 +106,7 @@ def meridian_commit(context: Context, arguments: list[bytes]) -> Later:
 def meridian_drain(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN DRAIN node."""
     node = node_argument(cluster_of(context), arguments[2])
-    return ask(context, requests.Drain(node), node=node)
+    return ask(context, SetMemberState(node, MemberState.DRAINING), node=node)
 
 
 @command(
@@ -105,7 +116,10 @@ def meridian_drain(context: Context, arguments: list[bytes]) -> Later:
 )  # fmt: skip
 def meridian_activate(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN ACTIVATE node."""
-    return ask(context, requests.Activate(node_argument(cluster_of(context), arguments[2])))
+    return ask(
+        context,
+        SetMemberState(node_argument(cluster_of(context), arguments[2]), MemberState.ACTIVE),
+    )
 
 
 @command(
@@ -116,7 +130,7 @@ def meridian_activate(context: Context, arguments: list[bytes]) -> Later:
 def meridian_decommission(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN DECOMMISSION node."""
     node = node_argument(cluster_of(context), arguments[2])
-    return ask(context, requests.Decommission(node), node=node)
+    return ask(context, SetMemberState(node, MemberState.LEAVING), node=node)
 
 
 @command(
@@ -139,7 +153,7 @@ def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
 def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN ACCEPT-LOSS epoch node ..."""
     epoch = bounded_integer_argument(arguments[2], 1, NUMBER_MAX, _NO_LOSS_EPOCH)
-    return ask(context, requests.AcceptLoss(_nodes(context, arguments[3:]), epoch))
+    return ask(context, AcceptLoss(_nodes(context, arguments[3:]), epoch))
 
 
 @command(
@@ -150,7 +164,7 @@ def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
 )  # fmt: skip
 def meridian_accept_old_copy(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN ACCEPT-OLD-COPY node."""
-    return ask(context, requests.AcceptOldCopy(node_argument(cluster_of(context), arguments[2])))
+    return ask(context, AcceptOldCopy(node_argument(cluster_of(context), arguments[2])))
 
 
 def _nodes(context: Context, words: list[bytes]) -> tuple[NodeId, ...]:
@@ -171,7 +185,7 @@ def meridian_replace(context: Context, arguments: list[bytes]) -> Later:
     old, new = (node_argument(port, word) for word in arguments[2:4])
     if old == new:
         raise CommandError("ERR a node cannot replace itself")
-    return ask(context, requests.Replace(old, new), node=old)
+    return ask(context, ReplaceMember(old, new), node=old)
 
 
 @command(
@@ -182,7 +196,7 @@ def meridian_replace(context: Context, arguments: list[bytes]) -> Later:
 def meridian_weight(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN WEIGHT node weight."""
     node = node_argument(cluster_of(context), arguments[2])
-    return ask(context, requests.SetWeight(node, weight_argument(arguments[3])))
+    return ask(context, SetWeight(node, weight_argument(arguments[3])))
 
 
 @command(
@@ -193,7 +207,7 @@ def meridian_weight(context: Context, arguments: list[bytes]) -> Later:
 def meridian_setting(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN SETTING name value."""
     name, value = setting_arguments(arguments[2], arguments[3], map_of(context).settings)
-    return ask(context, requests.SetSetting(name, value))
+    return ask(context, SetSetting(name, value))
 
 
 @command(
@@ -203,7 +217,7 @@ def meridian_setting(context: Context, arguments: list[bytes]) -> Later:
 )  # fmt: skip
 def meridian_unpin(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN UNPIN slots ..."""
-    return ask(context, requests.Unpin(slots_argument(arguments[2:])))
+    return ask(context, Unpin(slots_argument(arguments[2:])))
 
 
 @command(
@@ -214,7 +228,7 @@ def meridian_unpin(context: Context, arguments: list[bytes]) -> Later:
 def meridian_abort(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN ABORT partition."""
     number = bounded_integer_argument(arguments[2], 0, NUMBER_MAX, _NO_PARTITION)
-    return ask(context, requests.CancelMove(number))
+    return ask(context, CancelMove(number))
 
 
 @command(

@@ -10,12 +10,12 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from cluster.control.requests import ClusterRequestRefused, CollectReports
 from cluster.membership.messages import MemberStatus
 from cluster.metadata.partition_changes import plan_moves
 from cluster.metadata.values import ClusterMap, MapMember, MemberState
 from cluster.overview import Overview
 from cluster.placement.planning import ClusterPlan
+from cluster.requests import ClusterRequestRefused, CollectReports
 from cluster.ring import virtual_nodes
 from cluster.slots import SLOT_COUNT
 from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue, plain, roles_of

@@ -23,9 +23,9 @@ from cluster.slots import SLOT_COUNT, SlotSet
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from cluster.control.heartbeats import PhiReading
     from cluster.identity import NodeId
     from cluster.membership.events import MemberView
+    from cluster.membership.heartbeats import PhiReading
     from cluster.metadata.values import ClusterMap, MapMember
     from meridian_resp.session.cluster_port import ClusterPort
 

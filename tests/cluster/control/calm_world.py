@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.control.options import ControlOptions
-from cluster.control.requests import Answer, Done, Meet, Request, RequestRefused
 from cluster.metadata.values import ClusterMap
+from cluster.options import ControlOptions
+from cluster.requests import Answer, Done, Meet, Request, RequestRefused
 from tests.sim.cluster_network import Network, NetworkOptions
 from tests.sim.cluster_world import SimulatedMachine, World
 
@@ -72,3 +72,11 @@ def map_of(machine: SimulatedMachine) -> ClusterMap:
     """The map of a machine that must have one."""
     assert machine.map is not None, machine.name
     return machine.map
+
+
+def formed(count: int = 3, *, is_stop_expected: bool = False) -> CalmWorld:
+    world = CalmWorld(count)
+    world.world.is_stop_expected = is_stop_expected
+    world.meet()
+    world.run(5.0)
+    return world

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from random import Random
 
-from cluster.control import inputs
-from cluster.control.outputs import Retire
-from cluster.control.parts import SENT_AWAY
+from cluster import events
 from cluster.encoding import encode
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId, new_id
 from cluster.membership.messages import Alive, Heartbeat, Message, Packet, SyncDigest
 from cluster.membership.node_metadata import NodeMetadata
+from cluster.requests import Reset
 from cluster.transport.messages import GossipStream, GroupMessages
 from tests.cluster.control.calm_world import CalmWorld
 
@@ -33,7 +32,7 @@ def test_a_message_that_nobody_expects_here_is_counted() -> None:
     """Messages about data never come this way."""
     process = CalmWorld(1).machines[0].process
     assert process is not None
-    event = inputs.MessageReceived(STRANGER, HOME, GroupMessages(b""), START)
+    event = events.MessageReceived(STRANGER, HOME, GroupMessages(b""), START)
     process.plane.handle(event, 2000.0)
     assert process.plane.statistics().counts == {"messages_unexpected": 1}
 
@@ -42,7 +41,7 @@ def test_a_datagram_that_is_no_packet_is_counted() -> None:
     """Its sender knows the secret, so it is a node of another version."""
     process = CalmWorld(1).machines[0].process
     assert process is not None
-    event = inputs.DatagramReceived(HOME, b"garbage", STRANGER, START)
+    event = events.DatagramReceived(HOME, b"garbage", STRANGER, START)
     process.plane.handle(event, 2000.0)
     assert process.plane.statistics().counts == {"messages_refused_packet": 1}
 
@@ -53,11 +52,11 @@ def test_a_packet_is_taken_from_datagrams_and_from_links() -> None:
         process = CalmWorld(1).machines[0].process
         assert process is not None
         data = packet(word())
-        event: inputs.Input = inputs.DatagramReceived(HOME, encode(data), STRANGER, START)
+        event: events.Input = events.DatagramReceived(HOME, encode(data), STRANGER, START)
         if is_stream:
-            event = inputs.MessageReceived(STRANGER, HOME, GossipStream(data), START)
+            event = events.MessageReceived(STRANGER, HOME, GossipStream(data), START)
         process.plane.handle(event, 2000.0)
-        assert STRANGER in {member.node for member in process.plane.members()}
+        assert STRANGER in {member.node for member in process.plane.state.swim.members()}
 
 
 def test_heartbeats_feed_the_detector_unless_they_are_of_another_cluster() -> None:
@@ -68,35 +67,35 @@ def test_heartbeats_feed_the_detector_unless_they_are_of_another_cluster() -> No
     assert process is not None
     now = world.world.local(world.machines[0])
     process.plane.handle(
-        inputs.DatagramReceived(HOME, encode(packet(word())), STRANGER, START), now
+        events.DatagramReceived(HOME, encode(packet(word())), STRANGER, START), now
     )
     other = ClusterId(new_id(Random(60)))
     process.plane.handle(
-        inputs.DatagramReceived(HOME, encode(packet(Heartbeat(), cluster=other)), STRANGER, START),
+        events.DatagramReceived(HOME, encode(packet(Heartbeat(), cluster=other)), STRANGER, START),
         now + 5,
     )
-    assert process.plane.phi(now + 5)[STRANGER].age_s == 5.0
+    assert process.plane.heartbeats.readings(now + 5)[STRANGER].age_s == 5.0
     process.plane.handle(
-        inputs.DatagramReceived(HOME, encode(packet(Heartbeat())), STRANGER, START), now + 6
+        events.DatagramReceived(HOME, encode(packet(Heartbeat())), STRANGER, START), now + 6
     )
-    assert process.plane.phi(now + 6)[STRANGER].age_s == 0.0
+    assert process.plane.heartbeats.readings(now + 6)[STRANGER].age_s == 0.0
 
 
-def test_who_was_sent_away_hears_nobody_but_who_invites_it() -> None:
+def test_who_has_left_hears_nobody_but_who_invites_it() -> None:
     """Rumours to the node that was here before are no invitation; a join is one."""
     world = CalmWorld(1)
     machine = world.machines[0]
-    world.world._begin_anew(machine, Retire("removed", (SENT_AWAY,)))
+    world.must(machine, Reset())
     process = machine.process
     assert process is not None
     process.plane.handle(
-        inputs.DatagramReceived(HOME, encode(packet(word())), STRANGER, START), 2000.0
+        events.DatagramReceived(HOME, encode(packet(word())), STRANGER, START), 2000.0
     )
-    assert len(process.plane.members()) == 1
+    assert len(process.plane.state.swim.members()) == 1
     assert process.plane.statistics().counts == {"packets_uninvited": 1}
     join = GossipStream(packet(SyncDigest(()), word()))
-    process.plane.handle(inputs.MessageReceived(STRANGER, HOME, join, START), 2001.0)
-    assert len(process.plane.members()) == 2
+    process.plane.handle(events.MessageReceived(STRANGER, HOME, join, START), 2001.0)
+    assert len(process.plane.state.swim.members()) == 2
 
 
 def test_a_node_that_was_away_learns_the_map_from_members_that_it_does_not_recognise() -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.control import requests as r
-from cluster.control.options import ControlOptions
+from cluster import requests as r
 from cluster.identity import Endpoint
+from cluster.options import ControlOptions
 from tests.cluster.control.calm_world import CalmWorld, map_of
 
 

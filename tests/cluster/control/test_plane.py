@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from cluster.control import requests as r
-from cluster.control.options import ControlOptions
+from cluster import requests as r
 from cluster.identity import Endpoint, NodeId
+from cluster.metadata.commands import AssignSlots, RemoveMember, SetConfigEpoch, SetSetting
 from cluster.metadata.views import SlotView
+from cluster.options import ControlOptions
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.sim.cluster_world import SimulatedMachine
@@ -45,7 +46,7 @@ def test_one_node_forms_alone_when_it_is_told_to() -> None:
     world = CalmWorld(2)
     told, claiming = world.machines
     world.must(told, r.Form())
-    world.must(claiming, r.AddSlots(SlotSet.span(0, SLOT_COUNT - 1)))
+    world.must(claiming, AssignSlots(claiming.state.own_id, SlotSet.span(0, SLOT_COUNT - 1)))
     world.run_until(lambda: all(machine.map is not None for machine in world.machines))
     assert map_of(told).cluster != map_of(claiming).cluster
     assert len(slots_led(claiming, claiming)) == SLOT_COUNT
@@ -55,8 +56,11 @@ def test_claims_become_slots_of_those_who_claimed_them() -> None:
     """As `redis-cli --cluster create` does it, before anybody has met."""
     world = CalmWorld(3)
     for number, machine in enumerate(world.machines):
-        world.must(machine, r.AddSlots(SlotSet.span(number * 5000, number * 5000 + 4999)))
-        world.must(machine, r.SetConfigEpoch(number + 1))
+        world.must(
+            machine,
+            AssignSlots(machine.state.own_id, SlotSet.span(number * 5000, number * 5000 + 4999)),
+        )
+        world.must(machine, SetConfigEpoch(machine.state.own_id, number + 1))
     world.meet()
     for number, machine in enumerate(world.machines):
         expected = SlotSet.span(number * 5000, number * 5000 + 4999)
@@ -86,10 +90,10 @@ def test_a_minority_keeps_its_map_and_can_not_change_it() -> None:
     epoch = map_of(alone).epoch
     world.network.divide({alone.port.number})
     world.run(5.0)
-    answer = world.ask(alone, r.SetSetting("color", "blue"))
+    answer = world.ask(alone, SetSetting("color", "blue"))
     assert isinstance(answer, r.RequestRefused)
     assert map_of(alone).epoch == epoch
-    world.must(world.machines[0], r.SetSetting("color", "green"))
+    world.must(world.machines[0], SetSetting("color", "green"))
     world.network.heal()
     world.run_until(lambda: map_of(alone).settings.get("color") in ("green", "blue"), 60.0)
 
@@ -98,11 +102,11 @@ def test_a_removed_node_begins_anew_and_stays_away_until_it_is_asked() -> None:
     """Its old id never returns; a person can bring the machine back as another node."""
     world = CalmWorld(3, options=ControlOptions(seeds=(Endpoint("10.0.0.1", 7400),)))
     asked = world.machines[0]
-    world.must(asked, r.AddSlots(SlotSet.span(0, SLOT_COUNT - 1)))
+    world.must(asked, AssignSlots(asked.state.own_id, SlotSet.span(0, SLOT_COUNT - 1)))
     world.run_until(world.is_agreed)
     removed = world.machines[2]
     old = node_of(removed)
-    world.must(asked, r.Forget(old))
+    world.must(asked, RemoveMember(old))
     world.run_until(lambda: node_of(removed) != old)
     world.run(30.0)
     world.world.crash(removed, "dropped")
@@ -149,7 +153,7 @@ def test_a_leave_is_told_to_the_others() -> None:
     node = node_of(leaving)
     world.must(leaving, r.Leave())
     assert other.process is not None
-    held = [member for member in other.process.plane.members() if member.node == node]
+    held = [member for member in other.state.swim.members() if member.node == node]
     assert [member.status.name for member in held] == ["LEFT"]
 
 
@@ -160,11 +164,34 @@ def test_the_voter_that_leads_can_die() -> None:
     leaders = [
         machine
         for machine in world.machines
-        if machine.process is not None and machine.process.plane.metadata_status().role == "leader"
+        if machine.process is not None and machine.state.log.status.role == "leader"
     ]
     assert len(leaders) == 1
     world.world.crash(leaders[0], "dropped")
     others = [machine for machine in world.machines if machine is not leaders[0]]
     world.run(5.0)
-    done = world.must(others[0], r.SetSetting("color", "blue"))
+    done = world.must(others[0], SetSetting("color", "blue"))
     world.run_until(lambda: all(map_of(m).epoch >= done.epoch for m in others))
+
+
+def test_a_node_that_was_removed_while_it_was_down_gets_a_new_id() -> None:
+    world = CalmWorld(3, options=ControlOptions(is_auto_rebalance=False))
+    first, _, removed = world.machines
+    world.must(first, r.Form())
+    world.meet()
+    former = node_of(removed)
+    world.world.crash(removed, "dropped")
+    world.must(first, RemoveMember(former))
+    world.world.start(removed)
+    world.run_until(lambda: removed.node != former, 60.0)
+    assert removed.map is None
+
+
+def test_a_member_refuses_requests_for_unformed_nodes() -> None:
+    world = CalmWorld(1)
+    (machine,) = world.machines
+    world.must(machine, r.Form())
+    assert "already" in world.refused(machine, r.Form())
+    assert "config epoch" in world.refused(machine, SetConfigEpoch(node_of(machine), 1))
+    for request in (r.DelSlots(SlotSet.span(0, 9)), r.FlushSlots()):
+        assert "keys would be lost" in world.refused(machine, request)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from cluster.control import requests as r
-from cluster.control.options import ControlOptions
+from cluster import requests as r
+from cluster.metadata.commands import MoveSlots, SetMemberState, SetSetting
+from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
+from cluster.options import ControlOptions
 from cluster.reports import NodeReport, PartitionReport
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.control.calm_world import CalmWorld, map_of
@@ -60,7 +62,7 @@ def test_a_setting_of_the_cluster_comes_before_a_node_s_option() -> None:
     world.meet()
     late = world.world.add(BY_HAND)
     world.meet(late)
-    world.must(world.machines[0], r.SetSetting("auto-rebalance", "yes"))
+    world.must(world.machines[0], SetSetting("auto-rebalance", "yes"))
     world.run_until(lambda: led_by(world, late) > 0 and is_still(world), 120.0)
 
 
@@ -75,7 +77,7 @@ def test_the_next_leader_goes_on_with_moves_that_stand_in_the_map() -> None:
     leaders = [
         machine
         for machine in world.world.running()
-        if machine.process is not None and machine.process.plane.metadata_status().role == "leader"
+        if machine.process is not None and machine.state.log.status.role == "leader"
     ]
 
     def is_moving() -> bool:
@@ -97,7 +99,7 @@ def test_a_member_that_leaves_is_emptied_and_removed() -> None:
     node = leaving.node
     assert node is not None
     leaving.data.reported = NodeReport(copies=1)
-    world.must(world.machines[0], r.Decommission(node))
+    world.must(world.machines[0], SetMemberState(node, MemberState.LEAVING))
     world.run_until(lambda: not map_of(world.machines[0]).partitions_with(node))
     world.run(5.0)
     assert node in map_of(world.machines[0]).members
@@ -124,7 +126,7 @@ def test_wanted_owners_are_applied_after_a_pause() -> None:
     world.meet(late)
     assert late.node is not None
     for slot in range(20):
-        world.must(world.machines[0], r.MoveSlots(SlotSet.of([slot]), late.node))
+        world.must(world.machines[0], MoveSlots(SlotSet.of([slot]), late.node))
     world.run_until(lambda: led_by(world, late) == 20)
     assert len(map_of(world.machines[0]).partitions) == 129
 

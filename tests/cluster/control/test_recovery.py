@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.control import requests as r
-from cluster.control.recovery import Recovery
+from cluster import requests as r
 from cluster.identity import NodeId
+from cluster.metadata.commands import AcceptLoss, SetMemberState, SetSetting
+from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
+from cluster.recovery import Recovery
 from cluster.slots import SLOT_COUNT
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.harness.crashable_files import CrashableFileSystem
@@ -39,7 +41,7 @@ def lose(world: CalmWorld, machines: list[SimulatedMachine]) -> tuple[NodeId, ..
 def accept(world: CalmWorld, asked: SimulatedMachine, nodes: tuple[NodeId, ...]) -> str:
     """Show the loss and accept it; what was shown."""
     shown = world.must(asked, r.ShowLoss(nodes))
-    world.must(asked, r.AcceptLoss(nodes, shown.epoch))
+    world.must(asked, AcceptLoss(nodes, shown.epoch))
     return shown.text
 
 
@@ -68,7 +70,7 @@ def test_what_is_left_works_again(count: int, lost: int) -> None:
     view = SlotView(current)
     for machine in kept:
         assert all(view.leaders[slot] == machine.node for slot in machine.data.keys)
-    world.must(kept[0], r.SetSetting("color", "blue"))
+    world.must(kept[0], SetSetting("color", "blue"))
     for machine in gone:
         replace_disk(world, machine)
         world.must(machine, r.Meet((kept[0].port.endpoint,)))
@@ -76,7 +78,7 @@ def test_what_is_left_works_again(count: int, lost: int) -> None:
     voters = min(count, 5)
     assert kept[0].process is not None
     plane = kept[0].process.plane
-    world.run_until(lambda: len(plane.metadata_status().voters) == voters, 60.0)
+    world.run_until(lambda: len(plane.state.log.status.voters) == voters, 60.0)
 
 
 @pytest.mark.parametrize(("count", "lost"), [(3, 1), (5, 3)])
@@ -94,7 +96,7 @@ def test_a_node_that_was_given_up_serves_nothing_when_it_comes_back(count: int, 
     world.run_until(lambda: not {machine.node for machine in gone} & set(nodes), 60.0)
     world.run(30.0)
     assert all(machine.map is None for machine in gone)
-    assert any("nobody is served them" in line for line in lines)
+    assert any("but are not served" in line for line in lines)
     world.must(gone[0], r.Form())
     world.run_until(lambda: gone[0].map is not None)
     assert map_of(gone[0]).cluster != map_of(asked).cluster
@@ -105,12 +107,12 @@ def test_only_nodes_that_are_dead_are_given_up() -> None:
     asked, other, away = world.machines
     assert asked.node is not None and other.node is not None
     assert "is alive" in world.refused(asked, r.ShowLoss((other.node,)))
-    assert "is alive" in world.refused(asked, r.AcceptLoss((other.node,), 1))
+    assert "is alive" in world.refused(asked, AcceptLoss((other.node,), 1))
     assert "this node is not lost" in world.refused(asked, r.ShowLoss((asked.node,)))
     stranger = NodeId("00000000-0000-4000-8000-000000000000")
-    assert "is no member" in world.refused(asked, r.ShowLoss((stranger,)))
+    assert "is not a member" in world.refused(asked, r.ShowLoss((stranger,)))
     (node,) = lose(world, [away])
-    world.must(asked, r.Decommission(node))
+    world.must(asked, SetMemberState(node, MemberState.LEAVING))
     world.run(20.0)
     assert node not in map_of(asked).members
 
@@ -119,7 +121,7 @@ def test_what_is_lost_is_said_before() -> None:
     world = with_keys(4)
     (node,) = lose(world, [world.machines[3]])
     text = world.must(world.machines[0], r.ShowLoss((node,))).text
-    assert f"{node} at 10.0.0.4:7400 is given up" in text
+    assert f"{node} at 10.0.0.4:7400 will be removed" in text
     assert "no key is lost" in text
     assert "new cluster" not in text
 
@@ -130,7 +132,7 @@ def test_without_a_majority_every_member_that_is_left_takes_part() -> None:
     nodes = lose(world, world.machines[:3])
     asked, silent = world.machines[3:]
     world.world.crash(silent, "kept")
-    assert "does not answer" in world.refused(asked, r.AcceptLoss(nodes, 99))
+    assert "does not answer" in world.refused(asked, AcceptLoss(nodes, 99))
     world.world.start(silent)
     world.run(15.0)
     accept(world, asked, nodes)
@@ -145,7 +147,7 @@ def test_a_log_that_may_elect_a_leader_is_waited_for() -> None:
         world.world.crash(machine, "kept")
     for machine in world.machines[1:]:
         world.world.start(machine)
-    text = world.refused(world.machines[1], r.AcceptLoss((node,), 99))
+    text = world.refused(world.machines[1], AcceptLoss((node,), 99))
     assert "may elect one; try again" in text or "has changed since" in text
 
 
@@ -180,7 +182,7 @@ def test_a_node_that_crashed_while_it_recovered_does_not_serve_beside_the_next()
         answers.append(answer)
         world.network.divide({second.port.number})
 
-    world.world.ask(first, r.AcceptLoss(nodes, epoch), cut)
+    world.world.ask(first, AcceptLoss(nodes, epoch), cut)
     world.run_until(lambda: bool(answers))
     assert isinstance(answers[0], r.Done)
     world.world.crash(first, "kept")
@@ -257,7 +259,7 @@ def test_the_members_that_are_left_are_needed(
 ) -> None:
     """Without their answers two nodes recover the same cluster, each as one of its own."""
     if not is_asked:
-        monkeypatch.setattr(Recovery, "_unready", lambda self, survey, held, waits: None)
+        monkeypatch.setattr(Recovery, "_check_remaining", lambda self, survey, held, waits: None)
     world = with_keys(5)
     nodes = lose(world, world.machines[:3])
     left = world.machines[3:]
@@ -266,7 +268,7 @@ def test_the_members_that_are_left_are_needed(
     former = map_of(left[0]).cluster
     world.network.divide({left[0].port.number})
     for machine in left:
-        world.world.ask(machine, r.AcceptLoss(nodes, epoch))
+        world.world.ask(machine, AcceptLoss(nodes, epoch))
     world.run(10.0)
     clusters = {map_of(machine).cluster for machine in left}
     assert clusters == {former} if is_asked else len(clusters - {former}) == 2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.control import recovery
+from cluster import recovery
 from tests.sim.recovery_simulation import run_recovery
 
 
@@ -17,7 +17,7 @@ def test_what_is_left_becomes_one_cluster_with_its_keys(first: int) -> None:
 
 def test_checkers_bite(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the rules that end the former cluster, its nodes go on beside the new one."""
-    monkeypatch.setattr(recovery, "_is_outdated", lambda held, newer, own: False)
+    monkeypatch.setattr(recovery, "_is_superseded", lambda held, newer, own: False)
     with pytest.raises(AssertionError, match="nodes that were given up serve nothing"):
         for seed in (3, 2, 0):
             run_recovery(seed)

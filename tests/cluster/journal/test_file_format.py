@@ -147,7 +147,7 @@ def test_an_unknown_kind_is_refused() -> None:
 def test_the_documented_journal() -> None:
     """The example of the document is read as described, and writing it gives its bytes."""
     data = hex_example("cluster-journal.md")
-    adopted = Record(RecordKind.CLUSTER_ADOPTED, bytes(range(16)))
+    adopted = Record(RecordKind.CLUSTER_JOINED, bytes(range(16)))
     state = Record(RecordKind.RAFT_HARD_STATE, b"vote")
     content = read_file(data, "file")
     assert content.header == FileHeader(2, NODE)

@@ -13,13 +13,13 @@ def test_the_numbers_on_disk() -> None:
         "BOOTSTRAP_PREPARED": 2,
         "BOOTSTRAP_COMMITTED": 3,
         "BOOTSTRAP_ABORTED": 4,
-        "CLUSTER_ADOPTED": 5,
+        "CLUSTER_JOINED": 5,
         "MAP": 6,
         "RAFT_HARD_STATE": 7,
         "RAFT_ENTRIES": 8,
         "RAFT_SNAPSHOT": 9,
         "RAFT_DROPPED": 10,
-        "SENT_AWAY": 12,
+        "DETACHED": 12,
     }
     found = {kind.name: kind.value for kind in RecordKind}
     assert {name: found[name] for name in expected} == expected

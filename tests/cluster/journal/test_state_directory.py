@@ -20,7 +20,7 @@ from tests.harness.crashable_files import MODES, CrashableFileSystem, SimulatedC
 from tests.harness.failing_files import crash_at
 
 VOTE = Record(RecordKind.RAFT_HARD_STATE, b"term 1")
-AWAY = Record(RecordKind.SENT_AWAY, b"")
+AWAY = Record(RecordKind.DETACHED, b"")
 
 
 def told(state: OpenedState) -> tuple[Record, ...]:

@@ -9,7 +9,7 @@ from cluster.identity import ClusterId, Endpoint, Generation, NodeId
 from cluster.membership.events import MemberView
 from cluster.membership.messages import MemberStatus
 from cluster.metadata.commands import AddMember, UpdateMember
-from cluster.metadata.duties import Duties, DutiesFound, member_of
+from cluster.metadata.duties import Actions, Duties, member_of
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.values import ClusterMap
@@ -50,18 +50,17 @@ def status(*voters: NodeId) -> RaftStatus:
         saved_index=9,
         commit=9,
         applied=9,
-        is_hibernating=False,
         progress=(),
     )
 
 
 def look(
     *members: MemberView, held: ClusterMap = MAP, duties: Duties | None = None, now: float = NOW
-) -> DutiesFound:
+) -> Actions:
     """One look of the leader."""
-    duties = duties or Duties(N1, OPTIONS)
+    duties = duties or Duties(N1, OPTIONS, NOW)
     known = {member.node: member for member in members}
-    return duties.look(held, known, status(N1, N2, N3), now=now)
+    return duties.run(held, known, status(N1, N2, N3), (), now)
 
 
 ALL_WELL = (view(N1), view(N2), view(N3))
@@ -69,7 +68,7 @@ ALL_WELL = (view(N1), view(N2), view(N3))
 
 def test_nothing_is_done_when_all_is_well() -> None:
     """An idle cluster writes nothing."""
-    assert look(*ALL_WELL) == DutiesFound((), None)
+    assert look(*ALL_WELL) == Actions((), None)
 
 
 def test_an_unformed_node_becomes_a_member() -> None:
@@ -123,7 +122,7 @@ def test_a_voter_dead_for_long_is_replaced() -> None:
 def test_a_voter_never_heard_of_counts_from_the_first_look() -> None:
     """A new leader's membership may not know a node that is long dead."""
     held = initial_map(initial_of(3, 4))
-    duties = Duties(N1, OPTIONS)
+    duties = Duties(N1, OPTIONS, NOW)
     others = (view(N1), view(N3), view(N4))
     assert look(*others, held=held, duties=duties).voter_step is None
     later = NOW + OPTIONS.voter_dead_s
@@ -136,4 +135,4 @@ def test_a_member_that_has_not_adopted_the_cluster_is_no_candidate() -> None:
     held = initial_map(initial_of(3, 4))
     dead = view(N2, status=MemberStatus.DEAD, age_s=OPTIONS.voter_dead_s)
     found = look(view(N1), dead, view(N3), view(N4, cluster=None), held=held)
-    assert found == DutiesFound((), None)
+    assert found == Actions((), None)

@@ -11,9 +11,9 @@ from cluster.metadata.values import ClusterMap, MemberState
 from cluster.metadata.voters import (
     Condition,
     VoterView,
-    able_members,
+    eligible_members,
     next_voter_step,
-    wanted_voters,
+    target_voters,
 )
 from cluster.raft import ChangeMembership, Configuration, RaftStatus, TransferLeadership
 from cluster.raft import Role as RaftRole
@@ -49,7 +49,7 @@ def view_of(
     silent: tuple[NodeId, ...] = (),
     dead: tuple[NodeId, ...] = (),
     behind: tuple[NodeId, ...] = (),
-    strays: tuple[NodeId, ...] = (),
+    former_voters: tuple[NodeId, ...] = (),
 ) -> VoterView:
     """What the leader, node 1, sees."""
     progress = tuple(
@@ -74,19 +74,22 @@ def view_of(
         saved_index=LAST,
         commit=LAST,
         applied=LAST,
-        is_hibernating=False,
         progress=progress,
     )
     conditions = {
         node: Condition.DEAD
         if node in dead
-        else Condition.SILENT
+        else Condition.UNREACHABLE
         if node in silent
-        else Condition.WELL
+        else Condition.HEALTHY
         for node in held.members
     }
     return VoterView(
-        node=N1, status=status, map=held, conditions=conditions, strays=frozenset(strays)
+        node=N1,
+        status=status,
+        map=held,
+        conditions=conditions,
+        former_voters=frozenset(former_voters),
     )
 
 
@@ -190,8 +193,8 @@ def test_a_joint_configuration_is_left_alone() -> None:
 def test_a_stray_is_told_by_being_a_learner_for_a_moment() -> None:
     """A node that was replaced while it was away goes on campaigning until it hears of it."""
     held, voters = map_of(4), Configuration.of(N1, N2, N3)
-    assert next_voter_step(view_of(held, voters, strays=(N4,))) == change(learners=(N4,))
-    assert next_voter_step(view_of(held, voters, strays=(N4,), silent=(N4,))) is None
+    assert next_voter_step(view_of(held, voters, former_voters=(N4,))) == change(learners=(N4,))
+    assert next_voter_step(view_of(held, voters, former_voters=(N4,), silent=(N4,))) is None
 
 
 def test_other_machines_and_racks_are_preferred() -> None:
@@ -206,7 +209,7 @@ def test_other_machines_and_racks_are_preferred() -> None:
     ):
         members[node] = replace(members[node], machine=machine, rack=rack)
     held = replace(held, members=members)
-    assert wanted_voters(view_of(held, Configuration.of(N1))) == [N1, N4, N3]
+    assert target_voters(view_of(held, Configuration.of(N1))) == [N1, N4, N3]
 
 
 def test_there_is_always_somebody_who_may_vote() -> None:
@@ -215,9 +218,9 @@ def test_there_is_always_somebody_who_may_vote() -> None:
     draining = held
     for node in held.members:
         draining = with_state(draining, node, MemberState.LEAVING)
-    assert able_members(draining) == {N1, N2, N3}
+    assert eligible_members(draining) == {N1, N2, N3}
     roleless = {n: replace(m, roles=Role.STORAGE) for n, m in held.members.items()}
     roleless[N2] = replace(roleless[N2], roles=Role.REBALANCER)
-    assert able_members(replace(held, members=roleless)) == {N2}
+    assert eligible_members(replace(held, members=roleless)) == {N2}
     del roleless[N2]
-    assert able_members(replace(held, members=roleless)) == {N1, N3}
+    assert eligible_members(replace(held, members=roleless)) == {N1, N3}

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from cluster.identity import Endpoint
 from cluster.transport.datagrams import Datagrams, bind_datagrams
 from cluster.transport.options import TransportOptions
-from cluster.transport.seal import Opened
 from tests.harness.memory_peers import identity_of
 
 SOURCE = Endpoint("10.0.0.9", 7400)
@@ -26,7 +25,6 @@ class Node:
         self.endpoint = Endpoint("127.0.0.1", bound.getsockname()[1])
         self.now = 0.0
         self.received: list[tuple[Endpoint, bytes]] = []
-        self.news = trio.Event()
         self.datagrams = Datagrams(
             bound,
             evolve(identity_of(seed), cluster_name=name),
@@ -34,11 +32,10 @@ class Node:
             secret=secret,
             monotonic=lambda: self.now,
         )
-        self.datagrams.on_datagram = self._receive
 
-    def _receive(self, source: Endpoint, opened: Opened) -> None:
-        self.received.append((source, opened.payload))
-        self.news.set()
+    def accept(self, source: Endpoint, data: bytes) -> None:
+        if opened := self.datagrams.open(source, data):
+            self.received.append((source, opened.payload))
 
     def sealed(self, payload: bytes) -> bytes:
         """A datagram as this node seals it."""
@@ -54,16 +51,13 @@ def pair() -> Iterator[tuple[Node, Node]]:
         node.datagrams.close()
 
 
-async def test_a_payload_arrives_with_its_source(
-    pair: tuple[Node, Node], nursery: trio.Nursery
-) -> None:
+async def test_a_payload_arrives_with_its_source(pair: tuple[Node, Node]) -> None:
     """The task reads the socket; both sides count."""
     first, second = pair
-    nursery.start_soon(second.datagrams.run)
     assert first.datagrams.send(second.endpoint, b"hello")
     with trio.fail_after(10):
-        await second.news.wait()
-    assert second.received == [(first.endpoint, b"hello")]
+        ((source, opened),) = await second.datagrams.receive()
+    assert (source, opened.payload) == (first.endpoint, b"hello")
     sent, got = first.datagrams.statistics(), second.datagrams.statistics()
     assert (sent.sent, got.received) == (1, 1) and sent.bytes_out == got.bytes_in > 5
 
@@ -91,7 +85,6 @@ def test_a_closed_port_harms_nobody(pair: tuple[Node, Node]) -> None:
     third.datagrams.close()
     for _ in range(3):
         first.datagrams.send(third.endpoint, b"x")
-        first.datagrams.receive()
     assert first.datagrams.send(second.endpoint, b"x")
 
 
@@ -101,12 +94,12 @@ def test_strangers_replays_and_garbage_are_counted_and_dropped(pair: tuple[Node,
     strangers = [Node(3, secret=b"guess"), Node(4, name="other")]
     good = first.sealed(b"good")
     for data in (*(stranger.sealed(b"x") for stranger in strangers), good, good, b"", b"GET /"):
-        second.datagrams.accept(SOURCE, data)
-    second.datagrams.accept(SOURCE, second.sealed(b"mirror"))
+        second.accept(SOURCE, data)
+    second.accept(SOURCE, second.sealed(b"mirror"))
     assert second.received == [(SOURCE, b"good")]
     refused = second.datagrams.statistics().refused
     assert refused == {"seal": 2, "replay": 1, "short": 1, "magic": 1, "own": 1}
-    second.datagrams.accept(SOURCE, first.sealed(b"more"))
+    second.accept(SOURCE, first.sealed(b"more"))
     assert len(second.received) == 2
     for stranger in strangers:
         stranger.datagrams.close()
@@ -118,8 +111,8 @@ def test_a_renewed_node_is_another_sender(pair: tuple[Node, Node]) -> None:
     former = first.sealed(b"former")
     first.datagrams.renew(identity_of(5))
     for data in (former, first.sealed(b"anew")):
-        second.datagrams.accept(SOURCE, data)
-    first.datagrams.accept(SOURCE, former[:-1])
+        second.accept(SOURCE, data)
+    first.accept(SOURCE, former[:-1])
     assert second.received == [(SOURCE, b"former"), (SOURCE, b"anew")]
     assert first.datagrams.statistics().refused == {"seal": 1}
 
@@ -131,9 +124,9 @@ def test_refusals_are_logged_once_a_minute(
     caplog.set_level(logging.WARNING)
     node = pair[0]
     for _ in range(1000):
-        node.datagrams.accept(SOURCE, b"garbage")
+        node.accept(SOURCE, b"garbage")
     node.now = 60.0
-    node.datagrams.accept(SOURCE, b"garbage")
+    node.accept(SOURCE, b"garbage")
     first, second = (record.getMessage() for record in caplog.records)
     assert "magic; 1 since" in first and "magic; 1000 since" in second
 
@@ -144,9 +137,9 @@ def test_any_bytes_are_refused_and_service_goes_on(datagrams: list[bytes]) -> No
     first, second = Node(1), Node(2)
     try:
         for data in datagrams:
-            second.datagrams.accept(SOURCE, data)
+            second.accept(SOURCE, data)
         assert sum(second.datagrams.statistics().refused.values()) == len(datagrams)
-        second.datagrams.accept(SOURCE, first.sealed(b"good"))
+        second.accept(SOURCE, first.sealed(b"good"))
         assert second.received == [(SOURCE, b"good")]
     finally:
         first.datagrams.close()

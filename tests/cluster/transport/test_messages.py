@@ -38,7 +38,7 @@ def test_every_message_has_a_tag_of_its_own() -> None:
     "message",
     [
         ClaimsReply(7, Claim(N1, SlotSet.parse("0-100 200"), 3), has_data=True, is_bound=False),
-        ProposalReply(1 << 62, 2, "not the leader", 12, N1),
+        ProposalReply(1 << 62, None, N1),
         RaftMessage(CLUSTER, Heartbeat(source=N1, target=N1, term=1, commit=2)),
         MapReply(CLUSTER, None, first_map(3), [N1]),
     ],
@@ -50,7 +50,7 @@ def test_a_message_survives_its_bytes(message: PeerMessage) -> None:
 
 def test_fields_of_a_later_version_are_ignored() -> None:
     """A later version may add fields at the end."""
-    longer = msgspec.msgpack.encode([19, 7, b"c" * 16, 9, 300, None, "new"])
+    longer = msgspec.msgpack.encode([19, 7, b"c" * 16, 9, 300, None, 0, "new"])
     assert encode_message(decode_message(longer)) != longer
 
 

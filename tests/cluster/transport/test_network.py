@@ -16,7 +16,7 @@ from cluster.transport.network import NumericNames, SocketNetwork, is_numeric, l
 from cluster.transport.options import TransportOptions
 from cluster.transport.peer_sockets import PeerSockets
 from meridian_resp.server.io import SystemIo
-from tests.harness.memory_peers import identity_of
+from tests.harness.memory_peers import LinkRecorder, identity_of
 
 #: How long real sockets of this machine may take before a test is given up.
 _PATIENCE_S = 20.0
@@ -33,6 +33,7 @@ class RealNode:
             self.epoll,
             evolve(identity_of(seed), endpoint=self.endpoint),
             TransportOptions(),
+            handler=(handler := LinkRecorder()),
             secret=b"secret",
             rng=Random(seed),
             monotonic=time.monotonic,
@@ -42,9 +43,9 @@ class RealNode:
         self.received: list[PeerMessage] = []
         self.failed: list[str] = []
         self.down: list[str] = []
-        self.peers.on_message = lambda link, message: self.received.append(message)
-        self.peers.on_dial_failed = lambda endpoint, reason: self.failed.append(reason)
-        self.peers.on_link_down = lambda link, reason: self.down.append(reason)
+        handler.on_message = lambda link, message: self.received.append(message)
+        handler.on_dial_failed = lambda endpoint, reason: self.failed.append(reason)
+        handler.on_link_down = lambda link, reason: self.down.append(reason)
 
     def tick(self) -> None:
         """One tick; waits a little for readiness."""
@@ -140,6 +141,7 @@ def test_the_reactors_poller_and_listener_serve_links() -> None:
         io,
         evolve(identity_of(2), endpoint=Endpoint("127.0.0.1", listener.port)),
         TransportOptions(),
+        handler=(handler := LinkRecorder()),
         secret=b"secret",
         rng=Random(2),
         monotonic=io.monotonic,
@@ -147,7 +149,7 @@ def test_the_reactors_poller_and_listener_serve_links() -> None:
         listener=listener,
     )
     received: list[PeerMessage] = []
-    peers.on_message = lambda link, message: received.append(message)
+    handler.on_message = lambda link, message: received.append(message)
     with nodes(RealNode(1)) as (node,):
         node.peers.send(peers.identity.endpoint, ClaimsRequest(1))
         end = time.monotonic() + _PATIENCE_S

@@ -44,7 +44,7 @@ def test_answers_go_back_over_the_same_link() -> None:
         assert isinstance(message, GroupMessages)
         assert link.send(GroupMessages(b"pong"))
 
-    second.peers.on_message = answer
+    second.on_message = answer
     first.peers.send(second.endpoint, GroupMessages(b"ping"))
     group.run()
     assert first.received == [(second.identity.node, GroupMessages(b"pong"))]
@@ -191,7 +191,7 @@ def test_an_unreachable_endpoint_is_tried_ever_less_often() -> None:
     (node,) = group.nodes
     nowhere = Endpoint("10.9.9.9", 7400)
     times = []
-    node.peers.on_dial_failed = lambda endpoint, reason: times.append(group.now_s)
+    node.on_dial_failed = lambda endpoint, reason: times.append(group.now_s)
     for _ in range(600):
         node.peers.send(nowhere, ClaimsRequest(1))
         group.advance(0.1)
@@ -298,12 +298,12 @@ def test_an_owner_may_send_from_every_callback() -> None:
         assert not first.peers.send(second.endpoint, ClaimsRequest(8))
         first.peers.send(first.endpoint, ClaimsRequest(9))
 
-    first.peers.on_link_down = on_down
+    first.on_link_down = on_down
 
     def on_up(link: Link) -> None:
         assert link.send(ClaimsRequest(10))
 
-    first.peers.on_link_up = on_up
+    first.on_link_up = on_up
     ends_of(group, second.endpoint.host)[0].is_reset = True
     group.advance(1.0)
     assert numbers(second) == [1, 10]
@@ -341,7 +341,7 @@ def test_deadlines_that_come_nearer_are_told() -> None:
     group = PeerGroup(2)
     first, second = group.nodes
     told = []
-    first.peers.on_earlier_deadline = lambda: told.append(first.peers.deadline())
+    first.on_earlier_deadline = lambda: told.append(first.peers.deadline())
     assert first.peers.deadline() is None
     first.peers.send(second.endpoint, ClaimsRequest(1))
     assert told == [first.peers.deadline()]

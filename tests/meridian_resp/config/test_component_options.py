@@ -8,10 +8,9 @@ import socket
 import attrs
 import pytest
 
-from cluster.control.options import ControlOptions
 from cluster.identity import Endpoint
 from cluster.membership.node_metadata import Role
-from cluster.options import TlsFiles
+from cluster.options import ControlOptions, TlsFiles
 from meridian_resp import __version__
 from meridian_resp.config import choices
 from meridian_resp.config.choices import AppendFsync, CompactionStyle, Compression

@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
-from cluster.control.requests import ChangeMetadata, ScaleSuspicions
+from cluster.requests import ScaleSuspicions, SetClientPort
 from cluster.slots import slot_of
 from cluster.transport.messages import GroupMessages
 from meridian_resp.routing.messages import ForwardedRequest, Kind, TickMessage, encode_tick
@@ -225,7 +225,7 @@ async def test_options_of_the_cluster_change_at_run_time(
     assert await servers.ask(1, command, "CONFIG SET cluster-node-timeout 30000") == "OK"
     cluster = servers[1].cluster
     assert cluster.announced == [("10.0.0.1", 0)]
-    assert cluster.asked == [ChangeMetadata(client_port=6380), ScaleSuspicions(2.0)]
+    assert cluster.asked == [SetClientPort(6380), ScaleSuspicions(2.0)]
 
 
 async def test_a_password_is_refused_if_the_gossip_port_bypasses_it(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from cluster.control.heartbeats import PhiReading
+from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from meridian_resp.server.cluster_metrics import (
     CLUSTER_ROWS,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from cluster.control.heartbeats import PhiReading
+from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from meridian_resp.server.cluster_report import report_of
 from tests.cluster.metadata.maps import CLUSTER, first_map, node_id

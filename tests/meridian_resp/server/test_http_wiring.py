@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 import trio
 
-from cluster.control.heartbeats import PhiReading
+from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from compat_tests.ports import free_port
 from meridian_resp.config.sources import Origin, Provenance

@@ -15,7 +15,7 @@ from prometheus_client.openmetrics.parser import (
 )
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
-from cluster.control.heartbeats import PhiReading
+from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from meridian_resp.server.cluster_report import ClusterReport, report_of
 from meridian_resp.server.metrics import MeridianCollector, render_metrics

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import trio
 
-from cluster.control.requests import Answer, Form
+from cluster.requests import Answer, Form
 from meridian_resp.session.cluster_port import ClusterPort, SlotMarks
 from tests.harness.fake_cluster import FakeCluster, node_id
 

@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.control.requests import ClusterRequestRefused
 from cluster.redis_ids import to_redis_id
+from cluster.requests import ClusterRequestRefused
 from meridian_resp.commands.cluster.arguments import (
     node_argument,
     refusal_text,

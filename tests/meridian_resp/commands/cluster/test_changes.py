@@ -3,10 +3,17 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cluster.control import requests
-from cluster.control.requests import Done, Request, RequestRefused
+from cluster import requests
 from cluster.identity import Endpoint
+from cluster.metadata.commands import (
+    AssignSlots,
+    BumpEpoch,
+    MoveSlots,
+    SetConfigEpoch,
+    SetReplicates,
+)
 from cluster.metadata.values import Claim
+from cluster.requests import Done, Request, RequestRefused
 from cluster.slots import SlotSet
 from tests.harness.cluster_runner import ClusterRunner
 from tests.harness.fake_cluster import map_of, member, node_id
@@ -29,15 +36,15 @@ def formed() -> ClusterRunner:
 @pytest.mark.parametrize(
     ("command", "request_made"),
     [
-        ("addslots 300 301 303", requests.AddSlots(SlotSet.parse("300-301 303"))),
-        ("addslotsrange 300 310 400 400", requests.AddSlots(SlotSet.parse("300-310 400"))),
+        ("addslots 300 301 303", AssignSlots(node_id(1), SlotSet.parse("300-301 303"))),
+        ("addslotsrange 300 310 400 400", AssignSlots(node_id(1), SlotSet.parse("300-310 400"))),
         ("delslots 5", requests.DelSlots(SlotSet.parse("5"))),
         ("delslotsrange 0 9 150 160", requests.DelSlots(SlotSet.parse("0-9 150-160"))),
         ("flushslots", requests.FlushSlots()),
-        (f"setslot 5 node {ID[2]}", requests.MoveSlots(SlotSet.parse("5"), node_id(2))),
-        ("reset", requests.Reset(False)),
-        ("reset soft", requests.Reset(False)),
-        ("reset HARD", requests.Reset(True)),
+        (f"setslot 5 node {ID[2]}", MoveSlots(SlotSet.parse("5"), node_id(2))),
+        ("reset", requests.Reset()),
+        ("reset soft", requests.Reset()),
+        ("reset HARD", requests.Reset()),
     ],
 )
 def test_a_change_is_a_request(command: str, request_made: Request) -> None:
@@ -121,9 +128,9 @@ def test_an_unformed_node_claims() -> None:
     assert runner.change("cluster delslots 7") == OK
     assert runner.change("cluster set-config-epoch 5") == OK
     assert runner.cluster.asked == [
-        requests.AddSlots(SlotSet.parse("8")),
+        AssignSlots(node_id(1), SlotSet.parse("8")),
         requests.DelSlots(SlotSet.parse("7")),
-        requests.SetConfigEpoch(5),
+        SetConfigEpoch(runner.cluster.own_id, 5),
     ]
     runner.cluster.claim = Claim(node_id(1), SlotSet.parse("7"), 5)
     refusal = b"-ERR Node config epoch is already non-zero\r\n"
@@ -180,7 +187,7 @@ def test_bumpepoch_says_whether_the_epoch_changed() -> None:
 
     runner.cluster.on_request = bump
     assert runner.change("cluster bumpepoch") == b"+BUMPED 3\r\n"
-    assert runner.cluster.asked == [requests.BumpEpoch()] * 2
+    assert runner.cluster.asked == [BumpEpoch(runner.cluster.own_id)] * 2
 
 
 def test_replicas_are_of_masters() -> None:
@@ -192,7 +199,7 @@ def test_replicas_are_of_masters() -> None:
     assert runner.change(f"cluster replicate {ID[3]}").startswith(b"-ERR I can only replicate a")
     assert runner.change(f"cluster setslot 1 migrating {ID[3]}").startswith(b"-ERR I'm not the")
     assert runner.change(f"cluster setslot 1 importing {ID[3]}").startswith(b"-ERR Target node is")
-    assert runner.cluster.asked == [requests.Replicate(node_id(2))]
+    assert runner.cluster.asked == [SetReplicates(runner.cluster.own_id, node_id(2))]
     runner.cluster.set_map(map_of({1: "", 2: "0-16383", 3: ""}, replicates={1: 2}))
     assert runner.change("cluster failover").startswith(b"-ERR Each partition elects its leader")
     assert runner.change(f"cluster forget {ID[2]}") == b"-ERR Can't forget my master!\r\n"

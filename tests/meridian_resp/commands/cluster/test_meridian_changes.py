@@ -5,8 +5,19 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cluster.control import requests as r
+from cluster import requests as r
 from cluster.identity import Endpoint
+from cluster.metadata.commands import (
+    AcceptLoss,
+    AcceptOldCopy,
+    CancelMove,
+    ReplaceMember,
+    SetMemberState,
+    SetSetting,
+    SetWeight,
+    Unpin,
+)
+from cluster.metadata.values import MemberState
 from cluster.slots import SlotSet
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import encode
@@ -47,17 +58,17 @@ FIRST, SECOND = node_id(0), node_id(1)
         ),
         ("FORM", r.Form()),
         ("COMMIT 14", r.CommitPlan(14)),
-        (f"DRAIN {SECOND}", r.Drain(SECOND)),
-        (f"ACTIVATE {SECOND}", r.Activate(SECOND)),
-        (f"DECOMMISSION {SECOND}", r.Decommission(SECOND)),
+        (f"DRAIN {SECOND}", SetMemberState(SECOND, MemberState.DRAINING)),
+        (f"ACTIVATE {SECOND}", SetMemberState(SECOND, MemberState.ACTIVE)),
+        (f"DECOMMISSION {SECOND}", SetMemberState(SECOND, MemberState.LEAVING)),
         (f"LOSS {FIRST} {SECOND} {FIRST}", r.ShowLoss((FIRST, SECOND))),
-        (f"ACCEPT-LOSS 14 {SECOND}", r.AcceptLoss((SECOND,), 14)),
-        (f"ACCEPT-OLD-COPY {SECOND}", r.AcceptOldCopy(SECOND)),
-        (f"REPLACE {FIRST} {SECOND}", r.Replace(FIRST, SECOND)),
-        (f"WEIGHT {SECOND} 2.5", r.SetWeight(SECOND, 2.5)),
-        ("SETTING auto-rebalance no", r.SetSetting("auto-rebalance", "no")),
-        ("UNPIN 0-9 20", r.Unpin(SlotSet.of([*range(10), 20]))),
-        ("ABORT 7", r.CancelMove(7)),
+        (f"ACCEPT-LOSS 14 {SECOND}", AcceptLoss((SECOND,), 14)),
+        (f"ACCEPT-OLD-COPY {SECOND}", AcceptOldCopy(SECOND)),
+        (f"REPLACE {FIRST} {SECOND}", ReplaceMember(FIRST, SECOND)),
+        (f"WEIGHT {SECOND} 2.5", SetWeight(SECOND, 2.5)),
+        ("SETTING auto-rebalance no", SetSetting("auto-rebalance", "no")),
+        ("UNPIN 0-9 20", Unpin(SlotSet.of([*range(10), 20]))),
+        ("ABORT 7", CancelMove(7)),
         ("FORCE-SYNC", r.ForceSync()),
     ],
 )
@@ -127,7 +138,7 @@ def test_an_empty_value_removes_a_setting() -> None:
     outcome = spec.handler(runner, [b"MERIDIAN", b"SETTING", b"auto-rebalance", b""])
     assert isinstance(outcome, Later)
     trio.run(outcome.work)
-    assert cluster.asked == [r.SetSetting("auto-rebalance", "")]
+    assert cluster.asked == [SetSetting("auto-rebalance", "")]
 
 
 def test_without_a_cluster_nothing_can_be_changed() -> None:

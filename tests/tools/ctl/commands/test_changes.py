@@ -9,28 +9,29 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from cluster.control.requests import (
+from cluster.identity import Endpoint
+from cluster.metadata.commands import (
     AcceptLoss,
     AcceptOldCopy,
-    Activate,
-    Answer,
     CancelMove,
+    ReplaceMember,
+    SetMemberState,
+    SetSetting,
+    SetWeight,
+    Unpin,
+)
+from cluster.metadata.values import MemberState
+from cluster.requests import (
+    Answer,
     CommitPlan,
-    Decommission,
     Done,
-    Drain,
     ForceSync,
     Form,
     Meet,
-    Replace,
     Request,
     RequestRefused,
-    SetSetting,
-    SetWeight,
     ShowLoss,
-    Unpin,
 )
-from cluster.identity import Endpoint
 from cluster.slots import SlotSet
 from tests.cluster.metadata.maps import first_map, node_id
 from tests.harness.told_cluster import ToldCluster, told_cluster
@@ -58,9 +59,13 @@ def test_a_cluster_is_formed(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize(
     ("verb", "asked", "text"),
     [
-        ("drain", Drain(node_id(1)), "gets no more partitions"),
-        ("decommission", Decommission(node_id(1)), "will be removed when it is empty"),
-        ("activate", Activate(node_id(1)), "gets partitions again"),
+        ("drain", SetMemberState(node_id(1), MemberState.DRAINING), "gets no more partitions"),
+        (
+            "decommission",
+            SetMemberState(node_id(1), MemberState.LEAVING),
+            "will be removed when it is empty",
+        ),
+        ("activate", SetMemberState(node_id(1), MemberState.ACTIVE), "gets partitions again"),
     ],
 )
 def test_the_state_of_a_member_is_changed(
@@ -84,7 +89,7 @@ def test_one_node_takes_the_places_of_another(capsys: pytest.CaptureFixture[str]
     cluster = told_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "replace", node_id(0), node_id(1))
     assert (code, lines[0]) == (0, f"{node_id(0)} will be replaced by {node_id(1)}")
-    assert cluster.asked == [Replace(node_id(0), node_id(1))]
+    assert cluster.asked == [ReplaceMember(node_id(0), node_id(1))]
 
 
 def test_a_weight_is_set(capsys: pytest.CaptureFixture[str]) -> None:

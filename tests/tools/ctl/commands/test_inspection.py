@@ -7,9 +7,9 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from cluster.control.heartbeats import PhiReading
+from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
-from cluster.metadata.status import MetadataStatus
+from cluster.metadata.metadata_log import MetadataStatus
 from tests.cluster.metadata.maps import first_map, member, node_id
 from tests.harness.told_cluster import ToldCluster, told_cluster, view_of
 from tests.tools.ctl.told_server import ran

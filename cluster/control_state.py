@@ -1,0 +1,147 @@
+"""The cores of one node, and the state that the parts of the control plane share."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from random import Random
+
+from cluster.bootstrap.core import Bootstrap
+from cluster.bootstrap.state import DETACHED, BootstrapState, DurableState
+from cluster.data_plane import DataPort
+from cluster.events import Answered, MapChanged, Outbox, Restart, Stop
+from cluster.identity import Endpoint, NodeId
+from cluster.journal.group_records import GroupRecords
+from cluster.journal.identity_file import Identity
+from cluster.journal.records import Record
+from cluster.membership.events import MemberView
+from cluster.membership.node_metadata import NodeMetadata
+from cluster.membership.swim import Swim
+from cluster.metadata.commands import MapCommand, Proposal
+from cluster.metadata.metadata_log import MetadataLog
+from cluster.metadata.records import recover
+from cluster.metadata.values import ClusterMap
+from cluster.options import ControlOptions
+from cluster.requests import Answer, Done, new_request_id
+
+
+class ControlState:
+    """One generation of a node, restored from the records of its journal.
+
+    Attributes:
+        now: time of the current event.
+        map: the newest map; None until the node has joined a cluster.
+        callbacks: for the answers to the control plane's own proposals, by request id.
+        resets: ids of `Reset` requests in progress. No key may be written meanwhile.
+        is_detached: the node was removed or reset, and ignores others until a CLUSTER MEET.
+        is_unverified: the data directory may be an old copy, see `old_copies`.
+        is_disputed: another process may have this node's id, see `duplicates`.
+        is_ended: a `Restart` or `Stop` was issued; further input is ignored.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        records: Sequence[Record],
+        *,
+        endpoint: Endpoint,
+        metadata: NodeMetadata,
+        options: ControlOptions,
+        data: DataPort,
+        rng: Random,
+        now: float,
+    ) -> None:
+        self.own_id = own = identity.node
+        self.generation = identity.generation
+        self.endpoint, self.metadata = endpoint, metadata
+        self.options, self.data, self.rng, self.now = options, data, rng, now
+        self.outbox = Outbox()
+        self.groups = GroupRecords(records)
+        durable = DurableState(own, records, options.bootstrap.aborted_max)
+        self.swim = Swim(
+            own,
+            endpoint,
+            generation=identity.generation,
+            metadata=metadata,
+            cluster=durable.cluster,
+            options=options.swim,
+            rng=rng,
+            now=now,
+        )
+        self.log = log = MetadataLog(
+            own, options.metadata, recover(records), outbox=self.outbox, rng=rng, now=now
+        )
+        if log.cluster in durable.aborted and log.map is None:
+            log.abort(now)  # the node crashed between the two records of an abort
+        self.bootstrap = Bootstrap(
+            BootstrapState(
+                own=own,
+                durable=durable,
+                options=options.bootstrap,
+                outbox=self.outbox,
+                log=log,
+                has_data=lambda: data.key_count() > 0,
+                contact=self.swim.join,
+                rng=rng,
+                now=now,
+            )
+        )
+        self.map: ClusterMap | None = None
+        self.callbacks: dict[int, Callable[[Answer], None]] = {}
+        self.resets: list[int] = []
+        self.is_detached = durable.is_detached
+        self.is_unverified = log.map is not None and bool(log.map.members.keys() - {own})
+        self.is_disputed = self.is_ended = False
+
+    @property
+    def serving_map(self) -> ClusterMap | None:
+        """The map, or None while this node must not serve keys."""
+        return None if self.is_unverified or self.is_disputed or self.resets else self.map
+
+    def publish_map(self) -> None:
+        self.outbox.put(MapChanged(self.serving_map))
+
+    def propose(self, request_id: int, command: MapCommand) -> None:
+        """Proposes a command; its result answers the request."""
+        self.log.propose(Proposal(request_id, command), self.now)
+
+    def propose_own(self, command: MapCommand, on_answer: Callable[[Answer], None]) -> None:
+        request_id = new_request_id(self.rng)
+        self.callbacks[request_id] = on_answer
+        self.propose(request_id, command)
+
+    def is_known(self, node: NodeId, start: int) -> bool:
+        """Returns whether this is the process that the map or gossip has for a node id.
+
+        A restarted node is unknown until its gossip arrives; it repeats what was dropped.
+        """
+        member = None if self.map is None else self.map.members.get(node)
+        if member is not None and member.start:
+            return start == member.start or start == self.swim.start_of(node)
+        return self.swim.start_of(node) in (None, start)
+
+    def endpoint_of(self, node: NodeId) -> Endpoint | None:
+        member = self.swim.member(node) or (self.map.members.get(node) if self.map else None)
+        return None if member is None else member.endpoint
+
+    def live_members(self) -> list[MemberView]:
+        """Returns the nodes that are alive or suspected, including this one."""
+        return [member for member in self.swim.members() if member.status.is_live]
+
+    def leave_cluster(self, reason: str) -> None:
+        """Restarts under a new id, because a removed id is never accepted again."""
+        if not self.is_ended:
+            self.map = None
+            self.outbox.log(logging.WARNING, f"This node continues under a new id: {reason}")
+            self.publish_map()
+            answers = tuple(Answered(each, Done("the node has a new id")) for each in self.resets)
+            self.restart(Restart((DETACHED,), answers=answers))
+
+    def restart(self, restart: Restart) -> None:
+        if not self.is_ended:
+            self.is_ended = True
+            self.outbox.put(restart)
+
+    def stop(self, reason: str) -> None:
+        self.map, self.is_ended = None, True
+        self.outbox.put(Stop(reason))

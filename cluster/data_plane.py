@@ -1,0 +1,67 @@
+"""What the control plane needs from the server, which implements these protocols."""
+
+from __future__ import annotations
+
+from typing import Protocol, Union, get_args
+
+from cluster.identity import Endpoint, NodeId
+from cluster.reports import NodeReport
+from cluster.transport.messages import (
+    GroupConnection,
+    GroupMessages,
+    PeerMessage,
+    Publications,
+)
+
+DataMessage = Union[Publications, GroupConnection, GroupMessages]
+DATA_MESSAGES = get_args(DataMessage)
+
+
+class PeerLink(Protocol):
+    """A link to another node."""
+
+    @property
+    def node(self) -> NodeId:
+        """The id of the peer."""
+
+    @property
+    def start(self) -> int:
+        """The nonce of the peer's generation."""
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The gossip endpoint that the peer announces."""
+
+    @property
+    def is_outgoing(self) -> bool:
+        """Whether this node opened the connection."""
+
+    @property
+    def queued_bytes(self) -> int:
+        """Bytes that have not been sent yet."""
+
+    def send(self, message: PeerMessage) -> bool:
+        """Queue a message for the next flush; False: nothing was queued."""
+
+
+class DataHandler(Protocol):
+    """Receives the messages that are not for the control plane."""
+
+    def on_message(self, link: PeerLink, message: DataMessage) -> None:
+        """Called during a tick of the reactor."""
+
+    def on_link_down(self, link: PeerLink) -> None:
+        """Messages that were sent on the link may or may not have arrived."""
+
+    def on_map_changed(self) -> None:
+        """Called between two ticks, also when the node stops serving by its map."""
+
+
+class DataPort(Protocol):
+    """The data of this node. Calls must not block."""
+
+    def key_count(self) -> int:
+        """Return the number of keys in all copies on this node."""
+
+    def report(self) -> NodeReport:
+        """Return the current state of the partitions on this node."""

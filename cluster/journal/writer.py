@@ -1,0 +1,97 @@
+"""Writes the journal in a thread, with growing pauses after failures.
+
+The cores hold back every promise until it is durable. So a node whose disk fails stops voting and
+acknowledging without any further mechanism.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from cluster.journal.journal import Journal
+from cluster.journal.save_queue import Write
+from cluster.journal.state_directory import OpenedState
+from cluster.statistics import JournalStatistics
+from storage.blocking import BlockingRunner
+from storage.errors import StorageError
+
+logger = logging.getLogger(__name__)
+
+RETRY_MIN_S: Final = 0.1
+RETRY_MAX_S: Final = 5.0
+
+
+class JournalWriter:
+    """Owns the open journal. Cancellation lets a running write finish."""
+
+    def __init__(self, journal: Journal, run_blocking: BlockingRunner) -> None:
+        self._journal = journal
+        self._run_blocking = run_blocking
+        self._saves = self._syncs = self._failures = 0
+        #: 0 if the last write succeeded.
+        self._pause_s = 0.0
+
+    async def write(self, write: Write) -> bool:
+        """Makes records durable. After a failure, pauses and returns False."""
+        try:
+            await self._run_blocking(self._write, write)
+        except (OSError, StorageError) as failure:
+            await self._failed(failure)
+            return False
+        self._succeeded()
+        self._saves += write.saves
+        self._syncs += 1
+        return True
+
+    async def replace(self, create: Callable[[], OpenedState]) -> OpenedState:
+        """Calls `create` in a thread until it succeeds, and continues with its journal."""
+        while True:
+            try:
+                state = await self._run_blocking(create)
+            except (OSError, StorageError) as failure:
+                await self._failed(failure)
+                continue
+            self._succeeded()
+            self._journal.close()
+            self._journal = state.journal
+            return state
+
+    def close(self) -> None:
+        self._journal.close()
+
+    def statistics(self, waiting: int) -> JournalStatistics:
+        return JournalStatistics(
+            saves=self._saves,
+            syncs=self._syncs,
+            failures=self._failures,
+            waiting=waiting,
+            size_bytes=self._journal.size_bytes,
+            is_failing=self._pause_s > 0,
+        )
+
+    def _write(self, write: Write) -> None:
+        if write.is_rewrite:
+            self._journal.rewrite(write.records)
+        else:
+            self._journal.append(write.records)
+            self._journal.sync()
+
+    def _succeeded(self) -> None:
+        if self._pause_s:
+            self._pause_s = 0.0
+            logger.warning("The cluster journal can be written again")
+
+    async def _failed(self, failure: OSError | StorageError) -> None:
+        self._failures += 1
+        if not self._pause_s:
+            logger.error(
+                "The cluster journal could not be written: %s. This node does not vote until a "
+                "retry succeeds",
+                failure,
+            )
+        self._pause_s = min(max(2 * self._pause_s, RETRY_MIN_S), RETRY_MAX_S)
+        await trio.sleep(self._pause_s)

@@ -1,0 +1,143 @@
+"""Detects a data directory that was restored from an older copy.
+
+Each start of a node draws a nonce, and the leader of the metadata log records it in the map. The
+journal keeps the nonces of earlier starts. If the map has one that the journal lacks, this
+directory has lost writes and votes. The process then stops, until an operator decides.
+
+Only other nodes can reveal this, so a restarted node waits:
+
+* It votes when all live voters have confirmed that their maps are not newer than its own. If only
+  some members answer, it votes after `confirm_s`.
+* It serves when the map has its new nonce. It also serves if no member answers for `confirm_s`, or
+  if the log has no leader for `leaderless_s` although this node votes.
+
+A copy is not detected if no start was recorded in the map after the copy was made.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from cluster.control_state import ControlState
+from cluster.identity import Endpoint, NodeId
+from cluster.journal.records import Record, RecordKind
+from cluster.membership.events import EpochSeen
+from cluster.metadata.values import ClusterMap
+from cluster.requests import new_request_id
+from cluster.transport.messages import NodeStateReply, NodeStateRequest
+from storage.errors import CorruptionError
+
+_OLD_COPY = (
+    "this data directory is an older copy: the cluster has seen a later start of node {node}, and "
+    "the writes since then are missing here. Decide on another node: `meridian-ctl recover "
+    "--accept-old-copy {node}` continues with this copy, without the later writes; `meridian-ctl "
+    "recover --accept-loss {node}` removes the node, which may then join again with an empty "
+    "data directory"
+)
+_NONCE_BYTES = 8
+#: Timeouts count steps instead of time, so a pause of this process does not use them up.
+_STEP_S = 0.25
+
+
+class OldCopies:
+    def __init__(self, state: ControlState, records: Sequence[Record]) -> None:
+        self._state = state
+        self._earlier = [_nonce(record) for record in records if record.kind is RecordKind.STARTED]
+        self._token = new_request_id(state.rng)
+        #: Last log index of each member whose map is not newer.
+        self._answered: dict[NodeId, int] = {}
+        self._is_confirmed = False
+        self._step_at = state.now
+        self._remaining_s = state.options.confirm_s
+
+    def records(self) -> list[Record]:
+        kind = RecordKind.STARTED
+        return [Record(kind, nonce.to_bytes(_NONCE_BYTES, "big")) for nonce in self._earlier]
+
+    @property
+    def may_vote(self) -> bool:
+        state = self._state
+        if state.map is None:
+            return True
+        is_confirmed = self._is_confirmed or not state.is_unverified
+        return is_confirmed and not state.map.members[state.own_id].is_set_back
+
+    def map_changed(self, newer: ClusterMap) -> None:
+        state = self._state
+        start = newer.members[state.own_id].start
+        if start == state.generation.nonce:
+            self._earlier.clear()
+            state.is_unverified = False
+        elif start in (0, *self._earlier):
+            if start:
+                del self._earlier[: self._earlier.index(start)]
+            if state.metadata.follows != start:
+                # The leader records a new nonce only if it follows the one in the map.
+                state.metadata = replace(state.metadata, follows=start)
+                state.swim.set_metadata(state.metadata, state.now)
+        elif not state.is_unverified:
+            self._stop_if_old(newer)
+
+    def on_node_state(self, node: NodeId, endpoint: Endpoint, reply: NodeStateReply) -> None:
+        state, current = self._state, self._state.map
+        if not state.is_unverified or current is None:
+            return
+        if (reply.token, reply.cluster) != (self._token, current.cluster):
+            return
+        if reply.epoch > current.epoch:
+            self._remaining_s = state.options.confirm_s
+            state.log.fetch_map(EpochSeen(node, endpoint, reply.epoch, current.cluster), state.now)
+        elif not self._stop_if_old(current):
+            self._answered[node] = reply.last_index
+            if not self._is_confirmed and not any(map(self._is_awaited, state.log.status.voters)):
+                self._confirm()
+
+    def deadline(self) -> float | None:
+        return self._step_at if self._state.is_unverified else None
+
+    def on_deadline(self, now: float) -> None:
+        state = self._state
+        self._step_at = now + _STEP_S
+        if state.log.leaderless_ms(now) == 0:
+            self._remaining_s = state.options.leaderless_s
+        if self._remaining_s > 0:
+            self._remaining_s -= _STEP_S
+            for node in () if state.map is None else state.map.members:
+                if node != state.own_id and (endpoint := state.endpoint_of(node)):
+                    state.outbox.send(endpoint, NodeStateRequest(self._token))
+        elif self._answered and not self._is_confirmed:
+            self._confirm()
+        else:
+            state.is_unverified = False
+            if state.map is not None and not self._stop_if_old(state.map):
+                state.publish_map()
+
+    def _is_awaited(self, voter: NodeId) -> bool:
+        member = self._state.swim.member(voter)
+        is_dead = member is not None and not member.status.is_live
+        return voter != self._state.own_id and voter not in self._answered and not is_dead
+
+    def _confirm(self) -> None:
+        state = self._state
+        self._is_confirmed = True
+        self._remaining_s = state.options.leaderless_s
+        # Skip the election timeout. Not if another log is longer: its entries may show that this
+        # directory is an old copy, and this node's election could discard them.
+        if self.may_vote and state.log.status.last_index >= max(self._answered.values()):
+            state.log.campaign(state.now)
+
+    def _stop_if_old(self, current: ClusterMap) -> bool:
+        state = self._state
+        start = current.members[state.own_id].start
+        is_old = start not in (0, state.generation.nonce, *self._earlier)
+        if is_old:
+            state.stop(_OLD_COPY.format(node=state.own_id))
+        return is_old
+
+
+def _nonce(record: Record) -> int:
+    if len(record.payload) != _NONCE_BYTES:
+        raise CorruptionError("cluster/journal", None, "a start record does not have 8 bytes")
+    return int.from_bytes(record.payload, "big")

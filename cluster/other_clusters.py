@@ -1,0 +1,138 @@
+"""Keeps clusters apart. They never merge, because each may have its own value for the same key.
+
+CLUSTER MEET first asks the other node for its cluster, and fails if that is another one. Gossip
+from another cluster is dropped with a warning.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from attrs import define
+
+from cluster import requests as r
+from cluster.control_state import ControlState
+from cluster.identity import ClusterId, Endpoint
+from cluster.membership.events import ForeignCluster
+from cluster.transport.messages import ClusterRecovered, NodeStateReply, NodeStateRequest
+
+_REPEAT_S = 0.5
+_WARNING_INTERVAL_S = 60.0
+#: Time for a successor of this cluster to identify itself, which needs no warning.
+_WARNING_DELAY_S = 2.0
+_CLUSTERS_MAX = 64
+
+
+@define(eq=False)
+class _Meeting:
+    endpoints: tuple[Endpoint, ...]
+    ends_at: float
+    repeat_at: float
+
+
+@define(eq=False)
+class _Contact:
+    """Another cluster whose gossip has arrived. `warn_at` is None after the warning."""
+
+    endpoint: Endpoint
+    warn_at: float | None
+    forget_at: float
+
+
+class OtherClusters:
+    def __init__(self, state: ControlState) -> None:
+        self._state = state
+        self._meetings: dict[int, _Meeting] = {}
+        self._contacts: dict[ClusterId, _Contact] = {}
+
+    def deadline(self) -> float | None:
+        if not (self._meetings or self._contacts):
+            return None
+        times = [meeting.repeat_at for meeting in self._meetings.values()]
+        times += [c.warn_at for c in self._contacts.values() if c.warn_at is not None]
+        return min(times, default=None)
+
+    def on_deadline(self, now: float) -> None:
+        for cluster, contact in self._contacts.items():
+            if contact.warn_at is not None and now >= contact.warn_at:
+                contact.warn_at = None
+                self._warn(cluster, contact.endpoint)
+        for request_id, meeting in list(self._meetings.items()):
+            if now >= meeting.ends_at:
+                self._join(request_id, meeting.endpoints)
+            elif now >= meeting.repeat_at:
+                self._ask(request_id, meeting)
+
+    def meet(self, request_id: int, endpoints: tuple[Endpoint, ...]) -> None:
+        """Contacts a node unless it is in another cluster. As in Redis, silence is no error."""
+        state = self._state
+        if state.map is None:
+            self._join(request_id, endpoints)
+            return
+        meeting = _Meeting(endpoints, state.now + state.options.meet_timeout_s, state.now)
+        self._meetings[request_id] = meeting
+        self._ask(request_id, meeting)
+
+    def on_node_state(self, endpoint: Endpoint, message: NodeStateReply) -> None:
+        state, meeting = self._state, self._meetings.get(message.token)
+        if meeting is None:
+            return
+        own = state.bootstrap.cluster
+        if own is None or message.cluster in (None, own):
+            self._join(message.token, meeting.endpoints)
+            return
+        del self._meetings[message.token]
+        text = _refusal(endpoint, message, own_has_keys=state.data.key_count() > 0)
+        state.outbox.answer(message.token, r.RequestRefused(text))
+
+    def on_foreign_gossip(self, gossip: ForeignCluster) -> None:
+        """Sends the map to a node that has missed a recovery; otherwise schedules a warning."""
+        state, current = self._state, self._state.map
+        if current is not None and (
+            gossip.node in current.removed
+            or any(former.cluster == gossip.cluster for former in current.continues)
+        ):
+            state.outbox.send(gossip.endpoint, ClusterRecovered(current))
+            return
+        known = self._contacts.get(gossip.cluster)
+        if known is None or state.now >= known.forget_at:
+            if len(self._contacts) >= _CLUSTERS_MAX:
+                self._contacts.clear()
+            self._contacts[gossip.cluster] = _Contact(
+                gossip.endpoint, state.now + _WARNING_DELAY_S, state.now + _WARNING_INTERVAL_S
+            )
+
+    def _warn(self, cluster: ClusterId, endpoint: Endpoint) -> None:
+        text = (
+            f"{endpoint} is in another cluster, {cluster}, and this node is in "
+            f"{self._state.bootstrap.cluster}. Clusters never merge: they ignore each other. If "
+            "they should be one, empty one of them, send CLUSTER RESET to its nodes, then "
+            "CLUSTER MEET. If not, correct the seeds"
+        )
+        self._state.outbox.log(logging.WARNING, text)
+
+    def _ask(self, request_id: int, meeting: _Meeting) -> None:
+        meeting.repeat_at = min(self._state.now + _REPEAT_S, meeting.ends_at)
+        for endpoint in meeting.endpoints:
+            self._state.outbox.send(endpoint, NodeStateRequest(request_id))
+
+    def _join(self, request_id: int, endpoints: tuple[Endpoint, ...]) -> None:
+        state = self._state
+        self._meetings.pop(request_id, None)
+        state.is_detached = False
+        state.swim.join(endpoints, state.now)
+        state.outbox.answer(request_id, r.Done())
+
+
+def _refusal(endpoint: Endpoint, other: NodeStateReply, *, own_has_keys: bool) -> str:
+    text = f"ERR {endpoint} is in another cluster ({other.cluster}), and clusters never merge. "
+    if not other.keys:
+        return text + "It holds no keys: send it CLUSTER RESET, then send CLUSTER MEET again"
+    if not own_has_keys:
+        return text + (
+            f"This node holds no keys: send it CLUSTER RESET, then CLUSTER MEET with {endpoint}"
+        )
+    return text + (
+        "Both nodes hold keys: copy those of one cluster to the other, empty it, and send "
+        "CLUSTER RESET to its nodes"
+    )

@@ -1,0 +1,171 @@
+"""Proposes the changes of placement that need no operator.
+
+The leader of the metadata log starts queued moves, applies wanted owners and removes
+decommissioned members. With `auto-rebalance` it also commits plans, after the members have been
+stable for a while. Every node proposes to split the oversized partitions that it leads.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+
+from cluster import requests as r
+from cluster.control_state import ControlState
+from cluster.identity import NodeId
+from cluster.metadata import commands
+from cluster.metadata.partition_changes import apply_wanted_owners, splittable
+from cluster.metadata.values import ClusterMap, MemberState
+from cluster.placement.planning import live_members, make_cluster_plan, moves_to_start, replacement
+from cluster.reporting import Reporting
+
+#: Cluster-wide setting, `yes` or `no`; overrides the option of the node.
+AUTO_REBALANCE = "auto-rebalance"
+#: `redis-cli --cluster reshard` moves one slot per command. Waiting for a pause of this length
+#: gives one split per partition instead of one per slot.
+OWNERS_SETTLE_S = 1.0
+SIZE_CHECK_S = 10.0
+
+
+class Rebalancing:
+    """Has at most one proposal in flight, so that each decision sees the result of the last."""
+
+    def __init__(self, state: ControlState, reporting: Reporting) -> None:
+        self._state, now = state, state.now
+        self._reporting = reporting
+        self._check_at = now + state.options.rebalance_interval_s
+        self._size_check_at = now + SIZE_CHECK_S
+        self._members = _Stability()
+        self._owners = _Stability()
+        self._is_proposing = False
+        #: Epoch and live members for which there was nothing to do.
+        self._idle_for: tuple[int, frozenset[NodeId]] | None = None
+        #: `_members.since` at the last plan.
+        self._planned_for: float | None = None
+
+    def check_soon(self) -> None:
+        """Must be called after every change of the membership table or of the map."""
+        self._check_at = self._state.now
+
+    def deadline(self) -> float:
+        if self._state.log.is_leader:
+            return min(self._check_at, self._size_check_at)
+        return self._size_check_at
+
+    def on_deadline(self, now: float) -> None:
+        state = self._state
+        if now >= self._size_check_at:
+            self._size_check_at = now + SIZE_CHECK_S
+            if state.map is not None and not self._is_proposing:
+                self._propose(self._size_split(state.map))
+        if state.log.is_leader and now >= self._check_at:
+            self._check_at = now + state.options.rebalance_interval_s
+            if state.map is not None and not self._is_proposing:
+                self._propose(self._next_command(state.map, now))
+
+    def commit(self, request_id: int, request: r.CommitPlan) -> None:
+        """Commit the plan that an operator has on_foreign_gossip."""
+        state, current = self._state, self._state.map
+        assert current is not None
+        if current.epoch != request.at_epoch:
+            text = (
+                f"ERR the map has moved on from epoch {request.at_epoch} to {current.epoch}; "
+                "look at the plan again (meridian-ctl plan)"
+            )
+            state.outbox.answer(request_id, r.RequestRefused(text))
+            return
+        live = live_members(current, state.swim.members())
+        plan = make_cluster_plan(current, live, away_from=request.away_from)
+        if plan.is_empty:
+            state.outbox.answer(request_id, r.Done("there is nothing to do", current.epoch))
+        else:
+            state.propose(request_id, plan.command)
+
+    def _next_command(self, current: ClusterMap, now: float) -> commands.MapCommand | None:
+        options = self._state.options
+        live = live_members(current, self._state.swim.members())
+        members_stable_s = self._members.observe((current.members, live), now)
+        owners_stable_s = self._owners.observe(current.wanted_owners, now)
+        if removal := self._removal(current, live):
+            return removal
+        if self._idle_for == (current.epoch, live):
+            if all(m.state is not MemberState.LEAVING for m in current.members.values()):
+                self._check_at = math.inf
+            return None
+        if numbers := moves_to_start(current, live, options.moves_max):
+            return commands.StartMoves(numbers)
+        if current.wanted_owners:
+            if owners_stable_s < OWNERS_SETTLE_S:
+                return None
+            if apply_wanted_owners(current, commands.ApplyWantedOwners()) != current:
+                return commands.ApplyWantedOwners()
+        if members_stable_s < options.rebalance_settle_s:
+            return None
+        self._idle_for = (current.epoch, live)
+        chosen = current.settings.get(AUTO_REBALANCE)
+        is_automatic = options.is_auto_rebalance if chosen is None else chosen == "yes"
+        return self._plan(current, live) if is_automatic else None
+
+    def _plan(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
+        if swap := replacement(current, live):
+            text = f"Node {swap.new} replaces the dead node {swap.old}, whose address it has"
+            self._state.outbox.log(logging.WARNING, text)
+            return swap
+        # Each finished move makes a new map, and planning for all of them would be wasted.
+        if current.moves() and self._planned_for == self._members.since:
+            return None
+        self._planned_for = self._members.since
+        plan = make_cluster_plan(current, live)
+        if plan.is_empty:
+            return None
+        self._state.outbox.log(logging.INFO, f"Rebalancing: {plan}")
+        return plan.command
+
+    def _removal(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
+        """Find a decommissioned member without replicas.
+
+        A live one must confirm that. After a cancelled move it may be a voter that its group has
+        not reported yet.
+        """
+        for node, member in current.members.items():
+            if member.state is not MemberState.LEAVING or current.partitions_with(node):
+                continue
+            is_recent = self._reporting.epoch == current.epoch
+            report = self._reporting.reports.get(node) if is_recent else None
+            if node in live and (report is None or report.copies):
+                self._reporting.collect()
+            elif len(current.members) > 1:
+                return commands.RemoveMember(node)
+        return None
+
+    def _size_split(self, current: ClusterMap) -> commands.MapCommand | None:
+        limit = self._state.options.partition_bytes_max
+        large = {p.number for p in self._state.data.report().partitions if p.size_bytes > limit}
+        numbers = sorted(large & splittable(current)) if large else []
+        if not numbers:
+            return None
+        self._state.outbox.log(logging.INFO, f"Splitting partitions {numbers}: over {limit} bytes")
+        return commands.SplitPartitions(tuple(numbers), current.epoch)
+
+    def _propose(self, command: commands.MapCommand | None) -> None:
+        if command is not None:
+            self._is_proposing = True
+            self._state.propose_own(command, self._on_answer)
+
+    def _on_answer(self, answer: r.Answer) -> None:
+        self._is_proposing = False
+        if isinstance(answer, r.RequestRefused):
+            self._idle_for = self._planned_for = None
+
+
+class _Stability:
+    """Measures how long a value has been the same."""
+
+    def __init__(self) -> None:
+        self._value: object = None
+        self.since = 0.0
+
+    def observe(self, value: object, now: float) -> float:
+        if value != self._value:
+            self._value, self.since = value, now
+        return now - self.since

@@ -1,0 +1,283 @@
+"""Removes nodes that are permanently lost, even if most voters are among them.
+
+With a majority of voters, `AcceptLoss` is an ordinary command. Without one, the node that gets the
+request continues its map as a *new cluster*, of which it is the only voter:
+
+1. All other remaining members must answer, have no newer map, and have known no leader for
+   `leaderless_s`.
+2. The node atomically replaces its journal by that of the new cluster.
+3. It answers gossip from the old cluster with the new map. Remaining members then replace their
+   journals too. A node that was declared lost restarts under a new id.
+
+Changing the voters in place would be unsafe: a majority that returns could continue with the same
+cluster id, terms and epochs.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from attrs import define, field
+from msgspec.structs import replace
+
+from cluster.control_state import ControlState
+from cluster.encoding import encode
+from cluster.events import Answered, Restart
+from cluster.identity import ClusterId, Endpoint, NodeId, new_id
+from cluster.journal.records import Record, RecordKind
+from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.group import initial_group
+from cluster.metadata.loss import describe_loss
+from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted
+from cluster.metadata.state_machine import apply_command
+from cluster.metadata.values import ClusterMap, Predecessor
+from cluster.old_copies import OldCopies
+from cluster.requests import Answer, Done, RequestRefused, ShowLoss, new_request_id
+from cluster.transport.messages import NodeStateReply, NodeStateRequest
+
+_RESEND_S = 0.5
+_RESET_WITH_KEYS = "ERR CLUSTER RESET can't be called with master nodes containing keys"
+
+
+@define(eq=False)
+class _Survey:
+    """A request that waits for the state of the other remaining members."""
+
+    request: ShowLoss | AcceptLoss
+    lost: tuple[NodeId, ...]
+    asked: dict[NodeId, Endpoint]
+    expires_at: float
+    send_at: float
+    replies: dict[NodeId, NodeStateReply] = field(factory=dict)
+
+
+class Recovery:
+    def __init__(self, state: ControlState, old_copies: OldCopies) -> None:
+        self._state = state
+        self._old_copies = old_copies
+        self._surveys: dict[int, _Survey] = {}
+        #: The map of a successor cluster, until its sender answers the request with this token.
+        self._successor: ClusterMap | None = None
+        self._token = 0
+
+    def deadline(self) -> float | None:
+        return min(s.send_at for s in self._surveys.values()) if self._surveys else None
+
+    def on_deadline(self, now: float) -> None:
+        for request_id, survey in list(self._surveys.items()):
+            if now >= survey.expires_at or not survey.asked:
+                self._conclude(request_id)
+            elif now >= survey.send_at:
+                survey.send_at = min(now + _RESEND_S, survey.expires_at)
+                for node, endpoint in survey.asked.items():
+                    if node not in survey.replies:
+                        self._state.outbox.send(endpoint, NodeStateRequest(request_id))
+
+    def reset(self, request_id: int) -> None:
+        """Declares this node lost if it has no keys. It leaves even if no leader answers."""
+        state = self._state
+        if state.data.key_count():
+            state.outbox.refuse(request_id, _RESET_WITH_KEYS)
+            return
+        state.resets.append(request_id)
+        if state.map is None or len(state.map.members) == 1:
+            state.leave_cluster("it was reset")
+        else:
+            state.publish_map()
+            state.callbacks[request_id] = partial(self._finish_reset, request_id)
+            state.propose(request_id, AcceptLoss((state.own_id,), state.map.epoch))
+
+    def request(self, request_id: int, request: ShowLoss | AcceptLoss) -> None:
+        state, current = self._state, self._state.map
+        assert current is not None
+        lost = tuple(node for node in request.nodes if node not in current.removed)
+        if not lost:
+            state.outbox.answer(request_id, Done("these nodes have been removed already"))
+        elif error := self._check_lost(lost, current):
+            state.outbox.refuse(request_id, error)
+        else:
+            asked = {
+                node: state.endpoint_of(node) or member.endpoint
+                for node, member in current.members.items()
+                if node not in lost and node != state.own_id
+            }
+            expires_at = state.now + state.options.survey_timeout_s
+            self._surveys[request_id] = _Survey(request, lost, asked, expires_at, state.now)
+
+    def on_node_state(self, node: NodeId, start: int, reply: NodeStateReply) -> None:
+        survey = self._surveys.get(reply.token)
+        if self._successor is not None and reply.token == self._token:
+            successor, self._successor = self._successor, None
+            if reply.cluster == successor.cluster:
+                self._follow(successor)
+        elif survey is not None and node in survey.asked and self._state.is_known(node, start):
+            survey.replies[node] = reply
+            if len(survey.replies) == len(survey.asked):
+                self._conclude(reply.token)
+
+    def on_recovered(self, node: NodeId, successor: ClusterMap) -> None:
+        """Asks the sender, at its known address, to confirm that it is in the new cluster."""
+        state, current = self._state, self._state.map
+        if any(successor.flaws()):
+            state.outbox.count_invalid(node, "map", state.now)
+            return
+        if current is None or successor.cluster == current.cluster:
+            return
+        # If most members are gone, they may have been replaced by nodes that this one never knew.
+        live = sum(member.node in current.members for member in state.live_members())
+        is_trusted = node in current.members or 2 * live <= len(current.members)
+        if node not in successor.members or not is_trusted:
+            state.outbox.count_invalid(node, "stranger", state.now)
+            return
+        self._successor, self._token = successor, new_request_id(state.rng)
+        endpoint = state.endpoint_of(node) or successor.members[node].endpoint
+        state.outbox.send(endpoint, NodeStateRequest(self._token))
+
+    def _finish_reset(self, request_id: int, answer: Answer) -> None:
+        state = self._state
+        if state.data.key_count():
+            answer = RequestRefused(_RESET_WITH_KEYS)
+        if state.is_ended or isinstance(answer, Done) or answer.is_unknown:
+            state.leave_cluster("it was reset")
+        else:
+            state.resets.remove(request_id)
+            state.publish_map()
+            state.outbox.answer(request_id, answer)
+
+    def _check_lost(self, lost: tuple[NodeId, ...], current: ClusterMap) -> str:
+        live = {member.node for member in self._state.live_members()}
+        if self._state.own_id in lost:
+            return "ERR this node is not lost; send the command to a node that remains"
+        for node in lost:
+            if node not in current.members:
+                return f"ERR {node} is not a member of this cluster"
+            if node in live:
+                return (
+                    f"ERR {node} is alive. Only a dead node can be declared lost; "
+                    "meridian-ctl decommission removes a live one without loss"
+                )
+        return ""
+
+    def _conclude(self, request_id: int) -> None:
+        state, current, survey = self._state, self._state.map, self._surveys.pop(request_id)
+        if current is None or not current.members.keys() >= set(survey.lost):
+            state.outbox.refuse(request_id, "ERR the members have changed meanwhile; try again")
+            return
+        leaderless_ms = [reply.leaderless_ms for reply in survey.replies.values()]
+        leaderless_ms.append(state.log.leaderless_ms(state.now))
+        has_leader = 0 in leaderless_ms
+        if not has_leader and (error := self._check_remaining(survey, current, leaderless_ms)):
+            state.outbox.refuse(request_id, error)
+        elif isinstance(survey.request, ShowLoss):
+            text = _describe(survey.lost, current, has_leader=has_leader)
+            state.outbox.answer(request_id, Done(text, current.epoch))
+        elif has_leader:
+            state.propose(request_id, replace(survey.request, nodes=survey.lost))
+        else:
+            self._create_successor(request_id, replace(survey.request, nodes=survey.lost), current)
+
+    def _check_remaining(
+        self, survey: _Survey, current: ClusterMap, leaderless_ms: list[int | None]
+    ) -> str:
+        """Returns an error if this node must not create a successor cluster now."""
+        for node, endpoint in sorted(survey.asked.items()):
+            reply = survey.replies.get(node)
+            if reply is None:
+                return (
+                    f"ERR {node} at {endpoint} does not answer. Without a majority of voters, all "
+                    "remaining members must take part: start it, or declare it lost too"
+                )
+            if reply.cluster != current.cluster:
+                return (
+                    f"ERR {node} at {endpoint} has left this cluster. If another node has "
+                    "recovered the cluster, this one follows soon; otherwise declare it lost too"
+                )
+            if reply.epoch > current.epoch:
+                return f"ERR {node} has a newer map, which this node is fetching; try again"
+        shortest_ms = min((each for each in leaderless_ms if each is not None), default=None)
+        if shortest_ms is not None and shortest_ms < 1000 * self._state.options.leaderless_s:
+            return (
+                f"ERR the metadata log has had no leader for only {shortest_ms / 1000:.0f} s and "
+                "may elect one; try again in a moment"
+            )
+        return ""
+
+    def _create_successor(self, request_id: int, command: AcceptLoss, current: ClusterMap) -> None:
+        state = self._state
+        changed, result = apply_command(current, request_id, command)
+        if not result.is_applied:
+            state.outbox.refuse(request_id, f"ERR {result.text}")
+            return
+        cluster = ClusterId(new_id(state.rng))
+        successor = replace(
+            changed,
+            cluster=cluster,
+            continues=(*current.continues, Predecessor(current.cluster, current.epoch)),
+            # New epochs invalidate commands that were prepared for the old cluster.
+            partitions={n: replace(p, epoch=changed.epoch) for n, p in changed.partitions.items()},
+            results=(),
+        )
+        done = Done(f"the cluster continues as {cluster}, without the lost nodes", changed.epoch)
+        group = initial_group(cluster, (state.own_id,), successor)
+        self._switch_to(successor, group, Answered(request_id, done))
+
+    def _follow(self, successor: ClusterMap) -> None:
+        state, current = self._state, self._state.map
+        if current is None:
+            return
+        epoch = {each.cluster: each.epoch for each in successor.continues}.get(current.cluster)
+        if state.own_id in successor.removed and _is_superseded(current, successor, state.own_id):
+            state.leave_cluster("it was declared lost (meridian-ctl recover)")
+        elif state.own_id in successor.members and epoch is not None:
+            if current.epoch <= epoch:
+                self._switch_to(successor, None)
+                return
+            state.outbox.log(
+                logging.ERROR,
+                f"Cluster {successor.cluster} was recovered from epoch {epoch} of this cluster, "
+                f"which has reached epoch {current.epoch}. This node does not follow it",
+            )
+
+    def _switch_to(
+        self, successor: ClusterMap, group: DurableGroup | None, *answers: Answered
+    ) -> None:
+        """Restarts the control plane in the new cluster. The node keeps its id and its keys."""
+        state = self._state
+        assert state.map is not None
+        lost = ", ".join(sorted(state.map.members.keys() & set(successor.removed)))
+        text = f"Continuing in cluster {successor.cluster}, which was recovered without {lost}"
+        state.outbox.log(logging.WARNING, text)
+        records = (
+            Record(RecordKind.CLUSTER_JOINED, encode(successor.cluster)),
+            *compacted(RecoveredMetadata(successor, group, state.log.past_votes())),
+            *self._old_copies.records(),
+            *state.groups.records(),
+        )
+        state.restart(Restart(records, is_same_node=True, answers=answers))
+
+
+def _describe(lost: tuple[NodeId, ...], current: ClusterMap, *, has_leader: bool) -> str:
+    lines = [f"{node} at {current.members[node].endpoint} will be removed." for node in lost]
+    lines += describe_loss(current, lost)
+    if not has_leader:
+        lines.append(
+            "Most voters of the metadata log are lost. A new cluster continues with the "
+            "remaining members and their keys."
+        )
+    lines.append("A removed node cannot return, even if its disk is recovered.")
+    return "\n".join(lines)
+
+
+def _is_superseded(current: ClusterMap, successor: ClusterMap, own: NodeId) -> bool:
+    """Returns whether `successor` replaces this node's cluster.
+
+    It also does if this node began to recover the same cluster, and crashed before any other
+    member had followed it.
+    """
+    continued = {each.cluster for each in successor.continues}
+    if current.cluster in continued:
+        return True
+    others = current.members.keys() - {own}
+    is_sibling = any(each.cluster in continued for each in current.continues)
+    return is_sibling and bool(others) and others <= successor.members.keys()

@@ -1,0 +1,79 @@
+"""Collects reports about the data from all live members. An idle cluster sends none."""
+
+from __future__ import annotations
+
+from cluster.control_state import ControlState
+from cluster.identity import Endpoint, NodeId
+from cluster.reports import NodeReport
+from cluster.requests import Done
+from cluster.transport.messages import ReportReply, ReportRequest
+
+TIMEOUT_S = 2.0
+
+
+class Reporting:
+    """Runs one round of requests at a time; callers that arrive during a round share it.
+
+    Attributes:
+        reports: the result of the last round, without the members that did not reply.
+        epoch: of the map at the end of that round.
+    """
+
+    def __init__(self, state: ControlState) -> None:
+        self._state = state
+        self.reports: dict[NodeId, NodeReport] = {}
+        self.epoch = 0
+        self._round = 0
+        self._ends_at: float | None = None
+        self._awaited: set[NodeId] = set()
+        self._received: dict[NodeId, NodeReport] = {}
+        self._request_ids: list[int] = []
+
+    def collect(self, request_id: int | None = None) -> None:
+        """Update `reports`, then answer the request if there is one."""
+        state = self._state
+        if request_id is not None:
+            self._request_ids.append(request_id)
+        if self._ends_at is not None:
+            return
+        self._round = state.rng.getrandbits(62)
+        self._ends_at = state.now + TIMEOUT_S
+        self._received = {state.own_id: state.data.report()}
+        for member in state.live_members():
+            if member.node != state.own_id and self._is_member(member.node):
+                self._awaited.add(member.node)
+                state.outbox.send(member.endpoint, ReportRequest(self._round))
+        if not self._awaited:
+            self._finish()
+
+    def receive(
+        self, node: NodeId, endpoint: Endpoint, message: ReportRequest | ReportReply
+    ) -> None:
+        if isinstance(message, ReportRequest):
+            if self._is_member(node):
+                self._state.outbox.send(
+                    endpoint, ReportReply(message.token, self._state.data.report())
+                )
+        elif message.token == self._round and node in self._awaited:
+            self._received[node] = message.report
+            self._awaited.remove(node)
+            if not self._awaited:
+                self._finish()
+
+    def deadline(self) -> float | None:
+        return self._ends_at
+
+    def on_deadline(self, now: float) -> None:
+        if self._ends_at is not None and now >= self._ends_at:
+            self._finish()
+
+    def _is_member(self, node: NodeId) -> bool:
+        return self._state.map is not None and node in self._state.map.members
+
+    def _finish(self) -> None:
+        self.reports, self._ends_at = self._received, None
+        self.epoch = 0 if self._state.map is None else self._state.map.epoch
+        self._awaited.clear()
+        for request_id in self._request_ids:
+            self._state.outbox.answer(request_id, Done())
+        self._request_ids.clear()

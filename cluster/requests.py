@@ -1,0 +1,141 @@
+"""Requests from the server to the control plane, and their answers.
+
+A command of the cluster map is a request by itself; it reaches the metadata log unchanged. The
+classes here are the other requests. Each request gets exactly one answer.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Union
+
+from attrs import frozen
+
+from cluster.errors import ClusterError
+from cluster.identity import Endpoint, NodeId
+from cluster.metadata.commands import ID_BITS, MapCommand
+from cluster.slots import SlotSet
+
+
+@frozen
+class Done:
+    """Success. `epoch` is that of the first map with the change; 0 if no map is involved."""
+
+    text: str = ""
+    epoch: int = 0
+
+
+@frozen
+class RequestRefused:
+    """Failure; `text` is the error reply. With `is_unknown` the change may still take effect."""
+
+    text: str
+    is_unknown: bool = False
+
+
+Answer = Union[Done, RequestRefused]
+
+
+class ClusterRequestRefused(ClusterError):
+    """`RequestRefused` as an exception, for callers that wait for the answer."""
+
+    def __init__(self, text: str, *, is_unknown: bool = False) -> None:
+        super().__init__(text)
+        self.text = text
+        self.is_unknown = is_unknown
+
+
+@frozen
+class Meet:
+    """Contacts a node at one of these gossip endpoints."""
+
+    endpoints: tuple[Endpoint, ...]
+
+
+@frozen
+class Form:
+    """Forms a cluster of this node and the unformed nodes that it knows."""
+
+
+@frozen
+class DelSlots:
+    """Withdraws the claim to slots. Refused in a formed cluster."""
+
+    slots: SlotSet
+
+
+@frozen
+class FlushSlots:
+    """Withdraws the claim to all slots. Refused in a formed cluster."""
+
+
+@frozen
+class Reset:
+    """Leaves the cluster and continues under a new node id."""
+
+
+@frozen
+class CommitPlan:
+    """Commits the plan for the map of `at_epoch`. Refused if the map has changed."""
+
+    at_epoch: int
+    #: Commit only the moves of the partitions on this node.
+    away_from: NodeId | None = None
+
+
+@frozen
+class CollectReports:
+    """Asks all live members about their data; the result is in `ControlStatistics.reports`."""
+
+
+@frozen
+class ShowLoss:
+    """Describes the effect of `AcceptLoss` for these nodes."""
+
+    nodes: tuple[NodeId, ...]
+
+
+@frozen
+class ForceSync:
+    """Exchanges membership tables with all live nodes."""
+
+
+@frozen
+class Leave:
+    """Gossips that this process is shutting down."""
+
+
+@frozen
+class SetClientPort:
+    """Announces another port for clients."""
+
+    port: int
+
+
+@frozen
+class ScaleSuspicions:
+    """Sets the suspicion timeouts to a multiple of their defaults."""
+
+    scale: float
+
+
+Request = Union[
+    MapCommand,
+    Meet,
+    Form,
+    DelSlots,
+    FlushSlots,
+    Reset,
+    CommitPlan,
+    CollectReports,
+    ShowLoss,
+    ForceSync,
+    Leave,
+    SetClientPort,
+    ScaleSuspicions,
+]
+
+
+def new_request_id(rng: Random) -> int:
+    """Returns a positive id that is unique in the cluster with overwhelming probability."""
+    return rng.randrange(1, 1 << ID_BITS)

@@ -1,0 +1,178 @@
+"""A data directory that was set back to an older copy is recognised at every start."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.metadata.commands import AcceptOldCopy, SetSetting
+from tests.cluster.control.calm_world import CalmWorld, formed, map_of
+from tests.sim.cluster_world import SimulatedMachine
+
+
+def restart(world: CalmWorld, machine: SimulatedMachine) -> None:
+    """Kill a process and start it again."""
+    world.world.crash(machine, "kept")
+    world.world.start(machine)
+
+
+def set_back(world: CalmWorld, machine: SimulatedMachine) -> None:
+    """Start a node from a copy of its disk that was made before its last life."""
+    world.world.crash(machine, "kept")
+    copy = machine.disk.crash_clone(machine.rng, "kept")
+    world.world.start(machine)
+    world.run(5.0)
+    world.world.crash(machine, "kept")
+    machine.disk = copy
+    world.world.start(machine)
+
+
+def test_an_older_copy_is_refused_at_every_start() -> None:
+    """Each start counts the generation up; the starts that the copy has seen do not change."""
+    world = formed(is_stop_expected=True)
+    victim = world.machines[1]
+    set_back(world, victim)
+    for _ in range(10):
+        world.run(3.0)
+        assert victim.process is None and victim.map is None
+        assert "older copy" in victim.stopped_for and "--accept-old-copy" in victim.stopped_for
+        world.world.start(victim)
+
+
+def test_it_is_refused_by_members_that_have_restarted_as_well() -> None:
+    """What they know is in their map, and so on their disks."""
+    world = formed(is_stop_expected=True)
+    victim = world.machines[1]
+    set_back(world, victim)
+    world.run(3.0)
+    for other in (world.machines[0], world.machines[2]):
+        world.world.crash(other, "dropped")
+    for machine in world.machines:
+        world.world.start(machine)
+    world.run(8.0)
+    assert "older copy" in victim.stopped_for
+    assert [machine.process is None for machine in world.machines] == [False, True, False]
+
+
+def test_an_accepted_copy_serves_and_votes_again() -> None:
+    """The log forgets what the node has acknowledged before it counts its votes again."""
+    world = formed(is_stop_expected=True)
+    victim, other = world.machines[1], world.machines[0]
+    set_back(world, victim)
+    world.run(3.0)
+    assert victim.node is not None
+    world.must(other, AcceptOldCopy(victim.node))
+    world.world.start(victim)
+    world.run_until(lambda: victim.map is not None and world.is_agreed())
+    world.must(victim, SetSetting("auto-rebalance", "no"))
+
+    def is_voter() -> bool:
+        assert victim.process is not None and victim.node is not None
+        return victim.node in victim.state.log.status.voters
+
+    world.run_until(is_voter, within_s=60.0)
+    world.run(5.0)
+    assert victim.process is not None
+    assert not map_of(other).members[victim.node].is_set_back
+    restart(world, victim)
+    world.run_until(lambda: victim.map is not None)
+
+
+def test_to_accept_the_copy_of_a_node_that_runs_changes_nothing() -> None:
+    """It leaves the metadata log for a moment, and goes on serving."""
+    world = formed()
+    victim = world.machines[1]
+    assert victim.node is not None
+    world.must(world.machines[0], AcceptOldCopy(victim.node))
+    world.run_until(lambda: world.is_agreed() and map_of(victim).members[victim.node].start > 0)
+    assert victim.stopped_for == ""
+
+
+def test_a_restart_is_never_refused() -> None:
+    """One node, all at once, and again before anybody has heard of the last start."""
+    world = formed()
+    for mode in ("kept", "dropped"):
+        for machine in world.machines:
+            for pause_s in (0.0, 0.01, 0.5, 2.0):
+                world.world.crash(machine, mode)
+                world.world.start(machine)
+                world.run(pause_s)
+        for pause_s in (0.0, 0.2, 3.0):
+            for machine in world.machines:
+                world.world.crash(machine, mode)
+            for machine in world.machines:
+                world.world.start(machine)
+            world.run(pause_s)
+        world.run_until(world.is_agreed)
+    assert [machine.stopped_for for machine in world.machines] == [""] * 3
+
+
+def follower_of(world: CalmWorld) -> SimulatedMachine:
+    """A machine whose restart leaves the metadata log its leader."""
+    return next(m for m in world.machines if m.process and not m.state.log.is_leader)
+
+
+def test_a_restart_serves_as_soon_as_the_map_holds_it() -> None:
+    """That takes a few round trips; without any member it takes `confirm_s`."""
+    world = formed()
+    machine = follower_of(world)
+    restart(world, machine)
+    assert machine.map is None
+    world.run(0.2)
+    assert machine.process is not None and machine.node is not None
+    assert map_of(machine).members[machine.node].start == machine.process.start
+    for other in world.machines:
+        world.world.crash(other, "kept")
+    world.world.start(machine)
+    world.run(4.9)
+    assert machine.map is None
+    world.run(0.2)
+    assert machine.map is not None
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_an_older_copy_is_refused_though_the_last_start_was_short(is_leader: bool) -> None:
+    """A node that has served for a moment may have acknowledged a write."""
+    world = formed(is_stop_expected=True)
+    follower = follower_of(world)
+    victim = (
+        follower
+        if not is_leader
+        else next(m for m in world.machines if m.process and m.state.log.is_leader)
+    )
+    world.world.crash(victim, "kept")
+    copy = victim.disk.crash_clone(victim.rng, "kept")
+    world.world.start(victim)
+    world.run_until(lambda: victim.map is not None)
+    world.run(0.6)
+    world.world.crash(victim, "kept")
+    victim.disk = copy
+    world.world.start(victim)
+    while victim.process is not None:
+        assert victim.map is None
+        world.run(0.1)
+    assert "older copy" in victim.stopped_for
+
+
+def test_a_process_that_stood_still_goes_on_waiting() -> None:
+    """Its timers are due before it reads what the other members have answered."""
+    world = formed(is_stop_expected=True)
+    victim = follower_of(world)
+    set_back(world, victim)
+    world.world.pause(victim, 20.0)
+    while victim.process is not None:
+        assert victim.map is None
+        world.run(0.1)
+    assert "older copy" in victim.stopped_for
+
+
+@pytest.mark.parametrize("count", [3, 5])
+@pytest.mark.parametrize("restarts_all", [False, True])
+def test_a_restart_does_not_wait_for_the_election_timeout(count: int, restarts_all: bool) -> None:
+    world = formed(count)
+    stopped = [m for m in world.machines if restarts_all or m.state.log.is_leader]
+    for machine in stopped:
+        world.world.crash(machine, "kept")
+    for machine in stopped:
+        world.run(0.07)
+        world.world.start(machine)
+    world.run_until(world.is_agreed, within_s=1.0)

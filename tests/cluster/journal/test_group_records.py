@@ -1,0 +1,25 @@
+from __future__ import annotations
+
+import pytest
+
+from cluster.journal.group_records import GroupRecords
+from cluster.journal.records import Record, RecordKind
+from cluster.replication.messages import CLEAN, JournalRecord
+from storage.errors import CorruptionError
+
+
+def test_the_newest_record_of_each_group_is_found_again() -> None:
+    """After a restart, and after the journal was written anew."""
+    records = GroupRecords([])
+    assert records.records() == []
+    first = records.add([JournalRecord(1, 5, "a", "boot"), JournalRecord(2, 1, None, CLEAN)])
+    second = records.add([JournalRecord(1, 6, None, "boot")])
+    expected = {1: JournalRecord(1, 6, None, "boot"), 2: JournalRecord(2, 1, None, CLEAN)}
+    assert GroupRecords([first, second]).by_group == expected
+    assert GroupRecords(records.records()).by_group == expected
+
+
+def test_a_record_of_something_else_stops_the_start() -> None:
+    """Forgotten votes could elect two leaders."""
+    with pytest.raises(CorruptionError, match="unreadable record of groups"):
+        GroupRecords([Record(RecordKind.GROUPS, b"\x92\x01")])
