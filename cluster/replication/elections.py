@@ -226,6 +226,8 @@ def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None
     for number, term in message.lost:
         state.learn_leader(number, term, None)
     for group in state.groups.values():
+        if group.role is Role.LEADER and led.get(group.number, 0) > group.term:
+            state.step_down(group, led[group.number])  # it was no voter, so it was not asked
         if group.leader != link.peer:
             continue
         is_lost = lost.get(group.number) == group.term

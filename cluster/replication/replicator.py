@@ -248,7 +248,7 @@ class Replicator:
     @property
     def is_resigned(self) -> bool:
         """Whether this node leads no group that another one could take over."""
-        return not any(group.in_sync for group in self.state.copies.values())
+        return not any(group.in_sync or group.successor for group in self.state.copies.values())
 
     def clean_records(self) -> list[JournalRecord]:
         """Return the records to save at a stop, after the last tick and an fsync of the log."""
@@ -294,6 +294,8 @@ class Replicator:
                 group.follows = group.matched = None
                 group.next = group.log.last + 1
             state.drop_link(group, link)
+            if group.successor is link:
+                state.end_hand_over(group)
         if is_refused:
             self.refuse(link.peer)
 

@@ -295,8 +295,6 @@ class NodeState:
             group.learners_in_sync.remove(link)
         link.tails.pop(group.number, None)
         link.probes.pop(group.number, None)
-        if group.successor is link:
-            self.end_hand_over(group)
 
     def end_hand_over(self, group: Group) -> None:
         """Serve again, if this node still leads."""
@@ -319,7 +317,7 @@ class NodeState:
                 self.drop_link(group, link)
             group.ends, group.first, group.fsync_tick = [], 0, 0
             self.corrections.pop(group, None)
-            self.changed[group.number] = None
+            self.end_hand_over(group)
             self.uncommitted.pop(group, None)
             self.elected.pop(group, None)
             self.won.pop(group, None)
