@@ -14,7 +14,7 @@ class ReplicationOptions:
     election_timeout_s: float = 1.0
     """A node that was silent for so long is considered dead: its partitions elect leaders."""
     keepalive_s: float = 0.25
-    """Nodes that share a partition send each other a message at least this often."""
+    """Nodes that share a partition send each other a message after this time, or a bit later."""
     campaign_interval_s: float = 0.15
     """Time between the first campaigns of two replicas, in the order of the replica list."""
     retry_s: float = 1.0

@@ -95,6 +95,10 @@ class QuorumWaits:
     def __len__(self) -> int:
         return sum(map(len, self._queues()))
 
+    @property
+    def is_empty(self) -> bool:
+        return not (self._new or self._blocked or self._local)
+
     def _queues(self) -> tuple[deque[Wait], ...]:
         return (self._local, self._new, *self._blocked.values())
 
@@ -133,7 +137,10 @@ class QuorumWaits:
         new = self._new
         if not new:
             return released
-        acked = max([state.fsynced_tick, *[link.acked for link in state.links.values()]])
+        acked = state.fsynced_tick
+        for link in state.links.values():
+            if link.acked > acked:
+                acked = link.acked
         while new and new[0].tick <= acked:
             self._settle(state, new.popleft(), released)
         return released

@@ -57,8 +57,11 @@ from cluster.replication.store import GroupStore
 from cluster.replication.timers import run_timers
 from storage.errors import StorageError
 
+#: How late a keepalive may be, as a fraction of its interval.
+_SLACK = 0.6
 
-@attrs.frozen
+
+@attrs.define
 class TickResult:
     """What the server does after a tick, in any order."""
 
@@ -126,6 +129,8 @@ class Replicator:
         )
         self.state.is_clean, self.state.timers_at = options.is_fsync_always, now
         self._waits = QuorumWaits()
+        #: What `state.timers_at` is while the timers have nothing to do but to look at the peers.
+        self._routine_at = float("inf")
         self._adopted: Adopted | None = None
         #: A change of `is_fsync_always` that is under way: to what, and the offset in the log or
         #: the number of the save that it waits for.
@@ -420,6 +425,7 @@ class Replicator:
                 self._continue_fsync_change(*self._fsync_change)
             pause_s = run_timers(state, waits)
             state.timers_at = min(now + pause_s, state.review_at)
+            self._routine_at = now + state.options.keepalive_s
             failed += waits.expire(state)
         # From here on, no replica stops following: what is reported below remains true.
         sender.note_sync(state)
@@ -450,9 +456,16 @@ class Replicator:
         state = self.state
         if state.elected or state.unsaved or state.withheld:
             return state.now
+        # Routine work may be late, so an idle node does it when a peer wakes it anyway.
+        options = state.options
+        slack_s = options.keepalive_s * _SLACK
         deadline = state.timers_at
+        if deadline == self._routine_at and self._waits.is_empty:
+            deadline += slack_s
         for link in state.links.values():
-            deadline = min(deadline, link.sent_at + state.options.keepalive_s)
+            due = link.sent_at + options.keepalive_s + slack_s
             if link.committed:
-                deadline = min(deadline, link.committed_since + state.options.commit_delay_s)
+                due = link.committed_since + options.commit_delay_s
+            if due < deadline:
+                deadline = due
         return deadline

@@ -52,6 +52,7 @@ FOR_PARTITIONS: Final = frozenset({"flushall", "flushdb", "keys", "randomkey", "
 WAS_SPLIT: Final = "TRYAGAIN The partition is being split"
 NOT_READY: Final = "NOQUORUM the leader is still waiting for a majority; nothing was done"
 MALFORMED: Final = "ERR The forwarded request is malformed"
+_ANSWERED: Final = Status.ANSWERED
 _COMMAND: Final = Kind.COMMAND
 
 
@@ -169,7 +170,7 @@ class ForwardExecution:
     @property
     def has_work(self) -> bool:
         """Whether `run` can do something."""
-        return self._is_held_due or any(map(_has_room, self.received))
+        return self._is_held_due or bool(self.received and any(map(_has_room, self.received)))
 
     def run(self) -> None:
         """Executes requests until the time of the tick has passed."""
@@ -319,7 +320,7 @@ class ForwardExecution:
     def _answer(
         self, proxy: ProxySession, reply: bytes, versions: list[int] | None = None
     ) -> None:
-        answer = ForwardedReply(proxy.request.number, reply, versions=versions)
+        answer = ForwardedReply(proxy.request.number, reply, _ANSWERED, versions)
         if proxy.needs:
             self._replicas.core.wait(_Answer(proxy.peer, answer), proxy.needs)
             proxy.needs = []

@@ -333,6 +333,8 @@ class Replicas:
     def take_writes(self) -> list[Write]:
         """Returns what the commands of the tick have changed."""
         changes = self.partitions.take_writes()
+        if not changes:
+            return []
         served, version = self.served, self._keyspace.version
         return [Write(served[n].group, version, effects, counts) for n, effects, counts in changes]
 

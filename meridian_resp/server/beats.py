@@ -34,7 +34,7 @@ class Beats:
 
     Attributes:
         due_s: time of the next call. Any caller that finds it in the past calls `beat`.
-        is_resting: the server is idle; the reactor calls `resume` when it wakes.
+        is_resting: the server is idle; the reactor calls `resume` after the next command.
     """
 
     def __init__(

@@ -47,6 +47,8 @@ logger = logging.getLogger(__name__)
 
 #: Least time between two checks of timeouts. The timers of the core cause the ticks for them.
 _CHECK_S: Final = 0.1
+#: The timer may be this early, which saves setting it in most ticks.
+_TIMER_EARLY_S: Final = 0.002
 #: How long a stopping node tries to hand over its leaderships, and to save that it has stopped.
 _RESIGN_S: Final = 3.0
 
@@ -169,7 +171,8 @@ class ClusterServing:
         if own.requests or own.replies:
             self._take(own, own.take_message([]))
         self.refresh()
-        self.execution.run()
+        if self.execution.has_work:
+            self.execution.run()
         return others
 
     def _take(self, peer: Peer, message: TickMessage) -> None:
@@ -225,7 +228,7 @@ class ClusterServing:
             self._output.request_tick()
         deadline = replicas.core.deadline
         self._due_at = max(deadline, now)
-        if deadline < self._timer_at:
+        if not self._timer_at <= deadline < self._timer_at + _TIMER_EARLY_S:
             self._timer_at = deadline
             # Trio has another clock, and must not be early by a rounding error.
             self._timer.relative_deadline = self._due_at - now + 1e-6

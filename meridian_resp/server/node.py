@@ -204,7 +204,7 @@ class Node:
             on_remove=forgetting,
         )
         self.listeners = Listeners(io, self.registry)
-        self._ticks_seen = 0
+        self._calls_seen = 0
         self.beats = Beats(
             self._beat, lambda: min(_TENTH_S, 1 / settings.hz), io.monotonic, self._may_rest
         )
@@ -341,10 +341,10 @@ class Node:
         """Returns whether nothing is due within the next second unless a client sends a
         request.
         """
-        keyspace, ticks = self.keyspace, self.reactor.ticks
+        keyspace, calls = self.keyspace, self.dispatcher.total_calls
         soon_ms = self.io.wall_ms() + round(REST_S * 1000)
-        is_idle = ticks == self._ticks_seen
-        self._ticks_seen = ticks
+        is_idle = calls == self._calls_seen
+        self._calls_seen = calls
         return is_idle and not (
             keyspace.is_paused
             or keyspace.must_trim

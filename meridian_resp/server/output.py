@@ -20,6 +20,7 @@ _UNLIMITED: Final = BufferLimit(0, 0, 0)
 #: Maximum size of a send: copying megabytes to a socket buffer would delay all other clients. The
 #: rest is sent when the socket is reported as writable again.
 _SEND_BYTES_MAX: Final = 1 << 18
+_SMALL_BYTES: Final = 4096
 
 
 class Output:
@@ -80,12 +81,12 @@ class Output:
             self.send_waiting(session)
             return
         if replies.waiting or replies.has_places or not ready:
-            replies.queue_tick()
-            self._check_limits(session)
-            self.send_waiting(session)
-            return
-        data = ready[0] if len(ready) == 1 else b"".join(ready)
-        ready.clear()
+            data = self._end_pending_tick(session)
+            if not data:
+                return
+        else:
+            data = ready[0] if len(ready) == 1 else b"".join(ready)
+            ready.clear()
         try:
             if len(data) > _SEND_BYTES_MAX:
                 sent = session.connection.send(memoryview(data)[:_SEND_BYTES_MAX])
@@ -103,6 +104,32 @@ class Output:
             self.update_interest(session)
         elif session.is_closing:
             self.close_later(session, session.close_reason)
+
+    def _end_pending_tick(self, session: Session) -> bytes:
+        """Queues the replies of the tick and sends what it can, or returns it for sending.
+
+        In a cluster, a client without a pipeline has one small pending reply. That case needs no
+        look at limits and events.
+        """
+        replies = session.replies
+        if replies.ready:
+            replies.queue_tick()
+        waiting = replies.waiting
+        is_plain = session.is_reading and not (
+            session.is_writing or session.is_closing or session.is_stopped
+        )
+        if is_plain and len(waiting) == 1 and replies.size < _SMALL_BYTES:
+            only = waiting[0]
+            if isinstance(only, PendingReply):
+                if not only.is_settled:
+                    return b""
+                if len(only.parts) == 1 and only.parts[0].__class__ is bytes:
+                    waiting.clear()
+                    replies.size = 0
+                    return only.parts[0]
+        self._check_limits(session)
+        self.send_waiting(session)
+        return b""
 
     def send_waiting(self, session: Session) -> None:
         """Sends waiting replies, as far as the socket buffer and the limit per tick allow."""

@@ -125,15 +125,15 @@ class Reactor:
                     await io.wait()
             else:
                 await io.wait()
-            if beats.is_resting:
-                beats.resume()
-            until = monotonic() + _YIELD_AFTER_S
+            until, calls = monotonic() + _YIELD_AFTER_S, self._dispatcher.total_calls
             while True:
                 events = self.take_ready()
                 is_due = turns.parked and not turns.parked_for_s(monotonic())
                 if not (events or is_due or self.has_work):
                     break
                 self.tick(events)
+                if beats.is_resting and self._dispatcher.total_calls != calls:
+                    beats.resume()
                 if turns.pressure_s > _PAUSE_ALL_S:
                     await trio.sleep(turns.pressure_s)
                     break

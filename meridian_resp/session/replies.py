@@ -121,7 +121,8 @@ class ReplyQueue:
     def queue_tick(self) -> None:
         """Appends the replies of this tick to the waiting ones."""
         for reply in self.ready:
-            self._append(reply)
+            self.size += _size(reply)
+        self.waiting += self.ready
         self.ready.clear()
         self.has_places = False
 
@@ -131,7 +132,8 @@ class ReplyQueue:
         held.parts = self.ready.copy()
         self.ready.clear()
         self.has_places = False
-        self._append(held)
+        self.waiting.append(held)
+        self.size += _size(held)
         return held
 
     def fail_held(self, held: PendingReply, error: bytes) -> None:
@@ -139,10 +141,6 @@ class ReplyQueue:
         self.size -= _size(held)
         held.parts = [reply if _is_independent(reply) else error for reply in held.parts]
         self.size += _size(held)
-
-    def _append(self, reply: bytes) -> None:
-        self.waiting.append(reply)
-        self.size += _size(reply)
 
     def settle(self, place: PendingReply, reply: bytes) -> None:
         """Sets the reply of another node."""
@@ -201,4 +199,4 @@ def _size(reply: bytes) -> int:
     if not isinstance(reply, PendingReply):
         return len(reply)
     reply.is_queued = True
-    return sum(map(_size, reply.parts))
+    return sum(map(_size, reply.parts)) if reply.parts else 0
