@@ -249,5 +249,5 @@ def swapdb(context: Context, arguments: list[bytes]) -> Reply:
     databases = context.keyspace.databases
     if not (0 <= first < len(databases) and 0 <= second < len(databases)):
         raise CommandError(DB_INDEX)
-    context.keyspace.swap_databases(databases[first], databases[second])
+    context.keyspace.numbered.swap(databases[first], databases[second])
     return OK

@@ -5,17 +5,8 @@ immediately, so that the next command sees them. `commit` appends the batch of t
 and to storage. For plain strings, `apply` already adds a record to the batch. All other changed
 keys are only listed, and `write_changes` writes one record for each at the end of the tick.
 
-If the append fails, the tick is undone: its keys are removed from the cache, since storage still
-has the old values, and key counts and keyspace ids are read from storage again.
-
-On a cluster node, database 0 is divided into partitions (partitions.py). Each has a log of its own
-and is committed separately, in several steps.
-
-Three system records make recovery exact. They are in the same batch as the changes they describe:
-the number of keys per keyspace id, the keyspace id of each database, and the ceiling, an upper
-bound of all versions used so far. The ceiling is written before versions below it are used, so a
-clock that was set back never leads to a version that is used twice. FLUSHDB gives the database a
-new keyspace id, and compaction drops the records of the old one.
+Without a cluster, all databases share one log (numbered.py). On a cluster node, database 0 is
+divided into partitions with a log each (partitions.py).
 
 Versions are timestamps of a hybrid logical clock: 48 bits of Unix milliseconds and a 16-bit
 counter (Kulkarni et al., "Logical Physical Clocks", 2014).
@@ -25,7 +16,7 @@ from __future__ import annotations
 
 import binascii
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Protocol
 
 from meridian_resp.errors import CommandError, key_too_long
@@ -46,18 +37,8 @@ from meridian_resp.keyspace.expiry_index import ExpiryIndex
 from meridian_resp.keyspace.jobs import Jobs
 from meridian_resp.keyspace.large_collections import LargeCollections
 from meridian_resp.keyspace.memory_limit import MemoryLimit
+from meridian_resp.keyspace.numbered import NumberedDatabases
 from meridian_resp.keyspace.partitions import Partitions
-from meridian_resp.keyspace.system_records import (
-    CLOCK_KEY,
-    COUNTS_KEY,
-    KEYSPACES_KEY,
-    decode_counts,
-    decode_keyspaces,
-    decode_number,
-    encode_counts,
-    encode_keyspaces,
-    encode_number,
-)
 from meridian_resp.keyspace.value_records import write_entry
 from meridian_resp.keyspace.values import (
     ABSENT,
@@ -69,19 +50,16 @@ from meridian_resp.keyspace.values import (
     live_bytes,
 )
 from meridian_resp.keyspace.watches import Watches
-from storage import StorageError, WriteBatch
+from storage import WriteBatch
 from storage.entry_format import next_keyspace
 from storage.keys import (
     PACK_SHORT_KEY,
     SHORT_KEY_BYTES_MAX,
-    is_system_key,
     parse_key,
     slot_of,
 )
 from storage.records import encode_tombstone
 
-#: How many milliseconds of versions are reserved in advance.
-CEILING_AHEAD_MS: Final = 10_000
 _LONG_RECORD_BYTES: Final = 16384
 _plain_header = struct.Struct(">BQ").pack
 _crc16 = binascii.crc_hqx
@@ -149,26 +127,6 @@ class KeyspaceCounters:
         self.deleted_keys = 0
 
 
-class TooFewDatabases(StorageError):
-    """The data directory has keys in databases that are not configured.
-
-    Args:
-        databases: configured number of databases.
-        keys: number of keys in other databases.
-    """
-
-    def __init__(self, databases: int, keys: int) -> None:
-        super().__init__(databases, keys)
-        self.databases = databases
-        self.keys = keys
-
-    def __str__(self) -> str:
-        return (
-            f"{self.keys} keys are in databases beyond the first {self.databases}. Start with the "
-            "previous value of the option databases, and move or delete these keys first"
-        )
-
-
 class Keyspace:
     """The databases of a node. All methods are synchronous.
 
@@ -197,7 +155,6 @@ class Keyspace:
         self.watches = Watches(self)
         self.now_ms = 0
         self.version = 0
-        self.ceiling = 0
         self.cache_bytes_max = cache_bytes_max
         #: Whether the log accepts appends. If not, reading an expired key does not delete it,
         #: because the tick could not be logged.
@@ -213,21 +170,18 @@ class Keyspace:
         self._within_limit_at: tuple[int, int, int] | None = None
         #: Records of this tick that do not belong to a partition.
         self.batch = WriteBatch()
-        self._numbered = [Database(self, index, index, self.batch) for index in range(databases)]
+        self.numbered = NumberedDatabases(self, databases)
         #: The databases that clients can select.
-        self.databases = self._numbered
+        self.databases = self.numbered.databases
         #: The databases with cached values.
-        self.all_databases = list(self._numbered)
+        self.all_databases = list(self.numbered.databases)
         #: None without a cluster.
         self.partitions: Partitions | None = None
-        self._next_keyspace_id = databases
         #: Size of long records in this tick. APPEND can create megabytes from a few bytes of
         #: input.
         self.long_bytes = 0
         #: Databases with changed keys, in the order of their first change.
         self._changed: list[Database] = []
-        self._counts_dirty = False
-        self._undo: list[Callable[[], None]] = []
         #: If not empty, the reason why this tick must not be logged.
         self._abandoned = ""
         self.jobs = Jobs(self)
@@ -248,29 +202,8 @@ class Keyspace:
         Raises:
             TooFewDatabases: the store has keys in databases that are not configured.
         """
-        record = self.store.get(KEYSPACES_KEY)
-        if record is not None:
-            ids, self._next_keyspace_id = decode_keyspaces(record)
-            for database, keyspace_id in zip(self._numbered, ids, strict=False):
-                database.keyspace_id = keyspace_id
-            for database in self._numbered[len(ids) :]:
-                # Its number may be the former id of another database that was flushed.
-                database.keyspace_id = self._next_keyspace_id
-                self._next_keyspace_id += 1
-        self._read_counts()
-        record = self.store.get(CLOCK_KEY)
-        self.ceiling = 0 if record is None else decode_number(record)
-        self.version = self.ceiling
+        self.numbered.open()
         self.begin_tick(now_ms)
-
-    def _read_counts(self) -> None:
-        record = self.store.get(COUNTS_KEY)
-        counts = {} if record is None else decode_counts(record)
-        for database in self._numbered:
-            database.count, database.expiring = counts.pop(database.keyspace_id, (0, 0))
-        beyond = sum([keys for keys, _ in counts.values()])
-        if beyond:
-            raise TooFewDatabases(len(self._numbered), beyond)
 
     def divide(self) -> Partitions:
         """Divides database 0 into partitions, as on a cluster node. None is led yet."""
@@ -282,22 +215,7 @@ class Keyspace:
     @property
     def undivided(self) -> Database:
         """Database 0 as it was before this node was in a cluster."""
-        return self._numbered[0]
-
-    def forget_undivided(self) -> None:
-        """Gives `undivided` a new keyspace id, and leaves its records to the partitions.
-
-        Raises:
-            StorageError: the log could not be written, and nothing has changed.
-        """
-        new_id = self._next_keyspace_id
-        ids = [new_id, *[database.keyspace_id for database in self._numbered[1:]]]
-        batch = WriteBatch()
-        batch.entries.append((KEYSPACES_KEY, encode_keyspaces(self.version, ids, new_id + 1)))
-        batch.entries.append((COUNTS_KEY, encode_counts(self.version, {})))
-        self.store.commit(batch)
-        self.undivided.keyspace_id, self._next_keyspace_id = new_id, new_id + 1
-        self._read_counts()
+        return self.numbered.databases[0]
 
     def find_database(self, index: int, key: bytes) -> Database | None:
         """Returns the database that has a key; None if another node leads its partition."""
@@ -320,11 +238,6 @@ class Keyspace:
     def cache_bytes(self) -> int:
         """Estimated memory of all cached values."""
         return sum([database.cache_bytes for database in self.all_databases])
-
-    @property
-    def live_keyspace_ids(self) -> frozenset[int]:
-        """Keyspace ids whose records compaction must keep."""
-        return frozenset(database.keyspace_id for database in self._numbered)
 
     # --- a tick ---
 
@@ -372,7 +285,7 @@ class Keyspace:
                 elif old is NEVER:
                     database.cache_bytes += len(key) + len(change) + OVERHEAD_BYTES
                     database.count += 1
-                    self._counts_dirty = True
+                    self.numbered.has_new_counts = True
                     hot[key] = change
                 else:
                     database.cache_bytes += live_bytes(key, change) - live_bytes(key, old)
@@ -505,7 +418,7 @@ class Keyspace:
         if before != after or expires_before != expires_after:
             database.count += after - before
             database.expiring += expires_after - expires_before
-            self._counts_dirty = True
+            self.numbered.has_new_counts = True
         database.hot[hash(key) & SHARD_MASK][key] = new
 
     # --- the end of a tick ---
@@ -569,30 +482,7 @@ class Keyspace:
                 undone, including cached values and counts.
         """
         self.prepare_commit()
-        batch = self.batch
-        if not batch.entries:
-            return None
-        if self._abandoned:
-            self._undo_tick()
-            raise StorageError(self.take_abandonment())
-        changes = len(batch.entries)
-        if self._counts_dirty:
-            counts = {d.keyspace_id: (d.count, d.expiring) for d in self._numbered if d.count}
-            batch.entries.append((COUNTS_KEY, encode_counts(self.version, counts)))
-        if self.version >= self.ceiling:
-            ceiling = self.version + (CEILING_AHEAD_MS << 16)
-            batch.entries.append((CLOCK_KEY, encode_number(self.version, ceiling)))
-        else:
-            ceiling = self.ceiling
-        try:
-            offset = self.store.commit(batch)
-        except StorageError:
-            self._undo_tick()
-            raise
-        self.ceiling = ceiling
-        self.changes += changes
-        self._end_tick()
-        return offset
+        return self.numbered.commit() if self.batch.entries else None
 
     def prepare_commit(self) -> None:
         """Evicts keys above `maxmemory`, and writes the records of changed keys."""
@@ -608,34 +498,6 @@ class Keyspace:
             self._changed.remove(database)
         database.batch.clear()
 
-    def _end_tick(self) -> None:
-        self.batch.clear()
-        self._undo.clear()
-        self._counts_dirty = False
-        self.long_bytes = 0
-
-    def _undo_tick(self) -> None:
-        """Undoes everything since the last commit. None of it is in storage."""
-        by_id = {database.keyspace_id: database for database in self._numbered}
-        changed: dict[tuple[int, bytes], None] = {}
-        for storage_key, _ in self.batch.entries:
-            if not is_system_key(storage_key):
-                parsed = parse_key(storage_key)
-                changed[(parsed.keyspace_id, parsed.user_key)] = None
-        for one in self._numbered:
-            self.jobs.cancel(one)
-        for undo in reversed(self._undo):
-            undo()
-        by_id.update({database.keyspace_id: database for database in self._numbered})
-        for keyspace_id, key in changed:
-            database = by_id.get(keyspace_id)
-            if database is not None:
-                database.forget(key)
-                if key in database.awaited:
-                    self.ready[database, key] = None
-        self._read_counts()
-        self._end_tick()
-
     # --- whole databases ---
 
     def flush_database(self, database: Database) -> None:
@@ -648,60 +510,14 @@ class Keyspace:
         for observer in self.observers or ():
             observer.emptying(database, None)
         self.write_changes()
-        if database.log is not None:
+        self.garbage.extend(database.drop_cache())
+        database.count = database.expiring = 0
+        if database.log is None:
+            self.numbered.renew_id(database)
+        else:
             # The new id is in the partition's next entry, with the key counts.
             database.keyspace_id = next_keyspace(database.keyspace_id)
             database.is_flushed = True
-            self._forget_all(database)
-            database.count = database.expiring = 0
-            return
-        old_id = database.keyspace_id
-        self._undo.append(lambda: self._restore_id(database, old_id))
-        database.keyspace_id = self._next_keyspace_id
-        self._next_keyspace_id += 1
-        self._forget_all(database)
-        database.count = database.expiring = 0
-        self._write_ids(database)
-
-    def swap_databases(self, first: Database, second: Database) -> None:
-        """Exchanges the contents of two databases."""
-        if first is second:
-            return
-        for database, replacement in ((first, second), (second, first)):
-            for observer in self.observers or ():
-                observer.emptying(database, replacement)
-        self.write_changes()
-        first_id, second_id = first.keyspace_id, second.keyspace_id
-        self._undo.append(lambda: self._restore_id(first, first_id))
-        self._undo.append(lambda: self._restore_id(second, second_id))
-        first.keyspace_id, second.keyspace_id = second_id, first_id
-        first.hot, second.hot = second.hot, first.hot
-        first.cold, second.cold = second.cold, first.cold
-        first.count, second.count = second.count, first.count
-        first.expiring, second.expiring = second.expiring, first.expiring
-        first.cache_bytes, second.cache_bytes = second.cache_bytes, first.cache_bytes
-        self._write_ids(first)
-        self._wake_all(first)
-        self._wake_all(second)
-
-    def _wake_all(self, database: Database) -> None:
-        """Makes clients that wait for keys of a database check its new contents."""
-        self.ready.update(dict.fromkeys([(database, key) for key in database.awaited]))
-
-    def _write_ids(self, database: Database) -> None:
-        self.version += 1
-        ids = [database.keyspace_id for database in self._numbered]
-        record = encode_keyspaces(self.version, ids, self._next_keyspace_id)
-        database.batch.entries.append((KEYSPACES_KEY, record))
-        self._counts_dirty = True
-
-    def _restore_id(self, database: Database, keyspace_id: int) -> None:
-        database.keyspace_id = keyspace_id
-        self._forget_all(database)
-        self._wake_all(database)
-
-    def _forget_all(self, database: Database) -> None:
-        self.garbage.extend(database.drop_cache())
 
     def enter_reported(self, reported: Iterable[tuple[bytes, int]]) -> None:
         """Adds expired records found by compaction, as (storage key, version), to the expiry

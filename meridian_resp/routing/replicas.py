@@ -260,7 +260,7 @@ class Replicas:
         keyspace, own = self._keyspace, self._keyspace.undivided
         if any(g.log.counts.keyspace == own.keyspace_id for g in self.core.groups.values()):
             with suppress(StorageError):  # it is tried again before a partition is opened
-                keyspace.forget_undivided()
+                keyspace.numbered.forget_undivided()
 
     def _open(self, group: Group) -> None:
         database = self.partitions.open(group.log, group.slots.ranges)

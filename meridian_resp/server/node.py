@@ -135,7 +135,7 @@ class Node:
         self.rates = Rates()
         self._tenth_at_s = self._second_at_s = 0.0
         engine.on_synced = self.reactor.on_synced
-        engine.live_keyspaces = lambda: keyspace.live_keyspace_ids
+        engine.live_keyspaces = lambda: keyspace.numbered.live_keyspace_ids
         engine.on_expired = keyspace.enter_reported
         self._follow_settings()
 

@@ -8,7 +8,8 @@ from meridian_resp.config.choices import EvictionPolicy
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.effects import Change
-from meridian_resp.keyspace.keyspace import CEILING_AHEAD_MS, Keyspace, TooFewDatabases
+from meridian_resp.keyspace.keyspace import Keyspace
+from meridian_resp.keyspace.numbered import CEILING_AHEAD_MS, TooFewDatabases
 from meridian_resp.keyspace.system_records import (
     CLOCK_KEY,
     COUNTS_KEY,
@@ -119,7 +120,7 @@ def test_the_ceiling_is_logged_before_versions_reach_it() -> None:
         put(keyspace.databases[0], b"k", b"%d" % step)
         keyspace.commit()
         with_ceiling += any(key == CLOCK_KEY for key, _ in store.batches[-1])
-        assert keyspace.version < keyspace.ceiling
+        assert keyspace.version < keyspace.numbered.ceiling
     assert 100 * 1000 // CEILING_AHEAD_MS <= with_ceiling <= 11
 
 
@@ -223,7 +224,7 @@ def test_a_failed_commit_takes_everything_back() -> None:
     put(first, b"new", b"3", NOW_MS + 1000)
     keyspace.flush_database(first)
     put(first, b"newer", b"4")
-    keyspace.swap_databases(first, second)
+    keyspace.numbered.swap(first, second)
     put(first, b"newest", b"5")
     store.is_full = True
     with pytest.raises(DiskFullError):
@@ -252,7 +253,7 @@ def test_flushing_gives_a_new_keyspace() -> None:
     assert database.get(b"k") is None
     put(database, b"l", b"new")
     keyspace.commit()
-    assert frozenset({4, 1, 2, 3}) == keyspace.live_keyspace_ids
+    assert frozenset({4, 1, 2, 3}) == keyspace.numbered.live_keyspace_ids
     again = opened(store)
     assert (again.databases[0].get(b"k"), again.databases[0].get(b"l")) == (None, b"new")
     assert again.databases[0].count == 1
@@ -266,8 +267,8 @@ def test_swapping_exchanges_contents() -> None:
     put(first, b"k", b"1")
     put(first, b"x", b"1", NOW_MS + 99)
     put(second, b"k", b"2")
-    keyspace.swap_databases(first, second)
-    keyspace.swap_databases(first, first)
+    keyspace.numbered.swap(first, second)
+    keyspace.numbered.swap(first, first)
     keyspace.commit()
     for database in (keyspace, opened(store)):
         first, second = database.databases[:2]
@@ -350,7 +351,7 @@ def test_keys_of_databases_beyond_a_smaller_number_were_forgotten(is_swapped: bo
     keyspace = opened(store)
     put(keyspace.databases[3], b"k", b"1")
     if is_swapped:
-        keyspace.swap_databases(keyspace.databases[3], keyspace.databases[2])
+        keyspace.numbered.swap(keyspace.databases[3], keyspace.databases[2])
     keyspace.commit()
     with pytest.raises(TooFewDatabases, match="1 keys are in databases beyond the first 2"):
         opened(store, databases=2)

@@ -199,7 +199,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     @rule(first=indexes, second=indexes)
     def swap(self, first: int, second: int) -> None:
         """SWAPDB."""
-        self.keyspace.swap_databases(self.database(first), self.database(second))
+        self.keyspace.numbered.swap(self.database(first), self.database(second))
         model = self.model
         model[first], model[second] = model[second], model[first]
 
@@ -213,7 +213,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
         self.keyspace.begin_tick(self.now_ms)
         if self.store.batches:
             assert self.keyspace.version >= version or self.keyspace.version >= (
-                self.keyspace.ceiling
+                self.keyspace.numbered.ceiling
             )
 
     @invariant()

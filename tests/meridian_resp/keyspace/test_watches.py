@@ -97,7 +97,7 @@ def test_swapping_touches_what_was_or_will_be_there(keyspace: Keyspace) -> None:
     """An exchange changes a key that exists on either side, and leaves the rest alone."""
     gone, come = watching(keyspace, 0, b"k"), watching(keyspace, 1, b"k")
     absent, elsewhere = watching(keyspace, 0, b"none"), watching(keyspace, 2, b"k")
-    keyspace.swap_databases(keyspace.databases[0], keyspace.databases[1])
+    keyspace.numbered.swap(keyspace.databases[0], keyspace.databases[1])
     dirty = [client.watch_dirty for client in (gone, come, absent, elsewhere)]
     assert dirty == [True, True, False, False]
 
@@ -105,7 +105,7 @@ def test_swapping_touches_what_was_or_will_be_there(keyspace: Keyspace) -> None:
 def test_swapping_when_the_last_watch_falls(keyspace: Keyspace) -> None:
     """The first half of the exchange may end all watching; the second half is not asked."""
     client = watching(keyspace, 0, b"k")
-    keyspace.swap_databases(keyspace.databases[0], keyspace.databases[1])
+    keyspace.numbered.swap(keyspace.databases[0], keyspace.databases[1])
     assert client.watch_dirty
     assert keyspace.observers is None
 
@@ -119,7 +119,7 @@ def stale(keyspace: Keyspace, index: int, key: bytes) -> None:
 
 def swap(keyspace: Keyspace) -> None:
     """SWAPDB 0 1."""
-    keyspace.swap_databases(keyspace.databases[0], keyspace.databases[1])
+    keyspace.numbered.swap(keyspace.databases[0], keyspace.databases[1])
     keyspace.commit()
 
 

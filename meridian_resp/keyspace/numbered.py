@@ -1,0 +1,222 @@
+"""The numbered databases of a node without a cluster, which commit each tick together.
+
+If the append fails, the tick is undone: its keys are removed from the cache, since storage still
+has the old values, and key counts and keyspace ids are read from storage again.
+
+Three system records make recovery exact. They are in the same batch as the changes they describe:
+the number of keys per keyspace id, the keyspace id of each database, and the ceiling, an upper
+bound of all versions used so far. The ceiling is written before versions below it are used, so a
+clock that was set back never leads to a version that is used twice. FLUSHDB gives the database a
+new keyspace id, and compaction drops the records of the old one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from meridian_resp.keyspace.database import Database
+from meridian_resp.keyspace.system_records import (
+    CLOCK_KEY,
+    COUNTS_KEY,
+    KEYSPACES_KEY,
+    decode_counts,
+    decode_keyspaces,
+    decode_number,
+    encode_counts,
+    encode_keyspaces,
+    encode_number,
+)
+from storage import StorageError, WriteBatch
+from storage.keys import (
+    is_system_key,
+    parse_key,
+)
+
+if TYPE_CHECKING:
+    from meridian_resp.keyspace.keyspace import Keyspace
+
+#: How many milliseconds of versions are reserved in advance.
+CEILING_AHEAD_MS: Final = 10_000
+
+
+class TooFewDatabases(StorageError):
+    """The data directory has keys in databases that are not configured.
+
+    Args:
+        databases: configured number of databases.
+        keys: number of keys in other databases.
+    """
+
+    def __init__(self, databases: int, keys: int) -> None:
+        super().__init__(databases, keys)
+        self.databases = databases
+        self.keys = keys
+
+    def __str__(self) -> str:
+        return (
+            f"{self.keys} keys are in databases beyond the first {self.databases}. Start with the "
+            "previous value of the option databases, and move or delete these keys first"
+        )
+
+
+class NumberedDatabases:
+    """The databases that SELECT chooses from, and their system records."""
+
+    def __init__(self, keyspace: Keyspace, count: int) -> None:
+        self._keyspace = keyspace
+        self.databases = [Database(keyspace, one, one, keyspace.batch) for one in range(count)]
+        self.ceiling = 0
+        #: Whether this tick has changed the number of keys.
+        self.has_new_counts = False
+        self._next_keyspace_id = count
+        self._undo: list[Callable[[], None]] = []
+
+    def open(self) -> None:
+        """Reads the system records. Raises TooFewDatabases."""
+        record = self._keyspace.store.get(KEYSPACES_KEY)
+        if record is not None:
+            ids, self._next_keyspace_id = decode_keyspaces(record)
+            for database, keyspace_id in zip(self.databases, ids, strict=False):
+                database.keyspace_id = keyspace_id
+            for database in self.databases[len(ids) :]:
+                # Its number may be the former id of another database that was flushed.
+                database.keyspace_id = self._next_keyspace_id
+                self._next_keyspace_id += 1
+        self._read_counts()
+        record = self._keyspace.store.get(CLOCK_KEY)
+        self.ceiling = 0 if record is None else decode_number(record)
+        self._keyspace.version = self.ceiling
+
+    def _read_counts(self) -> None:
+        record = self._keyspace.store.get(COUNTS_KEY)
+        counts = {} if record is None else decode_counts(record)
+        for database in self.databases:
+            database.count, database.expiring = counts.pop(database.keyspace_id, (0, 0))
+        beyond = sum([keys for keys, _ in counts.values()])
+        if beyond:
+            raise TooFewDatabases(len(self.databases), beyond)
+
+    @property
+    def live_keyspace_ids(self) -> frozenset[int]:
+        """Keyspace ids whose records compaction must keep."""
+        return frozenset(database.keyspace_id for database in self.databases)
+
+    def forget_undivided(self) -> None:
+        """Gives `undivided` a new keyspace id, and leaves its records to the partitions.
+
+        Raises:
+            StorageError: the log could not be written, and nothing has changed.
+        """
+        new_id = self._next_keyspace_id
+        ids = [new_id, *[database.keyspace_id for database in self.databases[1:]]]
+        batch = WriteBatch()
+        batch.entries.append(
+            (KEYSPACES_KEY, encode_keyspaces(self._keyspace.version, ids, new_id + 1))
+        )
+        batch.entries.append((COUNTS_KEY, encode_counts(self._keyspace.version, {})))
+        self._keyspace.store.commit(batch)
+        self._keyspace.undivided.keyspace_id, self._next_keyspace_id = new_id, new_id + 1
+        self._read_counts()
+
+    # --- the end of a tick ---
+
+    def commit(self) -> int:
+        """See `Keyspace.commit`. The batch must not be empty."""
+        batch = self._keyspace.batch
+        if reason := self._keyspace.take_abandonment():
+            self._undo_tick()
+            raise StorageError(reason)
+        changes = len(batch.entries)
+        if self.has_new_counts:
+            counts = {d.keyspace_id: (d.count, d.expiring) for d in self.databases if d.count}
+            batch.entries.append((COUNTS_KEY, encode_counts(self._keyspace.version, counts)))
+        if self._keyspace.version >= self.ceiling:
+            ceiling = self._keyspace.version + (CEILING_AHEAD_MS << 16)
+            batch.entries.append((CLOCK_KEY, encode_number(self._keyspace.version, ceiling)))
+        else:
+            ceiling = self.ceiling
+        try:
+            offset = self._keyspace.store.commit(batch)
+        except StorageError:
+            self._undo_tick()
+            raise
+        self.ceiling = ceiling
+        self._keyspace.changes += changes
+        self._end_tick()
+        return offset
+
+    def _end_tick(self) -> None:
+        self._keyspace.batch.clear()
+        self._undo.clear()
+        self.has_new_counts = False
+        self._keyspace.long_bytes = 0
+
+    def _undo_tick(self) -> None:
+        """Undoes everything since the last commit. None of it is in storage."""
+        by_id = {database.keyspace_id: database for database in self.databases}
+        changed: dict[tuple[int, bytes], None] = {}
+        for storage_key, _ in self._keyspace.batch.entries:
+            if not is_system_key(storage_key):
+                parsed = parse_key(storage_key)
+                changed[(parsed.keyspace_id, parsed.user_key)] = None
+        for one in self.databases:
+            self._keyspace.jobs.cancel(one)
+        for undo in reversed(self._undo):
+            undo()
+        by_id.update({database.keyspace_id: database for database in self.databases})
+        for keyspace_id, key in changed:
+            database = by_id.get(keyspace_id)
+            if database is not None:
+                database.forget(key)
+                if key in database.awaited:
+                    self._keyspace.ready[database, key] = None
+        self._read_counts()
+        self._end_tick()
+
+    # --- whole databases ---
+
+    def renew_id(self, database: Database) -> None:
+        """Gives an emptied database a new keyspace id."""
+        old_id = database.keyspace_id
+        self._undo.append(lambda: self._restore_id(database, old_id))
+        database.keyspace_id = self._next_keyspace_id
+        self._next_keyspace_id += 1
+        self._write_ids(database)
+
+    def swap(self, first: Database, second: Database) -> None:
+        """Exchanges the contents of two databases."""
+        if first is second:
+            return
+        for database, replacement in ((first, second), (second, first)):
+            for observer in self._keyspace.observers or ():
+                observer.emptying(database, replacement)
+        self._keyspace.write_changes()
+        first_id, second_id = first.keyspace_id, second.keyspace_id
+        self._undo.append(lambda: self._restore_id(first, first_id))
+        self._undo.append(lambda: self._restore_id(second, second_id))
+        first.keyspace_id, second.keyspace_id = second_id, first_id
+        first.hot, second.hot = second.hot, first.hot
+        first.cold, second.cold = second.cold, first.cold
+        first.count, second.count = second.count, first.count
+        first.expiring, second.expiring = second.expiring, first.expiring
+        first.cache_bytes, second.cache_bytes = second.cache_bytes, first.cache_bytes
+        self._write_ids(first)
+        self._wake_all(first)
+        self._wake_all(second)
+
+    def _wake_all(self, database: Database) -> None:
+        """Makes clients that wait for keys of a database check its new contents."""
+        self._keyspace.ready.update(dict.fromkeys([(database, key) for key in database.awaited]))
+
+    def _write_ids(self, database: Database) -> None:
+        self._keyspace.version += 1
+        ids = [database.keyspace_id for database in self.databases]
+        record = encode_keyspaces(self._keyspace.version, ids, self._next_keyspace_id)
+        database.batch.entries.append((KEYSPACES_KEY, record))
+        self.has_new_counts = True
+
+    def _restore_id(self, database: Database, keyspace_id: int) -> None:
+        database.keyspace_id = keyspace_id
+        self._keyspace.garbage.extend(database.drop_cache())
+        self._wake_all(database)
