@@ -19,7 +19,7 @@ from cluster.membership.events import MemberChanged, MemberForgotten
 from cluster.metadata.values import ClusterMap
 from cluster.requests import Answer, Request, RequestRefused
 from cluster.transport.messages import PeerMessage
-from cluster.transport.refusals import Refusals
+from cluster.transport.statistics import Refusals
 
 _WARNING_INTERVAL_S = 60.0
 

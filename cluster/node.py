@@ -65,8 +65,7 @@ from cluster.transport.names import NameCache
 from cluster.transport.network import SocketListener, listen, listen_failure
 from cluster.transport.peer_sockets import PeerSockets
 from cluster.transport.poller import Poller
-from cluster.transport.refusals import DUPLICATE
-from cluster.transport.statistics import LinkView
+from cluster.transport.statistics import DUPLICATE, LinkView
 from cluster.transport.tls import TlsContexts, load_tls
 from storage.blocking import run_in_thread
 from storage.files import FileSystem

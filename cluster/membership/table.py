@@ -181,12 +181,12 @@ class MemberTable:
         return True
 
     def removed(self, now: float) -> tuple[Removed, ...]:
-        """Return the ids in quarantine with the whole seconds that remain, at least 1."""
+        """Returns the ids in quarantine with the whole seconds that remain, at least 1."""
         nodes = sorted(node for node in list(self._removed) if self.is_quarantined(node, now))
         return tuple(Removed(n, max(1, round(self._removed[n] - now))) for n in nodes)
 
     def digests(self, now: float) -> tuple[int, ...]:
-        """Return a checksum per bucket, and one of the removed ids at the end."""
+        """Returns a checksum per bucket, and one of the removed ids at the end."""
         sums = [0] * (BUCKETS + 1)
         for member in self._members.values():
             sums[bucket_of(member.node)] += member.digest()
@@ -195,7 +195,7 @@ class MemberTable:
         return tuple(total & 0xFFFFFFFF for total in sums)
 
     def entries(self, buckets: Iterable[int], now: float) -> tuple[SyncEntry, ...]:
-        """Return the rows of these buckets."""
+        """Returns the rows of these buckets."""
         wanted = set(buckets)
         return tuple(
             SyncEntry(member.claim, member.status, max(0, int(now - member.changed_at)))
@@ -204,7 +204,7 @@ class MemberTable:
         )
 
     def forgettable(self, before: float) -> list[NodeId]:
-        """Return the dead and left members whose status is older than `before`."""
+        """Returns the dead and left members whose status is older than `before`."""
         return [
             member.node
             for member in self._members.values()

@@ -43,7 +43,7 @@ class Timers:
         heapq.heappush(self._heap, (when, self._count, action))
 
     def deadline(self) -> float | None:
-        """Return when the next action is due, on the caller's clock."""
+        """Returns when the next action is due, on the caller's clock."""
         return self._heap[0][0] + self._paused_s if self._heap else None
 
     def advance(self, now: float) -> tuple[float, bool]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from cluster.encoding import Value
 from cluster.identity import NodeId
 
-_NOBODY: frozenset[NodeId] = frozenset()
+_EMPTY: frozenset[NodeId] = frozenset()
 
 
 class Configuration(Value, frozen=True):
@@ -23,10 +23,10 @@ class Configuration(Value, frozen=True):
     from `voters`. Only a joint configuration has `learners_next` or `is_auto_leave`.
     """
 
-    voters: frozenset[NodeId] = _NOBODY
-    outgoing: frozenset[NodeId] = _NOBODY
-    learners: frozenset[NodeId] = _NOBODY
-    learners_next: frozenset[NodeId] = _NOBODY
+    voters: frozenset[NodeId] = _EMPTY
+    outgoing: frozenset[NodeId] = _EMPTY
+    learners: frozenset[NodeId] = _EMPTY
+    learners_next: frozenset[NodeId] = _EMPTY
     is_auto_leave: bool = False
 
     def __post_init__(self) -> None:

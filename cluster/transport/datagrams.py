@@ -1,8 +1,7 @@
-"""Datagrams between nodes: sealed, counted, and read in a task of their own.
+"""Sends and receives authenticated UDP datagrams for gossip.
 
-Gossip is small and may be lost, so sending never waits: what the kernel does not take, or has no
-address yet, is dropped and counted. What arrives is opened (`transport.seal`); what can't
-be opened is counted by reason and logged once a minute, and nobody is answered.
+Sending never blocks. A datagram is dropped and counted if the socket buffer is full or its host is
+not resolved yet. Invalid datagrams are counted by reason and get no reply.
 """
 
 from __future__ import annotations
@@ -19,18 +18,17 @@ from cluster.transport.messages import WireError
 from cluster.transport.network import NumericNames, family_of
 from cluster.transport.options import TransportOptions
 from cluster.transport.poller import Names
-from cluster.transport.refusals import Refusals
 from cluster.transport.seal import Opened, Opener, Sealer, seal_key
-from cluster.transport.statistics import DatagramStatistics
+from cluster.transport.statistics import DatagramStatistics, Refusals
 
 logger = logging.getLogger(__name__)
 
-#: No datagram of UDP is longer.
+#: The size limit of UDP.
 _DATAGRAM_BYTES_MAX = 1 << 16
 
 
 def bind_datagrams(address: str, port: int) -> socket.socket:
-    """Return a non-blocking UDP socket bound to a numeric address. Raises OSError."""
+    """Returns a non-blocking UDP socket bound to an IP address. Raises OSError."""
     bound = socket.socket(family_of(address), socket.SOCK_DGRAM)
     try:
         if bound.family == socket.AF_INET6:
@@ -44,13 +42,7 @@ def bind_datagrams(address: str, port: int) -> socket.socket:
 
 
 class Datagrams:
-    """The datagrams of one node; owns its socket.
-
-    Args:
-        bound: a non-blocking UDP socket.
-        monotonic: seconds of a clock that never goes back, for the log.
-        names: finds addresses of hosts that are names; by default there are none.
-    """
+    """Owns the non-blocking UDP socket `bound`. Without `names`, it resolves no host names."""
 
     def __init__(
         self,
@@ -74,12 +66,12 @@ class Datagrams:
         self._sent = self._received = self._bytes_out = self._bytes_in = self._dropped = 0
 
     def renew(self, identity: PeerIdentity) -> None:
-        """Go on as this node, which may be another one, or another life of it."""
+        """Switches to another node id or generation."""
         self._sealer = Sealer(self._key, identity.node, identity.generation)
         self._opener = Opener(self._key, identity.node)
 
     def send(self, endpoint: Endpoint, payload: bytes) -> bool:
-        """Send a payload at once; False: it is dropped."""
+        """Sends a payload immediately; returns False if it was dropped."""
         addresses = self._names.find(endpoint.host)
         if not addresses:
             self._dropped += 1
@@ -88,7 +80,7 @@ class Datagrams:
         try:
             self._socket.sendto(sealed, (addresses[0], endpoint.port))
         except OSError as failure:
-            # Full buffers, no route, or the port unreachable that an earlier one met.
+            # A full buffer, no route, or an ICMP error for an earlier datagram.
             logger.debug("A datagram to %s was dropped: %s", endpoint, failure)
             self._dropped += 1
             return False
@@ -127,11 +119,10 @@ class Datagrams:
     def _refuse(self, source: Endpoint, reason: str) -> None:
         count = self._refusals.count(reason, self._monotonic())
         if count:
-            said = "Datagram from %s refused: %s; %d since this was last said"
+            said = "Datagram from %s refused: %s; %d since the last such message"
             logger.warning(said, source, reason, count)
 
     def statistics(self) -> DatagramStatistics:
-        """Return the counters since the start."""
         return DatagramStatistics(
             sent=self._sent,
             received=self._received,
@@ -142,5 +133,4 @@ class Datagrams:
         )
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()

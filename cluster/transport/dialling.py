@@ -50,15 +50,15 @@ class Dial:
         self.retry_at = now + pause_s * (1 - options.jitter * self._rng.random())
         self.is_wanted = False
 
-    def hear_of(self, now: float) -> None:
+    def end_backoff(self, now: float) -> None:
         """Ends the backoff, because the peer has connected to this node."""
         self.retry_at = min(self.retry_at, now)
 
     def is_forgettable(self, now: float) -> bool:
         """Returns whether the endpoint has been unused for `forget_s`."""
-        return not self.is_wanted and now >= self.look_at()
+        return not self.is_wanted and now >= self.next_check()
 
-    def look_at(self) -> float:
+    def next_check(self) -> float:
         """Returns when to dial again if the endpoint is wanted, otherwise when to forget it."""
         if self.is_wanted:
             return self.retry_at

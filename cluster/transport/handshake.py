@@ -184,7 +184,7 @@ class Handshake:
             return
         version = common_version(ours, theirs)
         if version is None:
-            detail = f"it speaks {theirs.protocol_min} to {theirs.protocol_max}"
+            detail = f"it supports versions {theirs.protocol_min} to {theirs.protocol_max}"
             self.refuse(Refusal.VERSION, detail)
         elif theirs.cluster_name != ours.cluster_name:
             self.refuse(Refusal.CLUSTER_NAME, f"its cluster is called {theirs.cluster_name!r}")

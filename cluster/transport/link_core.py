@@ -123,7 +123,7 @@ class LinkCore:
         if self._tls is not None:
             data = self._tls.receive(data)
         if not self.is_up and data:
-            data = self._shake(data)
+            data = self._feed_handshake(data)
         messages = self._read(data) if data else []
         if self._tls is not None:
             self._check_tls(self._tls)
@@ -149,7 +149,7 @@ class LinkCore:
             self._fail(reader.failure, "")
         return messages
 
-    def _shake(self, data: bytes) -> bytes:
+    def _feed_handshake(self, data: bytes) -> bytes:
         """Feeds the handshake; returns the bytes after its end."""
         handshake = self._handshake
         handshake.receive(data)

@@ -46,7 +46,7 @@ class LinkTimers:
 
     def begin(self, now: float) -> None:
         """Starts a check. The caller then passes each link to `judge`."""
-        assert self.due is not None, "a look that nobody wished for"
+        assert self.due is not None, "no check is due"
         self._stood_still = now - self.due > self._options.pause_s
         self._floor = now + self._options.check_interval_s
         self.due = None

@@ -1,15 +1,10 @@
-"""Every message that travels over a link between two nodes, as tagged msgspec structs.
+"""All messages on links between nodes, as tagged msgspec structs (docs/protocols/peer.md).
 
-A message is one msgpack array: its tag, then its fields in order. Fields may be added at the end
-with a default; a reader of an earlier version ignores what it does not expect. A tag is never
-given a second meaning. The bytes are described in docs/protocols/peer.md, and golden captures hold
-them per protocol version.
+A message is a msgpack array of its tag and its fields. New fields go at the end and need a
+default; older readers ignore them. Tags are never reused.
 
-`cluster.encoding` says how ids are encoded. Values that nodes must agree on, such as the cluster
-map, are parts of the messages, and unknown fields in them are refused.
-
-Rejected: pickle (runs what strangers send), and names in the messages (a heartbeat of Raft was
-four times as large).
+Values on which nodes must agree, such as the cluster map, do not allow unknown fields (see
+`cluster.encoding`).
 """
 
 from __future__ import annotations
@@ -28,11 +23,11 @@ from cluster.metadata.values import Claim, ClusterMap, CommandResult, InitialClu
 from cluster.raft import Message
 from cluster.reports import NodeReport
 
-#: Nesting and sizes are bounded by the frame, which is bounded by `transport.options`.
+#: The size limit of a frame also limits nesting and lengths.
 
 
 class WireError(ClusterError):
-    """Bytes from the network that are no message of ours; `reason` is a word for a counter."""
+    """Received bytes are invalid. `reason` is a label for a counter."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -52,9 +47,9 @@ class GossipStream(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class MapRequest(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Ask for what changed since `known_epoch`; 0 asks for the whole map.
+    """Requests the changes since `known_epoch`, or with 0 the whole map.
 
-    `token` is random and comes back in the reply: no node that was not asked can send one.
+    The reply must repeat the random `token`, so that unsolicited replies are ignored.
     """
 
     cluster: ClusterId
@@ -63,9 +58,9 @@ class MapRequest(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class MapReply(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A delta from the epoch that was asked for, or the whole map; the other one is None.
+    """Either a delta or the whole map.
 
-    `voters` are the members of the metadata log as far as the sender knows them, the leader first.
+    `voters` are the members of the metadata log according to the sender, the leader first.
     """
 
     cluster: ClusterId
@@ -86,17 +81,17 @@ class ReportReply(msgspec.Struct, frozen=True, array_like=True, tag=5):
     report: NodeReport
 
 
-# The birth of a cluster: 10 to 19.
+# Bootstrap: 10 to 19.
 
 
 class ClaimsRequest(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The node that is about to propose a genesis asks for claims."""
+    """Asks for the receiver's claims, before the sender proposes a new cluster."""
 
     call: int
 
 
 class ClaimsReply(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """What an unformed node claims. `has_data`: it will form alone."""
+    """The claims of an unformed node. With `has_data`, it forms a cluster of its own."""
 
     call: int
     claim: Claim
@@ -105,26 +100,20 @@ class ClaimsReply(msgspec.Struct, frozen=True, array_like=True, tag=11):
 
 
 class BootstrapPrepare(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """A proposed genesis, and whom it leaves out.
-
-    `left_out` are the ids of unformed nodes that the proposer is in contact with all the same.
-    """
+    """Proposes an initial cluster. `left_out` are known unformed nodes that are not in it."""
 
     initial: InitialCluster
     left_out: list[NodeId]
 
 
 class BootstrapPrepared(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """It is durable here that this genesis, and no other, may hold."""
+    """The sender has durably promised to join only this cluster."""
 
     cluster: ClusterId
 
 
 class BootstrapRefused(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """This genesis is not accepted here, for a reason in words.
-
-    `is_incomplete`: because the proposer has not heard yet of nodes that it should ask.
-    """
+    """Rejects a proposal. `is_incomplete`: the proposer has missed some nodes."""
 
     cluster: ClusterId
     reason: str
@@ -138,13 +127,13 @@ class BootstrapCommit(msgspec.Struct, frozen=True, array_like=True, tag=15):
 
 
 class BootstrapAbort(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """The sender will never hold this genesis."""
+    """The sender will never join this proposed cluster."""
 
     cluster: ClusterId
 
 
 class BootstrapQuery(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """What became of this genesis? `is_proposer`: the receiver proposed it, and must know."""
+    """Asks for the outcome of a proposal. `is_proposer`: the receiver made it."""
 
     cluster: ClusterId
     is_proposer: bool = False
@@ -173,7 +162,7 @@ class NodeStateReply(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 
 class ClusterRecovered(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """The map of a cluster that continues the receiver's, or has given the receiver up."""
+    """The map of a recovered cluster, which either includes the receiver or has removed it."""
 
     map: ClusterMap
 
@@ -269,16 +258,11 @@ _DECODER: msgspec.msgpack.Decoder[PeerMessage] = msgspec.msgpack.Decoder(
 
 
 def encode_message(message: PeerMessage) -> bytes:
-    """Return the bytes of a message."""
     return _ENCODER.encode(message)
 
 
 def decode_message(data: bytes) -> PeerMessage:
-    """Return the message in `data`.
-
-    Raises:
-        WireError: these bytes are no message that this version knows.
-    """
+    """Raises `WireError` if the bytes are not a message of this version."""
     try:
         return _DECODER.decode(data)
     except msgspec.ValidationError as failure:

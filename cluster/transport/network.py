@@ -7,11 +7,13 @@ detects a dead peer even while this process is busy.
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import socket
 from collections.abc import Iterable
 
-from cluster.transport.poller import Connection
+from cluster.transport.options import TransportOptions
+from cluster.transport.poller import READABLE, Connection, PeerListener, Poller
 
 _KEEPALIVE_IDLE_S = 10
 _KEEPALIVE_INTERVAL_S = 5
@@ -20,6 +22,8 @@ _KEEPALIVE_PROBES = 3
 _ANYWHERE, _ANYWHERE_IPV6 = "192.0.2.1", "2001:db8::1"
 _ANY_PORT = 9
 _IN_PROGRESS = frozenset({0, errno.EINPROGRESS, errno.EWOULDBLOCK})
+
+logger = logging.getLogger(__name__)
 
 
 def is_numeric(host: str) -> bool:
@@ -134,6 +138,50 @@ def address_text(address: tuple[str, int] | tuple[str, int, int, int]) -> str:
     """Returns `address:port`, with brackets around an IPv6 address."""
     host, port = address[0], address[1]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+class Acceptor:
+    """Accepts peer connections, a bounded number per tick. Pauses after an accept error.
+
+    Attributes:
+        number: the descriptor of the listening socket.
+        is_paused: the listener is not polled until `resume`.
+    """
+
+    def __init__(self, listener: PeerListener, poller: Poller, options: TransportOptions) -> None:
+        self._listener = listener
+        self._poller = poller
+        self._accepts_max = options.accepts_max
+        self.number = listener.fileno()
+        self.is_paused = False
+        poller.register(self.number, READABLE)
+
+    def accept(self) -> list[tuple[Connection, str]]:
+        """Returns new connections with their addresses.
+
+        An error usually means too many open files. It would recur immediately, hence the pause.
+        """
+        accepted: list[tuple[Connection, str]] = []
+        try:
+            while len(accepted) < self._accepts_max:
+                connection, address, _ = self._listener.accept()
+                accepted.append((connection, address))
+        except BlockingIOError:
+            pass  # the backlog is empty
+        except OSError as failure:
+            logger.warning("A peer's connection could not be accepted: %s", failure)
+            self._poller.modify(self.number, 0)
+            self.is_paused = True
+        return accepted
+
+    def resume(self) -> None:
+        if self.is_paused:
+            self.is_paused = False
+            self._poller.modify(self.number, READABLE)
+
+    def close(self) -> None:
+        self._poller.unregister(self.number)
+        self._listener.close()
 
 
 def _tune(connection: socket.socket) -> None:

@@ -1,20 +1,17 @@
-"""All links of a node, driven by the reactor.
+"""All links of a node. The reactor drives them, and nothing here blocks.
 
-The reactor asks `handles(number)` for each socket that is ready and calls `on_ready`; at the end
-of the tick it calls `flush`. So per tick a link costs one read, all messages of it are handed
-over at once, and everything that was said to a peer leaves in one send. Nothing here waits.
+The reactor calls `on_ready` for each ready socket that `handles` recognizes, and `flush` at the
+end of the tick. So a link costs one read and one send per tick.
 
-Each node keeps its own link to whom it sends: `send(endpoint, message)` uses, or opens, the
-outgoing link to that endpoint. Answers go back over the link that the question came on
-(`Link.send`), whoever opened it.
+`send(endpoint, message)` uses the outgoing link to that endpoint and opens it if necessary.
+Replies use the link of their request (`Link.send`).
 
-Invariants
-* A connection is closed only in `flush`, at the end of a tick: its number may be given out again
-  at once, and readiness that was reported for the old one must not reach the new one.
-* An owner's callback may send: whether a link still is what it was is looked at after it.
-* What a stranger sends is counted and dropped. Before it has proved itself a connection holds at
-  most a frame of 4 KB, lives 5 s, and makes room for younger ones when there are too many.
-* `deadline()` is a lower bound: it may be too early, never too late.
+Invariants:
+* Only `flush` closes connections. Otherwise a descriptor could be reused within a tick and receive
+  the readiness of the old connection.
+* Callbacks may send and end links, so a link's state is checked again after each.
+* An unauthenticated connection can buffer 4 KB and lasts at most 5 s.
+* `deadline()` may be too early, but never too late.
 """
 
 from __future__ import annotations
@@ -28,14 +25,14 @@ from attrs import evolve
 
 from cluster.identity import Endpoint, is_loopback
 from cluster.transport.dialling import Dial
-from cluster.transport.door import Door
 from cluster.transport.handshake import Handshake, Refusal
 from cluster.transport.hello import CHALLENGE_BYTES, PeerIdentity
-from cluster.transport.link import Link, LinkState
+from cluster.transport.link import Link, LinkState, Traffic
 from cluster.transport.link_core import LinkCore
 from cluster.transport.link_timers import Duty, LinkTimers
 from cluster.transport.messages import PeerMessage
 from cluster.transport.network import (
+    Acceptor,
     NumericNames,
     SocketNetwork,
     family_of,
@@ -52,10 +49,8 @@ from cluster.transport.poller import (
     PeerListener,
     Poller,
 )
-from cluster.transport.refusals import Refusals
-from cluster.transport.statistics import LinkView, PeerStatistics
+from cluster.transport.statistics import LinkView, PeerStatistics, Refusals
 from cluster.transport.tls import TlsContexts, TlsSession
-from cluster.transport.traffic import Traffic
 
 logger = logging.getLogger(__name__)
 
@@ -79,16 +74,16 @@ class PeerSockets:
     """The links of a node.
 
     Args:
-        poller: where sockets are registered; the reactor's `Io`.
-        identity: what this node says of itself; may be replaced, which holds for later links.
-        rng: for challenges (give it `random.SystemRandom`) and for jitter.
-        monotonic: seconds of a clock that never goes back.
-        wall_ms: Unix milliseconds, for the time of creation that CLUSTER LINKS shows.
-        listener: where peers connect; None for a node that only connects.
-        network: how connections are made; TCP by default.
-        names: finds addresses of hosts that are names; by default there are none.
-        learns_address: the host of `identity` is a guess. It is replaced by the address at which
-            the first link reaches this node, and a loopback address by any other.
+        poller: the reactor's `Io`.
+        identity: presented in handshakes. A replacement applies to later links.
+        rng: for challenges and jitter. Use `random.SystemRandom`.
+        monotonic: a clock in seconds.
+        wall_ms: Unix time, for CLUSTER LINKS.
+        listener: None for a node that only dials.
+        network: TCP by default.
+        names: the resolver. Without one, only IP addresses work.
+        learns_address: the host of `identity` is a guess. The local address of the first link
+            replaces it, and any other address replaces a loopback address.
     """
 
     def __init__(
@@ -122,14 +117,14 @@ class PeerSockets:
         self._tls = tls
         self._learns_address = learns_address
         self._has_link_address = False
-        self._door: Door | None = None
+        self._acceptor: Acceptor | None = None
         self._handler = handler
         self._is_closed = False
 
         self._dials: dict[Endpoint, Dial] = {}
         self._outgoing: dict[Endpoint, Link] = {}
         self._by_number: dict[int, Link] = {}
-        #: Accepted and not proved yet, oldest first.
+        #: Unauthenticated inbound links, oldest first.
         self._pending: dict[Link, None] = {}
         self._dirty: list[Link] = []
         self._closing: list[Link] = []
@@ -140,7 +135,7 @@ class PeerSockets:
             self.listen(listener)
 
     def announce(self, host: str, port: int) -> None:
-        """Tell new peers another endpoint; an empty host is replaced by what a link shows."""
+        """Sets the endpoint for future handshakes. An empty host is learned from a link."""
         self._learns_address = not host
         self._has_link_address = False
         endpoint = Endpoint(host or self.identity.endpoint.host, port)
@@ -149,10 +144,10 @@ class PeerSockets:
     # --- sending ---
 
     def send(self, endpoint: Endpoint, message: PeerMessage) -> bool:
-        """Queue a message on the outgoing link to an endpoint, which is opened if need be.
+        """Queues a message on the outgoing link to an endpoint, and opens it if necessary.
 
-        False: the message is dropped, since the queue is full or the endpoint has failed lately.
-        True is no promise: the connection may fail before the message is sent.
+        Returns False if the queue is full or the endpoint is in backoff. A queued message is still
+        lost if the connection fails.
         """
         link = self._outgoing.get(endpoint)
         if link is None:
@@ -163,7 +158,7 @@ class PeerSockets:
         return link.send(message)
 
     def _touch(self, link: Link, message: PeerMessage | None) -> None:
-        """A message was queued on a link, or (None) dropped."""
+        """Marks a link for the next flush; with None, counts a dropped message."""
         if message is None:
             self._traffic.dropped += 1
             return
@@ -179,13 +174,13 @@ class PeerSockets:
             self._dirty.append(link)
 
     def flush(self) -> None:
-        """Send what is queued, one send per link, and close what has ended."""
+        """Sends the queued messages, one send per link, and closes the links that have ended."""
         while self._dirty:
             dirty, self._dirty = self._dirty, []
             now = self._monotonic()
             for link in dirty:
                 link.is_dirty = False
-                # What the kernel did not take goes on when the socket is writable again.
+                # The rest is sent when the socket is writable again.
                 if not link.is_writing and not link.is_closing:
                     self._transmit(link, now)
         if self._closing:
@@ -204,23 +199,23 @@ class PeerSockets:
     # --- the reactor's side ---
 
     def listen(self, listener: PeerListener) -> None:
-        """Take connections of peers from now on."""
-        assert self._door is None, "listens already"
-        self._door = Door(listener, self._poller, self._options)
+        """Starts accepting peer connections."""
+        assert self._acceptor is None, "listens already"
+        self._acceptor = Acceptor(listener, self._poller, self._options)
 
     def handles(self, number: int) -> bool:
-        """Return whether a socket is one of ours."""
+        """Returns whether a descriptor belongs to a link or to the listener."""
         if number in self._by_number:
             return True
-        return self._door is not None and number == self._door.number
+        return self._acceptor is not None and number == self._acceptor.number
 
     def on_ready(self, number: int, events: int) -> None:
-        """Read, send, connect or accept, whatever the socket is ready for."""
+        """Reads, sends, connects or accepts, according to the socket's state."""
         now = self._monotonic()
         link = self._by_number.get(number)
         if link is None:
-            if self._door is not None and number == self._door.number:
-                self._accept(self._door, now)
+            if self._acceptor is not None and number == self._acceptor.number:
+                self._accept(self._acceptor, now)
             return
         if link.is_closing:
             return
@@ -247,7 +242,7 @@ class PeerSockets:
             return
         self._traffic.bytes_in += len(data)
         link.heard_at = now
-        # A small buffer is cheap to get; who fills it is given the large one.
+        # A small buffer is cheaper to allocate. Only a link that fills it gets the large one.
         link.read_bytes = options.read_bytes_max if len(data) == size else options.read_bytes
         core = link.core
         messages = core.receive(data)
@@ -272,9 +267,9 @@ class PeerSockets:
             counts[kind] = counts.get(kind, 0) + 1
             on_message(link, message)
 
-    def _accept(self, door: Door, now: float) -> None:
+    def _accept(self, acceptor: Acceptor, now: float) -> None:
         options = self._options
-        for connection, address in door.accept():
+        for connection, address in acceptor.accept():
             self._traffic.accepted += 1
             link = Link(self._core(is_outgoing=False), dial=None, touch=self._touch)
             link.address = address
@@ -285,7 +280,7 @@ class PeerSockets:
                 self._turn_away(link, now)
             elif len(self._pending) > options.pending_max:
                 self._turn_away(next(iter(self._pending)), now)
-        if door.is_resting:
+        if acceptor.is_paused:
             self._wake_at(now + options.accept_pause_s)
 
     def _turn_away(self, link: Link, now: float) -> None:
@@ -303,7 +298,7 @@ class PeerSockets:
         )
 
     def _dial(self, endpoint: Endpoint) -> Link | None:
-        """Begin to connect; None while the endpoint rests after a failure, or at `links_max`."""
+        """Starts connecting; returns None during a backoff or at `links_max`."""
         if len(self._outgoing) >= self._options.links_max:
             return None
         now = self._monotonic()
@@ -324,7 +319,7 @@ class PeerSockets:
         return link
 
     def _connect(self, link: Link, now: float) -> None:
-        """Connect once the address of the host is known."""
+        """Connects if the host's address is known."""
         dial = link.dial
         assert dial is not None, "an accepted link has nothing to connect to"
         addresses = self._names.find(dial.endpoint.host)
@@ -344,7 +339,7 @@ class PeerSockets:
         self._attach(link, connection, WRITABLE, now)
 
     def _fail_soon(self, link: Link, reason: str, now: float) -> None:
-        """Let an attempt fail at the next look at the timers: its caller still uses the link."""
+        """Fails an attempt at the next timer check, because the caller still uses the link."""
         link.reason = reason
         link.expires_at = now
         self._wake_at(now)
@@ -375,7 +370,7 @@ class PeerSockets:
         self._wake_at(link.expires_at)
 
     def _endpoint_on(self, link: Link) -> Endpoint:
-        """Where the other side of a link reaches this node, if its address is not configured."""
+        """Returns this node's endpoint as the peer sees it, unless an address is configured."""
         assert link.connection is not None, "greeted without a connection"
         held = self.identity.endpoint
         host = link.connection.getsockname()[0]
@@ -384,7 +379,7 @@ class PeerSockets:
         return Endpoint(host, held.port)
 
     def learn_of(self, other: Endpoint) -> None:
-        """Replace an own loopback address if this node is on another machine."""
+        """Replaces this node's loopback address if the peer is on another machine."""
         own = self.identity.endpoint
         is_elsewhere = is_numeric(other.host) and not other.is_loopback
         if self._learns_address and own.is_loopback and is_elsewhere:
@@ -405,7 +400,7 @@ class PeerSockets:
         self._wake_at(now + self._options.keepalive_s)
         dial = self._dials.get(peer.endpoint)
         if dial is not None and not link.is_outgoing:
-            dial.hear_of(now)
+            dial.end_backoff(now)
             if dial.is_wanted:
                 self._wake_at(now)
         if link.core.has_output:
@@ -415,19 +410,19 @@ class PeerSockets:
     # --- ending ---
 
     def _refuse(self, link: Link, reason: str, detail: str, now: float) -> None:
-        """Count and log why a link does not come to be or is cut, and end it."""
+        """Ends a link, and counts and logs the reason."""
         count = self._refusals.count(reason, now)
         text = f"{reason} ({detail})" if detail else reason
         if count:
             other = f"to {link.endpoint}" if link.is_outgoing else f"from {link.address}"
-            said = "Link %s refused: %s; %d since this was last said"
+            said = "Link %s refused: %s; %d since the last such message"
             logger.warning(said, other, text, count)
         self._end(link, f"refused: {text}", now)
 
-    def _end(self, link: Link, reason: str, now: float, *, is_wish: bool = False) -> None:
-        """Take a link out of use; its connection is closed at the end of the tick.
+    def _end(self, link: Link, reason: str, now: float, *, is_deliberate: bool = False) -> None:
+        """Ends a link. Its connection is closed at the end of the tick.
 
-        `is_wish`: it is this node that wants it no more, so its endpoint need not rest.
+        With `is_deliberate`, the endpoint can be dialled again without a backoff.
         """
         if link.is_closing:
             return
@@ -442,12 +437,12 @@ class PeerSockets:
         dial = link.dial
         if dial is not None:
             del self._outgoing[dial.endpoint]
-            if is_wish:
+            if is_deliberate:
                 del self._dials[dial.endpoint]
             else:
                 dial.fail(now, up_s=now - link.up_at if was_up else 0.0)
                 self._traffic.dial_failures += not was_up
-                self._wake_at(dial.look_at())
+                self._wake_at(dial.next_check())
         level = logging.INFO if was_up else logging.DEBUG
         logger.log(level, "Link to %s (%s) ended: %s", link.endpoint, link.address, reason)
         if self._is_closed:
@@ -465,11 +460,11 @@ class PeerSockets:
                 link.close(self._poller)
 
     def drop(self, link: Link, reason: str) -> None:
-        """End a link, because its owner cannot use it any more."""
-        self._end(link, reason, self._monotonic(), is_wish=True)
+        """Ends a link that the caller can no longer use."""
+        self._end(link, reason, self._monotonic(), is_deliberate=True)
 
     def renew(self, identity: PeerIdentity) -> None:
-        """Go on as another node: all links end, since they were the former one's; then flush."""
+        """Switches to another identity and ends all links."""
         identity.validate()
         self.identity = identity
         self._end_all("this node has another id now")
@@ -477,32 +472,32 @@ class PeerSockets:
     def _end_all(self, reason: str) -> None:
         now = self._monotonic()
         for link in self._all_links():
-            self._end(link, reason, now, is_wish=True)
+            self._end(link, reason, now, is_deliberate=True)
 
     def close(self) -> None:
-        """Send what the kernel still takes, then close everything; nobody is told."""
+        """Sends what fits into the socket buffers and closes everything, without callbacks."""
         self._is_closed = True
         self.flush()
         self._end_all("this node is stopping")
         self._close_now()
-        if self._door is not None:
-            self._door.close()
-            self._door = None
+        if self._acceptor is not None:
+            self._acceptor.close()
+            self._acceptor = None
 
     # --- time ---
 
     def deadline(self) -> float | None:
-        """Return when `on_deadline` wants to be called; None: nothing is waited for."""
+        """Returns when to call `on_deadline`, or None."""
         return self._timers.due
 
     def on_deadline(self, now: float) -> None:
-        """Let time pass; `flush` afterwards. Calling it early does nothing."""
+        """Handles the timeouts that are due. Call `flush` afterwards."""
         timers = self._timers
         if timers.due is None or now < timers.due:
             return
         timers.begin(now)
-        if self._door is not None:
-            self._door.resume()
+        if self._acceptor is not None:
+            self._acceptor.resume()
         for link in self._all_links():
             self._look_after(link, timers.judge(link, now), now)
         for dial in list(self._dials.values()):
@@ -513,7 +508,7 @@ class PeerSockets:
             elif dial.is_forgettable(now):
                 del self._dials[dial.endpoint]
             else:
-                timers.wake_at(dial.look_at())
+                timers.wake_at(dial.next_check())
 
     def _wake_at(self, when: float) -> None:
         if self._timers.wake_at(when):
@@ -534,16 +529,15 @@ class PeerSockets:
         elif duty is Duty.END_SILENT:
             self._end(link, "silent for too long", now)
         elif duty is Duty.END_IDLE:
-            self._end(link, "not used for long", now, is_wish=True)
+            self._end(link, "idle", now, is_deliberate=True)
 
-    # --- what there is ---
+    # --- status ---
 
     def links(self) -> Sequence[LinkView]:
-        """Return the links that are up, for CLUSTER LINKS."""
+        """Returns the links that are up, for CLUSTER LINKS."""
         return [link.view() for link in self._by_number.values() if link.is_up]
 
     def statistics(self) -> PeerStatistics:
-        """Return the counters since the start and what there is now."""
         resting = sum(endpoint not in self._outgoing for endpoint in self._dials)
         return self._traffic.statistics(
             self._all_links(), failed_endpoints=resting, refused=self._refusals.counts()

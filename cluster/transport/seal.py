@@ -16,7 +16,6 @@ from attrs import frozen
 
 from cluster.identity import ID_BYTES, Generation, NodeId, id_from_bytes, id_to_bytes
 from cluster.transport.messages import WireError
-from cluster.transport.replay_window import WINDOWS_MAX, ReplayWindows
 
 #: On the wire.
 MAGIC: Final = b"MS"
@@ -27,6 +26,11 @@ _PREFIX: Final = MAGIC + bytes((VERSION,))
 #: How much longer a sealed datagram is than its payload.
 OVERHEAD_BYTES: Final = _HEAD.size + TAG_BYTES
 _SENDER: Final = slice(3, 3 + ID_BYTES + 8)
+
+WINDOW: Final = 1024
+WINDOWS_MAX: Final = 4096
+
+_MASK: Final = (1 << WINDOW) - 1
 
 
 def seal_key(cluster_name: str, secret: bytes) -> bytes:
@@ -90,3 +94,52 @@ class Opener:
         return Opened(
             NodeId(id_from_bytes(sender)), int.from_bytes(nonce, "big"), text[_HEAD.size :]
         )
+
+
+class ReplayWindow:
+    """The last 1024 counters of one sender, as in RFC 6479. Older ones are rejected."""
+
+    def __init__(self) -> None:
+        self._newest = 0
+        #: Bit n: the number `newest - n` was seen.
+        self._seen = 0
+
+    def accept(self, number: int) -> bool:
+        """Records a counter of at least 1; returns whether it is new."""
+        ahead = number - self._newest
+        if ahead > 0:
+            self._seen = ((self._seen << ahead) & _MASK if ahead < WINDOW else 0) | 1
+            self._newest = number
+            return True
+        behind = -ahead
+        if behind >= WINDOW or number < 1 or self._seen >> behind & 1:
+            return False
+        self._seen |= 1 << behind
+        return True
+
+
+class ReplayWindows:
+    """A window per sender and generation. The least recently used one is evicted.
+
+    After an eviction or a restart of the receiver, a recorded datagram is accepted once more.
+    Gossip tolerates that, because its claims have a precedence.
+    """
+
+    def __init__(self, windows_max: int = WINDOWS_MAX) -> None:
+        assert windows_max >= 1, windows_max
+        self._windows_max = windows_max
+        #: In order of their last use.
+        self._windows: dict[bytes, ReplayWindow] = {}
+
+    def __len__(self) -> int:
+        return len(self._windows)
+
+    def accept(self, sender: bytes, number: int) -> bool:
+        """Records a counter; returns whether it is new. `sender` is id and nonce."""
+        window = self._windows.pop(sender, None)
+        if window is None:
+            window = ReplayWindow()
+            if len(self._windows) >= self._windows_max:
+                del self._windows[next(iter(self._windows))]
+        self._windows[sender] = window
+        return window.accept(number)

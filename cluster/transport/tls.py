@@ -70,7 +70,7 @@ class TlsSession:
         self.is_established = False
         self.is_ended = False
         self.failure = ""
-        self._shake()
+        self._feed_handshake()
 
     def receive(self, data: bytes) -> bytes:
         """Returns the plaintext that these bytes complete."""
@@ -78,7 +78,7 @@ class TlsSession:
             return b""
         self._inbound.write(data)
         if not self.is_established:
-            self._shake()
+            self._feed_handshake()
             if not self.is_established:
                 return b""
         plain: list[bytes] = []
@@ -114,7 +114,7 @@ class TlsSession:
     def has_output(self) -> bool:
         return self._outbound.pending > 0
 
-    def _shake(self) -> None:
+    def _feed_handshake(self) -> None:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:

@@ -1,12 +1,8 @@
-"""Several nodes' links in memory: `PeerSockets` of each on a `MemoryIo` of its own.
+"""The `PeerSockets` of several nodes, connected in memory.
 
-`MemoryNetwork` is the wire between them. A dialled connection is two `PeerEnd`s, each with a
-number in its node's `MemoryIo`, whose bytes go straight into the other's bounded buffer. A cut
-between two nodes holds the bytes back in both directions without telling anybody, as a
-partition does; healing lets them go on.
-
-`PeerNode` is a node of these tests: its links, and lists of what its owner was told. A test that
-brings its own nodes (whole servers) only needs `MemoryNetwork.listen` and `network_of`.
+A connection is two `PeerEnd`s with bounded buffers. A cut silently delays the bytes in both
+directions until it is healed. Tests with whole servers need only `MemoryNetwork.listen` and
+`network_of`.
 """
 
 from __future__ import annotations
@@ -73,7 +69,6 @@ class PeerEnd(MemoryConnection):
         return len(taken)
 
     def getsockname(self) -> tuple[str, int]:
-        """See `Connection.getsockname`."""
         return self.host, PORT
 
     def flow(self) -> None:
@@ -123,7 +118,7 @@ class MemoryNetwork:
         return NodeNetwork(self, io, host)
 
     def dial(self, io: MemoryIo, host: str, address: str, port: int) -> PeerEnd:
-        """Connect two nodes, or fail as a kernel does when nobody listens."""
+        """Connects two nodes. The connection fails if the target is not listening."""
         near = PeerEnd(io, host, self.buffer_bytes)
         near.number = io.take_number(near)
         found = self._listeners.get((address, port))
@@ -160,11 +155,9 @@ class NodeNetwork:
         self._host = host
 
     def dial(self, address: str, port: int) -> Connection:
-        """See `Network.dial`."""
         return self._network.dial(self._io, self._host, address, port)
 
     def dial_failure(self, connection: Connection) -> str:
-        """See `Network.dial_failure`."""
         assert isinstance(connection, PeerEnd), "dialled by another network"
         return connection.failure
 
@@ -209,10 +202,10 @@ class LinkRecorder:
 
 
 class PeerNode(LinkRecorder):
-    """One node: its links, and what it was told.
+    """One node with its links, and the events that they reported.
 
     Attributes:
-        received: (who sent it, message), in order.
+        received: (sender, message), in order.
         up: nodes in the order in which links to them came up.
         down: (node, reason) of links that ended.
         failed: (endpoint, reason) of attempts to connect.
@@ -307,7 +300,7 @@ class PeerGroup:
         return node
 
     def run(self) -> None:
-        """Let all nodes tick until nobody has anything to do."""
+        """Runs ticks until all nodes are idle."""
         for node in self.nodes:
             node.peers.flush()
         for _ in range(_TURNS_MAX):
@@ -317,7 +310,7 @@ class PeerGroup:
         raise AssertionError("the nodes do not come to rest")
 
     def advance(self, seconds: float) -> None:
-        """Let time pass: each deadline is kept on time, and what follows from it happens."""
+        """Advances the clock, and runs each timer at its deadline."""
         end = self.now_s + seconds
         while True:
             self.run()
@@ -342,7 +335,7 @@ class PeerGroup:
 
 
 def numbers(node: PeerNode) -> list[int]:
-    """The numbers of the genesis calls that a node was sent, in order."""
+    """The numbers of the bootstrap messages that a node has received, in order."""
     return [m.call for _, m in node.received if isinstance(m, ClaimsRequest)]
 
 

@@ -49,7 +49,6 @@ def test_header_round_trip() -> None:
 
 @pytest.mark.parametrize("position", range(HEADER_BYTES))
 def test_every_byte_of_a_header_is_checked(position: int) -> None:
-    """A changed bit anywhere is damage, or harmless because the mark is there twice."""
     data = bytearray(HEADER.encode(1234))
     data[position] ^= 1
     if position >= MARK_AT:
@@ -60,13 +59,11 @@ def test_every_byte_of_a_header_is_checked(position: int) -> None:
 
 
 def test_half_a_header_is_damage() -> None:
-    """A file gets its name when it is complete, so there is no half-written header."""
     with pytest.raises(CorruptionError):
         decode_header(HEADER.encode(1234)[:-1], "file")
 
 
 def test_a_newer_format_is_refused() -> None:
-    """What a later version wrote is not guessed at."""
     head = bytearray(HEADER.encode(1234)[: MARK_AT - 4])
     head[11] = FORMAT + 1
     data = bytes(head) + checksum(bytes(head)).to_bytes(4, "big") + bytes(24)
@@ -74,8 +71,7 @@ def test_a_newer_format_is_refused() -> None:
         decode_header(data, "file")
 
 
-def test_names() -> None:
-    """A file being written is never taken for a complete one."""
+def test_temporary_names_differ_from_final_ones() -> None:
     assert file_number(file_name(12)) == 12
     assert file_number(temporary_name(12)) is None
     assert is_temporary(temporary_name(12)) and not is_temporary(file_name(12))
@@ -98,7 +94,6 @@ def test_whole_file() -> None:
 
 
 def test_a_cut_behind_the_mark_is_a_torn_end() -> None:
-    """Wherever the last write was cut off, what was synced before it is there."""
     data, last = make_file()
     for length in range(last, len(data)):
         content = read_file(data[:length], "file")
@@ -107,7 +102,6 @@ def test_a_cut_behind_the_mark_is_a_torn_end() -> None:
 
 
 def test_changes_behind_the_mark_are_a_torn_end() -> None:
-    """Zeros and garbage where a record should be are a page that never reached the disk."""
     data, last = make_file()
     for garbage in (bytes(len(data) - last), Random(1).randbytes(8192)):
         content = read_file(data[:last] + garbage, "file")
@@ -116,7 +110,6 @@ def test_changes_behind_the_mark_are_a_torn_end() -> None:
 
 
 def test_any_damage_before_the_mark_is_refused() -> None:
-    """Also to the last records: a node that forgot a vote could vote twice."""
     length = len(make_file()[0])
     data, _ = make_file(durable=length)
     for position in range(HEADER_BYTES, length):
@@ -128,7 +121,6 @@ def test_any_damage_before_the_mark_is_refused() -> None:
 
 
 def test_records_of_another_file_do_not_count() -> None:
-    """The same bytes behind another header are no records."""
     data, _ = make_file()
     header = FileHeader(2, NODE)
     content = read_file(header.encode(HEADER_BYTES) + data[HEADER_BYTES:], "file")
@@ -136,7 +128,6 @@ def test_records_of_another_file_do_not_count() -> None:
 
 
 def test_an_unknown_kind_is_refused() -> None:
-    """A record that checks but means nothing here is not skipped: it may be a vote."""
     body = (1).to_bytes(4, "big") + b"\xfa" + bytes(3)
     record = checksum(body, HEADER.seed()).to_bytes(4, "big") + body
     assert len(record) == RECORD_BYTES + 4

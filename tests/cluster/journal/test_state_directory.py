@@ -35,7 +35,7 @@ def starts(state: OpenedState) -> list[int]:
 
 
 def start_and_vote(files: CrashableFileSystem, seed: int) -> OpenedState:
-    """Begin a life and make a vote durable in it."""
+    """Starts the node and makes a vote durable."""
     state = open_state(files, Random(seed))
     state.journal.append([VOTE])
     state.journal.sync()
@@ -43,7 +43,6 @@ def start_and_vote(files: CrashableFileSystem, seed: int) -> OpenedState:
 
 
 def test_a_restart_finds_id_and_records() -> None:
-    """The next life is of the same node and remembers."""
     files = CrashableFileSystem()
     first = start_and_vote(files, 1)
     second = open_state(files, Random(2))
@@ -53,7 +52,6 @@ def test_a_restart_finds_id_and_records() -> None:
 
 
 def test_each_start_is_remembered_by_the_next_ones() -> None:
-    """In order, also by the next life of a node whose cluster was recovered."""
     files = CrashableFileSystem()
     nonces = [open_state(files, Random(seed)).identity.generation.nonce for seed in range(3)]
     state = open_state(files, Random(3))
@@ -64,7 +62,6 @@ def test_each_start_is_remembered_by_the_next_ones() -> None:
 
 
 def test_an_identity_without_its_journal_is_refused() -> None:
-    """A node that lost its votes must not go on under its id."""
     files = CrashableFileSystem()
     state = start_and_vote(files, 1)
     files.unlink(state.journal.name)
@@ -73,7 +70,6 @@ def test_an_identity_without_its_journal_is_refused() -> None:
 
 
 def test_a_journal_without_its_identity_is_refused() -> None:
-    """Whose votes these are nobody knows."""
     files = CrashableFileSystem()
     start_and_vote(files, 1)
     files.unlink("node")
@@ -81,8 +77,7 @@ def test_a_journal_without_its_identity_is_refused() -> None:
         open_state(files, Random(2))
 
 
-def test_a_renewed_node_is_another_one() -> None:
-    """It has a new id, knows what it was given and nothing of the former node."""
+def test_a_renewed_node_has_a_new_id_and_no_old_records() -> None:
     files = CrashableFileSystem()
     former = start_and_vote(files, 1)
     fresh = renew_state(files, [AWAY], Random(2))
@@ -100,7 +95,6 @@ def test_a_renewed_node_is_another_one() -> None:
 @pytest.mark.parametrize("operation", ["append", "sync", "rename", "sync_dir"])
 @pytest.mark.parametrize("count", [1, 2])
 def test_a_renewal_that_failed_is_tried_again(operation: str, count: int) -> None:
-    """Until it succeeds nobody knows who will be found, but each has its own journal."""
     files = CrashableFileSystem()
     former = start_and_vote(files, 1)
     calls = [0]
@@ -124,7 +118,6 @@ def test_a_renewal_that_failed_is_tried_again(operation: str, count: int) -> Non
 
 
 def test_crash_at_every_call_of_two_starts_and_a_renewal() -> None:
-    """No power cut leaves a directory that refuses to start, or records under another id."""
     number, is_over = 0, False
     while not is_over:
         number += 1

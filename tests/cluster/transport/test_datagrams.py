@@ -52,7 +52,6 @@ def pair() -> Iterator[tuple[Node, Node]]:
 
 
 async def test_a_payload_arrives_with_its_source(pair: tuple[Node, Node]) -> None:
-    """The task reads the socket; both sides count."""
     first, second = pair
     assert first.datagrams.send(second.endpoint, b"hello")
     with trio.fail_after(10):
@@ -68,18 +67,15 @@ async def test_a_payload_arrives_with_its_source(pair: tuple[Node, Node]) -> Non
 def test_what_can_not_be_sent_is_dropped_and_counted(
     pair: tuple[Node, Node], endpoint: Endpoint
 ) -> None:
-    """Gossip is sent again anyway."""
     assert not pair[0].datagrams.send(endpoint, b"x")
     assert pair[0].datagrams.statistics().dropped == 1
 
 
 def test_a_datagram_that_is_too_long_is_dropped(pair: tuple[Node, Node]) -> None:
-    """The kernel refuses it."""
     assert not pair[0].datagrams.send(pair[1].endpoint, bytes(70_000))
 
 
-def test_a_closed_port_harms_nobody(pair: tuple[Node, Node]) -> None:
-    """The error that the kernel reports afterwards is not ours to raise."""
+def test_sending_to_a_closed_port_raises_nothing(pair: tuple[Node, Node]) -> None:
     first, second = pair
     third = Node(3)
     third.datagrams.close()
@@ -89,7 +85,6 @@ def test_a_closed_port_harms_nobody(pair: tuple[Node, Node]) -> None:
 
 
 def test_strangers_replays_and_garbage_are_counted_and_dropped(pair: tuple[Node, Node]) -> None:
-    """A datagram of our own cluster still gets through afterwards."""
     first, second = pair
     strangers = [Node(3, secret=b"guess"), Node(4, name="other")]
     good = first.sealed(b"good")
@@ -106,7 +101,6 @@ def test_strangers_replays_and_garbage_are_counted_and_dropped(pair: tuple[Node,
 
 
 def test_a_renewed_node_is_another_sender(pair: tuple[Node, Node]) -> None:
-    """Its count begins anew, and what the former node sent may come back to it."""
     first, second = pair
     former = first.sealed(b"former")
     first.datagrams.renew(identity_of(5))
@@ -120,7 +114,6 @@ def test_a_renewed_node_is_another_sender(pair: tuple[Node, Node]) -> None:
 def test_refusals_are_logged_once_a_minute(
     pair: tuple[Node, Node], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A flood writes one line, and the next one tells how many there were."""
     caplog.set_level(logging.WARNING)
     node = pair[0]
     for _ in range(1000):
@@ -133,7 +126,6 @@ def test_refusals_are_logged_once_a_minute(
 
 @given(st.lists(st.binary(max_size=100), max_size=20))
 def test_any_bytes_are_refused_and_service_goes_on(datagrams: list[bytes]) -> None:
-    """Nothing raises, and each one is counted."""
     first, second = Node(1), Node(2)
     try:
         for data in datagrams:

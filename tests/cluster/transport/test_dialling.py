@@ -39,16 +39,16 @@ def test_a_stable_link_resets_the_backoff() -> None:
 def test_an_unused_endpoint_is_forgotten() -> None:
     tried = dial()
     tried.fail(0.0, up_s=0.0)
-    assert tried.look_at() == tried.retry_at + OPTIONS.forget_s
+    assert tried.next_check() == tried.retry_at + OPTIONS.forget_s
     assert tried.is_forgettable(61.0) and not tried.is_forgettable(60.0)
     tried.is_wanted = True
-    assert tried.look_at() == tried.retry_at and not tried.is_forgettable(1000.0)
+    assert tried.next_check() == tried.retry_at and not tried.is_forgettable(1000.0)
 
 
 def test_an_inbound_link_ends_the_backoff() -> None:
     tried = dial()
     tried.fail(0.0, up_s=0.0)
-    tried.hear_of(0.01)
+    tried.end_backoff(0.01)
     assert tried.may_try(0.01)
-    tried.hear_of(99.0)
+    tried.end_backoff(99.0)
     assert tried.retry_at == 0.01

@@ -1,4 +1,4 @@
-"""Messages between nodes: every kind survives its bytes, and no other bytes are taken."""
+"""Encoding and decoding of messages between nodes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,6 @@ N1 = node_id(1)
 
 
 def test_every_message_has_a_tag_of_its_own() -> None:
-    """No two kinds of message may be taken for each other."""
     tags = [kind.__struct_config__.tag for kind in get_args(PeerMessage)]
     assert len(tags) == len(set(tags))
     assert all(isinstance(tag, int) and 0 < tag < 40 for tag in tags)
@@ -44,12 +43,10 @@ def test_every_message_has_a_tag_of_its_own() -> None:
     ],
 )
 def test_a_message_survives_its_bytes(message: PeerMessage) -> None:
-    """Decoding gives back what was encoded."""
     assert decode_message(encode_message(message)) == message
 
 
 def test_fields_of_a_later_version_are_ignored() -> None:
-    """A later version may add fields at the end."""
     longer = msgspec.msgpack.encode([19, 7, b"c" * 16, 9, 300, None, 0, "new"])
     assert encode_message(decode_message(longer)) != longer
 
@@ -62,15 +59,13 @@ def test_fields_of_a_later_version_are_ignored() -> None:
     ],
     ids=["text that is no UTF-8", "lists in lists in lists"],
 )
-def test_a_peer_could_stop_a_node_by_what_the_decoder_chokes_on(data: bytes) -> None:
-    """The library raises other errors than its own for these."""
+def test_all_decoder_errors_become_wire_errors(data: bytes) -> None:
     with pytest.raises(WireError, match="msgpack"):
         decode_message(data)
 
 
 @given(st.binary(max_size=200))
 def test_garbage_is_refused_by_name(data: bytes) -> None:
-    """Bytes that are no message raise `WireError` and nothing else."""
     try:
         message = decode_message(data)
     except WireError as refusal:

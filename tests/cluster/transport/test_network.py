@@ -119,8 +119,7 @@ def test_links_on_real_sockets(address: str) -> None:
         assert set(first.down) <= {"closed by the peer", "read failed: Connection reset by peer"}
 
 
-def test_a_port_where_nobody_listens_fails_by_name() -> None:
-    """The kernel says so when the socket becomes writable."""
+def test_dialling_a_closed_port_reports_the_reason() -> None:
     closed = listen("127.0.0.1", 0)
     nowhere = Endpoint("127.0.0.1", closed.port)
     closed.close()
@@ -134,7 +133,6 @@ def test_a_port_where_nobody_listens_fails_by_name() -> None:
 
 
 def test_the_reactors_poller_and_listener_serve_links() -> None:
-    """`SystemIo` is a poller as it is."""
     io = SystemIo()
     listener = listen("127.0.0.1", 0)
     peers = PeerSockets(
@@ -164,7 +162,6 @@ def test_the_reactors_poller_and_listener_serve_links() -> None:
 
 
 def test_connections_may_come_from_a_named_address() -> None:
-    """A machine with several addresses says from which one it speaks."""
     listener = listen("127.0.0.1", 0)
     connection = SocketNetwork("127.0.0.2").dial("127.0.0.1", listener.port)
     assert isinstance(connection, socket.socket)
@@ -178,7 +175,6 @@ def test_connections_may_come_from_a_named_address() -> None:
     ("host", "is_address"),
     [("10.0.0.1", True), ("::1", True), ("fe80::1", True), ("node1", False), ("a\x00b", False)],
 )
-def test_addresses_are_told_from_names(host: str, is_address: bool) -> None:
-    """A name must never reach a call that would look it up and wait."""
+def test_addresses_and_names_are_distinguished(host: str, is_address: bool) -> None:
     assert is_numeric(host) is is_address
     assert NumericNames().find(host) == ((host,) if is_address else ())

@@ -28,7 +28,6 @@ from tests.harness.memory_peers import (
 
 
 def test_the_first_message_opens_the_link() -> None:
-    """A message is queued while the link is made, and both sides know whom they speak to."""
     _, first, second = joined()
     assert first.up == [second.identity.node] and second.up == [first.identity.node]
     assert first.links[0].is_outgoing and not second.links[0].is_outgoing
@@ -37,7 +36,6 @@ def test_the_first_message_opens_the_link() -> None:
 
 
 def test_answers_go_back_over_the_same_link() -> None:
-    """Who was asked answers on the link of the question; no second one is opened."""
     group, first, second = joined()
 
     def answer(link: Link, message: PeerMessage) -> None:
@@ -52,7 +50,6 @@ def test_answers_go_back_over_the_same_link() -> None:
 
 
 def test_messages_of_a_tick_leave_in_one_send_and_keep_their_order() -> None:
-    """A hundred messages cost one system call on each side."""
     group, first, second = joined()
     (near,), (far,) = (ends_of(group, node.endpoint.host) for node in (first, second))
     sends, reads = near.sends, len(far.reads)
@@ -64,7 +61,6 @@ def test_messages_of_a_tick_leave_in_one_send_and_keep_their_order() -> None:
 
 
 def test_large_messages_cross_in_pieces_and_do_not_hold_up_the_reader() -> None:
-    """A frame far larger than every buffer arrives whole; no read is above its bound."""
     group, first, second = joined()
     packet = bytes(range(256)) * 4096 * 3
     first.peers.send(second.endpoint, GroupMessages(packet))
@@ -78,7 +74,6 @@ def test_large_messages_cross_in_pieces_and_do_not_hold_up_the_reader() -> None:
 
 
 def test_reads_grow_with_what_comes_up_to_their_bound() -> None:
-    """Clients are not held up by one read of a link, however much it has to say."""
     group = PeerGroup(2)
     group.network.buffer_bytes = 4 << 20
     first, second = group.nodes
@@ -96,7 +91,6 @@ def test_reads_grow_with_what_comes_up_to_their_bound() -> None:
 
 
 def test_a_peer_that_does_not_read_costs_no_system_calls() -> None:
-    """Once its buffers are full, nothing is sent until the kernel says that it takes more."""
     group, first, second = joined()
     (near,) = ends_of(group, first.endpoint.host)
     first.peers.send(second.endpoint, GroupMessages(bytes(1 << 20)))
@@ -111,7 +105,6 @@ def test_a_peer_that_does_not_read_costs_no_system_calls() -> None:
 
 
 def test_a_full_queue_drops_the_message_and_nothing_else() -> None:
-    """The bound is in bytes; what was queued before still arrives, and drops are counted."""
     group, first, second = joined()
     half = GroupMessages(bytes(15 << 20))
     sent = [first.peers.send(second.endpoint, half) for _ in range(5)]
@@ -123,7 +116,6 @@ def test_a_full_queue_drops_the_message_and_nothing_else() -> None:
 
 
 def test_a_message_above_the_frame_bound_is_dropped_here() -> None:
-    """Sent, it would make the other side cut the link."""
     group, first, second = joined()
     assert not first.peers.send(second.endpoint, GroupMessages(bytes(16 << 20)))
     group.run()
@@ -143,7 +135,6 @@ def test_cluster_links_are_shown() -> None:
 
 
 def test_counters_tell_links_bytes_and_messages() -> None:
-    """What one side sent the other has received, by kind and in bytes."""
     group, first, second = joined()
     first.peers.send(second.endpoint, NodeStateRequest(3))
     group.run()
@@ -158,7 +149,6 @@ def test_counters_tell_links_bytes_and_messages() -> None:
 
 
 def test_numbers_are_not_reused_within_a_tick() -> None:
-    """A connection that ends is closed by flush, so late readiness can't reach its successor."""
     group, first, second = joined()
     (far,) = ends_of(group, second.endpoint.host)
     far.inbound += b"\xff" * 8
@@ -171,13 +161,12 @@ def test_numbers_are_not_reused_within_a_tick() -> None:
     assert first.down == [(second.identity.node, "closed by the peer")]
 
 
-def test_a_lost_link_is_made_again_when_somebody_wants_it() -> None:
-    """After the pause the next message opens a new link."""
+def test_the_next_message_reopens_a_lost_link() -> None:
     group, first, second = joined()
     ends_of(group, second.endpoint.host)[0].is_reset = True
     group.run()
     assert second.down and first.down
-    assert not first.peers.send(second.endpoint, ClaimsRequest(2))  # the endpoint rests
+    assert not first.peers.send(second.endpoint, ClaimsRequest(2))  # the endpoint is in backoff
     group.advance(0.2)
     assert len(first.up) == 2, "wanted, so it was opened without another message"
     assert first.peers.send(second.endpoint, ClaimsRequest(3))
@@ -186,7 +175,6 @@ def test_a_lost_link_is_made_again_when_somebody_wants_it() -> None:
 
 
 def test_an_unreachable_endpoint_is_tried_ever_less_often() -> None:
-    """The pause doubles from 0.1 to 10 s; its owner hears of each failure."""
     group = PeerGroup(1)
     (node,) = group.nodes
     nowhere = Endpoint("10.9.9.9", 7400)
@@ -203,8 +191,7 @@ def test_an_unreachable_endpoint_is_tried_ever_less_often() -> None:
     assert statistics.failed_endpoints == 1 and statistics.dropped == 600
 
 
-def test_a_failed_endpoint_that_nobody_wants_is_forgotten() -> None:
-    """Endpoints come and go; their memory does not grow."""
+def test_an_unused_failed_endpoint_is_forgotten() -> None:
     group = PeerGroup(1)
     (node,) = group.nodes
     node.peers.send(Endpoint("10.9.9.9", 7400), ClaimsRequest(1))
@@ -212,8 +199,7 @@ def test_a_failed_endpoint_that_nobody_wants_is_forgotten() -> None:
     assert node.peers.statistics().failed_endpoints == 0 and node.peers.deadline() is None
 
 
-def test_a_peer_that_knocks_ends_the_pause() -> None:
-    """Who comes back connects to us: we need not wait ten seconds to connect to it."""
+def test_an_inbound_link_ends_the_backoff() -> None:
     group = PeerGroup(1)
     (node,) = group.nodes
     late = Endpoint("10.0.0.2", 7400)
@@ -228,7 +214,6 @@ def test_a_peer_that_knocks_ends_the_pause() -> None:
 
 
 def test_a_name_is_looked_up_without_waiting() -> None:
-    """Messages are queued while the name is asked for, and the next address is tried in turn."""
 
     class SlowNames:
         answers: dict[str, tuple[str, ...]] = {}  # noqa: RUF012 - one test, one dictionary
@@ -258,7 +243,6 @@ def test_a_name_is_looked_up_without_waiting() -> None:
 
 
 def test_a_quiet_link_stays_and_a_silent_one_is_broken() -> None:
-    """Keepalives cross a quiet link; when nothing comes any more, both ends notice in 20 s."""
     group, first, second = joined()
     group.advance(120.0)
     assert first.down == second.down == []
@@ -271,18 +255,16 @@ def test_a_quiet_link_stays_and_a_silent_one_is_broken() -> None:
 
 
 def test_an_own_pause_is_not_the_silence_of_peers() -> None:
-    """A process that stood still for a minute finds its links as they were."""
     group, first, second = joined()
     group.stand_still(60.0)
     group.advance(1.0)
     assert first.down == second.down == []
 
 
-def test_a_link_that_nobody_uses_is_closed_by_who_opened_it() -> None:
-    """Keepalives are no use; the endpoint does not rest, the next message opens a link again."""
+def test_the_initiator_closes_an_unused_link() -> None:
     group, first, second = joined()
     group.advance(group.options.idle_s + 10.0)
-    assert first.down == [(second.identity.node, "not used for long")]
+    assert first.down == [(second.identity.node, "idle")]
     assert second.down == [(first.identity.node, "closed by the peer")]
     assert first.peers.send(second.endpoint, ClaimsRequest(2))
     group.run()
@@ -290,7 +272,6 @@ def test_a_link_that_nobody_uses_is_closed_by_who_opened_it() -> None:
 
 
 def test_an_owner_may_send_from_every_callback() -> None:
-    """Links may come and go below a callback."""
     group, first, second = joined()
 
     def on_down(link: Link, reason: str) -> None:
@@ -310,7 +291,6 @@ def test_an_owner_may_send_from_every_callback() -> None:
 
 
 def test_closing_sends_what_is_queued_and_leaves_nothing_open() -> None:
-    """The last words reach the peer; sockets and the listener are closed, nobody is told."""
     group, first, second = joined()
     first.peers.send(second.endpoint, ClaimsRequest(2))
     first.peers.send(Endpoint("10.9.9.9", 7400), ClaimsRequest(2))
@@ -322,7 +302,6 @@ def test_closing_sends_what_is_queued_and_leaves_nothing_open() -> None:
 
 
 def test_a_renewed_node_greets_as_another() -> None:
-    """All links end, in both directions; new ones carry the new id, and nobody rests."""
     group, first, second = joined()
     second.peers.send(first.endpoint, ClaimsRequest(9))
     group.run()
@@ -336,8 +315,7 @@ def test_a_renewed_node_greets_as_another() -> None:
     assert second.received[-1] == (identity.node, ClaimsRequest(2))
 
 
-def test_deadlines_that_come_nearer_are_told() -> None:
-    """Who sleeps until the deadline is woken when a connection wants an earlier one."""
+def test_an_earlier_deadline_is_reported() -> None:
     group = PeerGroup(2)
     first, second = group.nodes
     told = []
@@ -349,7 +327,6 @@ def test_deadlines_that_come_nearer_are_told() -> None:
 
 @pytest.mark.parametrize("is_dialling", [True, False])
 def test_a_node_learns_its_address_from_its_first_link(is_dialling: bool) -> None:
-    """Its first hello already has the address, whichever side connects. Later links keep it."""
     group = PeerGroup(2)
     other = group.nodes[0]
     node = group.add(guess="127.0.0.1")

@@ -27,7 +27,7 @@ def greeting(seed: int, **changes: object) -> bytes:
     ).take()
 
 
-def knock(group: PeerGroup, node: PeerNode) -> PeerEnd:
+def raw_connection(group: PeerGroup, node: PeerNode) -> PeerEnd:
     """An unauthenticated connection to a node."""
     return group.network.dial(
         group.nodes[0].io, "10.0.0.99", node.endpoint.host, node.endpoint.port
@@ -60,7 +60,7 @@ def test_no_message_is_accepted_without_the_secret(
     group, first, second = joined()
     opening = (greeting(7) if greets else MAGIC) if begins_right else b""
     for conversation in conversations:
-        stranger = knock(group, second)
+        stranger = raw_connection(group, second)
         if opening:
             say(stranger, opening)
         for piece in conversation:
@@ -91,7 +91,7 @@ def test_wrong_nodes(data: st.DataObject) -> None:
     hello = bytearray(greeting(7, **changes))
     if not changes:
         hello[data.draw(st.integers(0, len(hello) - 1))] ^= data.draw(st.integers(1, 255))
-    say(knock(group, second), bytes(hello))
+    say(raw_connection(group, second), bytes(hello))
     group.advance(6.0)
     assert sum(second.peers.statistics().refused.values()) == 1
     assert_serves(group, first, second)

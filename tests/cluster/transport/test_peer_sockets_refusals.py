@@ -10,7 +10,10 @@ from attrs import evolve
 from cluster.identity import Endpoint, Generation
 from cluster.transport.frames import encode_frame
 from cluster.transport.messages import ClaimsRequest
+from cluster.transport.network import Acceptor
 from cluster.transport.options import TransportOptions
+from cluster.transport.statistics import Refusals
+from tests.harness.memory_io import MemoryIo
 from tests.harness.memory_peers import (
     PeerEnd,
     PeerGroup,
@@ -63,7 +66,7 @@ def test_a_second_process_with_our_id_is_refused() -> None:
     assert node.peers.statistics().refused == {"duplicate_id": 1}
 
 
-def knock(group: PeerGroup, node: PeerNode, data: bytes = b"") -> PeerEnd:
+def raw_connection(group: PeerGroup, node: PeerNode, data: bytes = b"") -> PeerEnd:
     """An unauthenticated connection that has sent some bytes."""
     stranger = group.network.dial(
         group.nodes[-1].io, "10.0.0.99", node.endpoint.host, node.endpoint.port
@@ -75,7 +78,7 @@ def knock(group: PeerGroup, node: PeerNode, data: bytes = b"") -> PeerEnd:
 
 def test_a_silent_connection_is_closed_after_five_seconds() -> None:
     group, _, second = joined()
-    knock(group, second)
+    raw_connection(group, second)
     group.advance(4.0)
     assert second.peers.statistics().pending == 1
     group.advance(2.0)
@@ -85,7 +88,7 @@ def test_a_silent_connection_is_closed_after_five_seconds() -> None:
 
 def test_the_oldest_unauthenticated_connection_is_closed_at_the_limit() -> None:
     group, first, second = joined()
-    strangers = [knock(group, second) for _ in range(group.options.pending_max)]
+    strangers = [raw_connection(group, second) for _ in range(group.options.pending_max)]
     group.run()
     third = group.add()
     assert third.peers.send(second.endpoint, ClaimsRequest(3))
@@ -99,7 +102,7 @@ def test_the_oldest_unauthenticated_connection_is_closed_at_the_limit() -> None:
 def test_strangers_that_have_gone_take_no_room() -> None:
     group, _, second = joined()
     for _ in range(3 * group.options.pending_max):
-        knock(group, second).close()
+        raw_connection(group, second).close()
         group.run()
     assert second.peers.statistics().refused == {}
     assert second.peers.statistics().pending == 0
@@ -109,7 +112,7 @@ def test_above_the_bound_of_links_new_ones_are_turned_away() -> None:
     group, first, second = joined(evolve(TransportOptions(), links_max=3, pending_max=2))
     third = group.add()
     for _ in range(2):
-        knock(group, second)
+        raw_connection(group, second)
         group.run()
     third.peers.send(second.endpoint, ClaimsRequest(3))
     group.run()
@@ -169,8 +172,50 @@ def test_refusals_are_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> 
     group, _, second = joined()
     caplog.set_level(logging.WARNING)
     for _ in range(61):
-        knock(group, second, b"GET / HTTP/1.1\r\n\r\n")
+        raw_connection(group, second, b"GET / HTTP/1.1\r\n\r\n")
         group.advance(1.0)
     lines = [record.getMessage() for record in caplog.records]
     assert len(lines) == 2 and "magic" in lines[0] and "; 60 since" in lines[1]
     assert second.peers.statistics().refused == {"magic": 61}
+
+
+def test_a_reason_is_logged_once_a_minute_with_its_count() -> None:
+    refusals = Refusals(60.0)
+    assert refusals.count("magic", 5.0) == 1
+    assert [refusals.count("magic", 5.0 + second) for second in range(1, 60)] == [0] * 59
+    assert refusals.count("magic", 65.0) == 60
+    assert refusals.counts() == {"magic": 61}
+
+
+def test_each_reason_has_its_own_rate_limit() -> None:
+    refusals = Refusals(60.0)
+    assert refusals.count("garbage", 0.0) == refusals.count("secret", 1.0) == 1
+    assert refusals.counts() == {"garbage": 1, "secret": 1}
+
+
+def test_accepts_per_tick_are_limited() -> None:
+    io = MemoryIo()
+    acceptor = Acceptor(io.listener, io, TransportOptions(accepts_max=3))
+    for _ in range(5):
+        io.connect(peer="10.0.0.9:1")
+    assert [len(acceptor.accept()) for _ in range(3)] == [3, 2, 0]
+
+
+def test_an_accept_error_pauses_the_listener() -> None:
+    io = MemoryIo()
+    acceptor = Acceptor(io.listener, io, TransportOptions())
+    io.listener.failure = OSError(24, "Too many open files")
+    io.connect()
+    assert io.poll() and acceptor.accept() == [] and acceptor.is_paused
+    assert io.poll() == []
+    acceptor.resume()
+    acceptor.resume()
+    assert io.poll() and len(acceptor.accept()) == 1 and not acceptor.is_paused
+
+
+def test_a_closed_acceptor_is_not_polled() -> None:
+    io = MemoryIo()
+    acceptor = Acceptor(io.listener, io, TransportOptions())
+    acceptor.close()
+    io.connect()
+    assert io.poll() == [] and io.listener.is_closed

@@ -1,3 +1,5 @@
+"""Authentication of datagrams and detection of replays."""
+
 from __future__ import annotations
 
 from random import Random
@@ -8,7 +10,15 @@ from hypothesis import strategies as st
 
 from cluster.identity import Generation, NodeId, new_id
 from cluster.transport.messages import WireError
-from cluster.transport.seal import OVERHEAD_BYTES, Opener, Sealer, seal_key
+from cluster.transport.seal import (
+    OVERHEAD_BYTES,
+    WINDOW,
+    Opener,
+    ReplayWindow,
+    ReplayWindows,
+    Sealer,
+    seal_key,
+)
 
 KEY = seal_key("test", b"secret")
 NODE, OTHER = (NodeId(new_id(Random(seed))) for seed in (1, 2))
@@ -93,3 +103,30 @@ def test_another_version_is_told_from_garbage() -> None:
     data = sealer().seal(b"x")
     assert reason_of(Opener(KEY, OTHER), data[:2] + b"\x02" + data[3:]) == "version"
     assert reason_of(Opener(KEY, OTHER), b"") == "short"
+
+
+@given(st.lists(st.integers(-5, 5 * WINDOW), max_size=60))
+def test_it_is_a_set_that_forgets_what_is_far_behind(numbers: list[int]) -> None:
+    window = ReplayWindow()
+    seen: set[int] = set()
+    for number in numbers:
+        is_new = number >= 1 and number not in seen and number > max(seen, default=0) - WINDOW
+        assert window.accept(number) is is_new
+        if is_new:
+            seen.add(number)
+
+
+def test_the_edges_of_the_window() -> None:
+    window = ReplayWindow()
+    assert window.accept(2000)
+    assert window.accept(2000 - WINDOW + 1) and not window.accept(2000 - WINDOW + 1)
+    assert not window.accept(2000 - WINDOW)
+    assert window.accept(2**64 - 1) and not window.accept(2000)
+
+
+def test_the_sender_that_was_silent_longest_is_forgotten() -> None:
+    windows = ReplayWindows(2)
+    assert windows.accept(b"a", 1) and windows.accept(b"b", 1) and windows.accept(b"a", 2)
+    assert windows.accept(b"c", 1) and len(windows) == 2
+    assert not windows.accept(b"a", 1)
+    assert windows.accept(b"b", 1), "forgotten, so taken for new"
