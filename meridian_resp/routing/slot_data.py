@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -57,10 +58,14 @@ class SlotData:
         assert replicas is not None
         # Memtables have no sizes by slot, so each key gets an equal share of them.
         unflushed_per_key = engine.statistics().memtable_bytes / max(1, self.key_count())
+        sent: Counter[int] = Counter()
+        for transfer in replicas.transfers.sending.values():
+            sent[transfer.group] += transfer.done_bytes
         partitions = []
         for number, led in replicas.core.statistics().led.items():
             log = replicas.core.groups[number].log
             keys = max(0, log.counts.keys)
             size = engine.snapshots.size_bytes(log.slots) + round(keys * unflushed_per_key)
-            partitions.append(PartitionReport(number, keys, size, tuple(map(NodeId, led.in_sync))))
+            in_sync = tuple(map(NodeId, led.in_sync))
+            partitions.append(PartitionReport(number, keys, size, in_sync, sent[number]))
         return NodeReport(len(engine.groups.logs), tuple(partitions))

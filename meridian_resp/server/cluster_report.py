@@ -56,6 +56,7 @@ def report_of(
     forwarding: ForwardingStatistics | None = None,
     *,
     events: Sequence[Event] = (),
+    throttle_mb: int = 0,
 ) -> ClusterReport:
     """Returns the current state of this node."""
     statistics = port.statistics()
@@ -65,7 +66,7 @@ def report_of(
         partitions = [] if cluster_map is None else overview_of(port, cluster_map).partitions
         counters = evolve(statistics, control=evolve(statistics.control, reports={}))
         return {
-            **status_document(port),
+            **status_document(port, throttle_mb),
             "nodes": node_documents(port),
             "phi": phi_documents(port),
             "statistics": plain(counters),

@@ -40,7 +40,10 @@ async def serve_http(
         if node.cluster is None or node.serving is None:
             return None
         return report_of(
-            node.cluster, node.serving.forwarding.statistics(), events=node.cluster_events
+            node.cluster,
+            node.serving.forwarding.statistics(),
+            events=node.cluster_events,
+            throttle_mb=settings.transfer_throughput_mb,
         )
 
     sources = HttpSources(

@@ -7,7 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from cluster.slots import SlotSet, slot_of
 from tests.harness.cluster_processes import ClusterProcess, agree, cluster_of, wait_until
+from tests.harness.effort import effort
+from tests.process.test_cluster_operations import OPTIONS, document, wait_settled
 from tools.ctl.__main__ import main
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(240)]
@@ -30,20 +33,27 @@ def is_noticed(asked: ClusterProcess, lost: list[ClusterProcess]) -> bool:
     return all("fail" in asked.nodes()[f"{n.address}:{n.port}"][2].split(",") for n in lost)
 
 
-@pytest.mark.parametrize(("count", "lost_count"), [(3, 2), (5, 3)])
+@pytest.mark.parametrize(("count", "lost_count"), effort([(4, 3)], [(3, 2), (4, 3), (5, 3)]))
 def test_most_disks_are_lost(
     count: int, lost_count: int, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """All keys of the other nodes are there, every key can be written, and the map can change."""
-    with cluster_of(tmp_path, count) as nodes:
+    """Keys with a surviving copy stay, every key can be written, and the map can change."""
+    with cluster_of(tmp_path, count, options=OPTIONS) as nodes:
         lost, left = nodes[:lost_count], nodes[lost_count:]
         for node in nodes[1:]:
             meet(nodes[0], node)
         wait_until(lambda: agree(nodes), 20, "one agreed map")
+        wait_settled(nodes[0], 0)
         for number in range(KEYS):
-            assert nodes[0].ask(f"SET key:{number} {number}") == b"+OK"
+            assert nodes[0].ask(f"CONSISTENCY ALL SET key:{number} {number}") == b"+OK"
         ids = [node.ask("CLUSTER MYID").decode() for node in lost]
-        kept = sum(int(node.ask("DBSIZE")[1:]) for node in left)
+        survivors = {document(node)["node"] for node in left}
+        slots = SlotSet.union(
+            SlotSet.parse(partition["slots"])
+            for partition in document(left[0], "MAP")["partitions"]
+            if survivors.intersection(partition["voters"])
+        )
+        kept = [b"%d" % n if slot_of(b"key:%d" % n) in slots else b"$-1" for n in range(KEYS)]
 
         for node in lost:
             node.kill()
@@ -56,9 +66,7 @@ def test_most_disks_are_lost(
         assert "are lost" in shown and "new cluster" in shown
 
         wait_until(lambda: agree(left), 20, "the nodes that are left agree")
-        assert sum(int(node.ask("DBSIZE")[1:]) for node in left) == kept
-        found = [left[0].ask(f"GET key:{number}") for number in range(KEYS)]
-        assert sum(value is not None and value != b"$-1" for value in found) == kept
+        assert [left[0].ask(f"GET key:{number}") for number in range(KEYS)] == kept
         assert ctl(left[0], "settings", "set", "auto-rebalance", "yes") == 0
 
         for node in lost:

@@ -77,7 +77,8 @@ def meridian(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def meridian_cluster_status(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN CLUSTER-STATUS."""
-    return _with_reports(context, lambda port: status_document(port))
+    throttle_mb = context.settings.transfer_throughput_mb
+    return _with_reports(context, lambda port: status_document(port, throttle_mb))
 
 
 @command(
@@ -123,7 +124,9 @@ def meridian_plan(context: Context, arguments: list[bytes]) -> Later:
     async def work() -> Reply:
         plan = await context.server.compute(lambda: make_cluster_plan(cluster_map, live))
         await collect_reports(port)
-        return _json(plan_document(port, cluster_map, plan))
+        return _json(
+            plan_document(port, cluster_map, plan, context.settings.transfer_throughput_mb)
+        )
 
     return Later(work)
 

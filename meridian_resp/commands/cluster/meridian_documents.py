@@ -62,7 +62,7 @@ class Loads:
             self.holds.update(state.voters)
 
 
-def status_document(port: ClusterPort, throttle_bytes_per_s: int = 0) -> JsonObject:
+def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
     """Returns a summary of the cluster and its problems, the most important first."""
     cluster_map = port.map()
     views = port.members()
@@ -97,7 +97,7 @@ def status_document(port: ClusterPort, throttle_bytes_per_s: int = 0) -> JsonObj
         "troubles": [*_troubles(cluster_map, overview, views), *_log_troubles(port)],
         "keys": sum(state.keys for state in overview.partitions),
         "size_bytes": sum(state.size_bytes for state in overview.partitions),
-        "moves": plain(overview.moves(throttle_bytes_per_s)),
+        "moves": plain(overview.moves(throttle_mb << 20)),
         "names": _names(cluster_map),
         "settings": plain(cluster_map.settings),
         "metadata": plain(port.metadata()),
@@ -283,7 +283,7 @@ def map_document(port: ClusterPort, cluster_map: ClusterMap) -> JsonObject:
 
 
 def plan_document(
-    port: ClusterPort, cluster_map: ClusterMap, plan: ClusterPlan, throttle_bytes_per_s: int = 0
+    port: ClusterPort, cluster_map: ClusterMap, plan: ClusterPlan, throttle_mb: int
 ) -> JsonObject:
     """Returns the moves that the status would show right after the plan is committed."""
     before = Loads(cluster_map, overview_of(port, cluster_map))
@@ -294,7 +294,7 @@ def plan_document(
         "epoch": cluster_map.epoch,
         "is_empty": plan.is_empty,
         "splits": plan.command.splits,
-        "moves": plain(after.moves(throttle_bytes_per_s)),
+        "moves": plain(after.moves(throttle_mb << 20)),
         "loads": [
             {
                 "node": node,
