@@ -1,1 +1,1 @@
-"""Differential tests: the same bytes to Meridian and to Redis, the replies compared."""
+"""Sends the same bytes to Meridian and redis-server and compares the replies."""

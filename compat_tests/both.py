@@ -1,6 +1,6 @@
-"""The same commands to both servers, and the ways in which their replies may be compared.
+"""Sends the same commands to both servers and compares the replies.
 
-`both.do(...)` wants equal bytes and is the rule. The other methods are for replies that cannot be
+`both.do(...)` requires equal bytes and is the usual way. The other methods are for replies that cannot be
 equal (times, orders, memory sizes); those that compare shapes only must name an entry of the table
 of known differences. A failure prints the protocol, the last commands and both replies.
 """
@@ -51,7 +51,7 @@ def shown(data: bytes) -> str:
 
 
 def shape_of(value: Any) -> Any:
-    """Return the types inside a reply: what stays when the values are forgotten."""
+    """Return the types inside a reply, without the values."""
     if isinstance(value, dict):
         return {key: shape_of(item) for key, item in value.items()}
     if isinstance(value, list):
@@ -206,7 +206,7 @@ class Both:
         self.meridian.send_bytes(data)
 
     def fail(self, what: str, redis: bytes, meridian: bytes) -> None:
-        """Raise an assertion that shows both raw replies and the way to them."""
+        """Raise an assertion with both raw replies and the last commands."""
         commands = "\n".join(
             "    " + " ".join(shown(encode_argument(word)) for word in command)
             for command in self._history

@@ -27,7 +27,7 @@ settings.register_profile(
     "compat",
     max_examples=EXAMPLES,
     deadline=None,
-    # The same examples in each run, unless somebody asks for more of them.
+    # The same examples in each run, unless COMPAT_EXAMPLES is set.
     derandomize="COMPAT_EXAMPLES" not in os.environ,
     print_blob=True,
     suppress_health_check=list(HealthCheck),
@@ -96,5 +96,5 @@ def both(pair: Pair, request: pytest.FixtureRequest) -> Iterator[Both]:
 
 @pytest.fixture
 def both2(pair: Pair) -> Iterator[Both]:
-    """The same in RESP2 only, for what does not depend on the protocol."""
+    """Like `both`, in RESP2 only."""
     yield from _opened(pair, 2)

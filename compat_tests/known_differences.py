@@ -175,7 +175,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "functions",
         "FUNCTION LOAD, FUNCTION RESTORE, FCALL, FCALL_RO",
         "run functions of libraries",
-        "an error; the other sub-commands of FUNCTION answer as without libraries",
+        "an error; the other subcommands of FUNCTION answer as without libraries",
         "Functions are missing. Use EVAL and EVALSHA.",
     ),
     KnownDifference(
@@ -211,6 +211,28 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "The libraries are written in Lua, which forgets the caller there. redis.call names it.",
     ),
     KnownDifference(
+        "script-memory",
+        "used_memory_lua in INFO",
+        "about 30 KB without scripts",
+        "some hundred KB from the first script on",
+        "The sandbox and the libraries are written in Lua.",
+    ),
+    KnownDifference(
+        "replication-protocol",
+        "SYNC, PSYNC, REPLICAOF, CONFIG SET of min-replicas-to-write, repl-* and replica-*",
+        "sends a stream of commands to replicas",
+        "returns an error",
+        "Nodes of a cluster replicate records through their own logs, not commands.",
+    ),
+    KnownDifference(
+        "debug-internals",
+        "DEBUG QUICKLIST-PACKED-THRESHOLD and others that DEBUG HELP does not list; DEBUG OBJECT "
+        "of an expired key",
+        "change or show its data structures",
+        "an error",
+        "Meridian has other data structures, and does not answer OK to a command without effect.",
+    ),
+    KnownDifference(
         "data-directory",
         "CONFIG SET dir",
         "changes where dumps are written",
@@ -229,7 +251,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "documentation",
-        "COMMAND DOCS, CLIENT HELP and the other HELP sub-commands",
+        "COMMAND DOCS, CLIENT HELP and the other HELP subcommands",
         "texts of the Redis project",
         "its own texts",
         "Names, arity, flags, key positions, since and group are the same.",

@@ -1,8 +1,8 @@
-"""A Redis client that keeps the bytes: what was received is what is compared.
+"""A Redis client that returns replies as raw bytes.
 
 Client libraries hide the difference between a null bulk string and a null array, between a map
 and a flat array, between a simple and a bulk string. These tests are about exactly that, so this
-module reads one reply as the bytes that stood on the wire and parses them only on demand.
+module reads one reply as the bytes on the wire and parses them only on demand.
 
 It understands RESP2 and RESP3 (https://redis.io/docs/reference/protocol-spec), pushes included.
 """

@@ -21,7 +21,7 @@ from compat_tests.known_differences import KNOWN_DIFFERENCES
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs" / "compatibility.md"
-#: What redis-server 7.0.15 says of its own commands, by name; sub-commands are `container|name`.
+#: What redis-server 7.0.15 says of its own commands, by name; subcommands are `container|name`.
 REDIS_COMMANDS = ROOT / "tests" / "golden" / "redis_commands.json"
 SERVED_COMMANDS = ROOT / "docs" / "commands.md"
 
@@ -44,7 +44,7 @@ _COVERAGE = """\
 | --- | --- | --- | --- | --- |
 """
 _SUBCOMMANDS = """\
-Missing sub-commands of served commands:
+Missing subcommands of served commands:
 
 | command | not served |
 | --- | --- |
@@ -59,7 +59,7 @@ _DIFFERENCES = """\
 ## Known differences
 
 """
-#: About the comparing itself, not about replies.
+#: These test the test code.
 _NOT_SHOWN = frozenset({"test_both.py", "test_render.py"})
 _HEADER = "| Where | Redis 7.0 | Meridian | Why |"
 _RULE = "| --- | --- | --- | --- |"
@@ -92,7 +92,7 @@ def rendered_page() -> str:
 
 
 def served_names(commands_page: str, redis: Mapping[str, object]) -> set[str]:
-    """Return the names on the page of commands, sub-commands as `container|name`."""
+    """Return the names on the page of commands, subcommands as `container|name`."""
     names = set()
     for usage in _SERVED_ROW.findall(commands_page):
         words = usage.lower().split()

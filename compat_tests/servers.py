@@ -1,6 +1,6 @@
 """Start and stop the two servers that are compared, each in a directory of its own.
 
-What is tested can be chosen from outside:
+Environment variables choose the servers:
 
 `MERIDIAN_COMMAND`   the command to start, e.g. `python -m meridian_resp`; the words {port}, {dir},
                      {http_port} and {gossip_port} are replaced, and `--port {port} --dir {dir}` is
@@ -45,7 +45,7 @@ class ServerNotRunningError(Exception):
 
 @dataclass
 class Server:
-    """One server process, or a running server that belongs to somebody else (no command)."""
+    """A server process, or an external server if there is no command."""
 
     name: str
     address: Address
@@ -80,7 +80,7 @@ class Server:
             )
 
     def wait_ready(self) -> None:
-        """Return when the server answers PING, be it by asking for a password."""
+        """Return when the server answers PING, also with NOAUTH."""
         deadline = time.monotonic() + START_DEADLINE_S
         while time.monotonic() < deadline:
             if self.process is not None and self.process.poll() is not None:
@@ -103,7 +103,7 @@ class Server:
         return "\n".join(self.output.read_text(errors="replace").splitlines()[-40:])
 
     def is_alive(self) -> bool:
-        """Return whether the process runs; a server of somebody else counts as running."""
+        """Return whether the process runs. An external server always counts as running."""
         return self.process is None or self.process.poll() is None
 
     def kill(self) -> None:
@@ -152,7 +152,7 @@ def redis_server(directory: Path, *options: str) -> Server:
 
 
 def meridian_command() -> str | None:
-    """Return the template of the command that starts what is tested, None if nothing is there."""
+    """Return the command template of the server under test, if there is one."""
     given = os.environ.get("MERIDIAN_COMMAND")
     if given:
         return given if "{port}" in given else f"{given} --port {{port}} --dir {{dir}}"

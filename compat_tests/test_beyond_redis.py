@@ -1,4 +1,4 @@
-"""What Meridian does and Redis does not: its limits, and consistency per request.
+"""Features that Redis lacks: size limits, and consistency levels.
 
 There is nothing to compare with, so what is promised is asserted.
 """
@@ -83,7 +83,7 @@ def test_big_values_are_refused(client: RawClient) -> None:
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_consistency_per_connection_and_per_request(client: RawClient, level: str) -> None:
-    """Each level can be set and asked for by one command; on one node each is met."""
+    """A single node accepts every level."""
     assert client.value("CONSISTENCY", "SET", level.lower()) == b"OK"
     assert client.value("CONSISTENCY", "GET") == level.encode()
     assert client.value("SET", "key", level) == b"OK"
@@ -94,8 +94,8 @@ def test_consistency_per_connection_and_per_request(client: RawClient, level: st
     assert client.value("CONSISTENCY", "GET") == b"ONE"
 
 
-def test_consistency_is_of_the_connection(client: RawClient) -> None:
-    """RESET and a new connection have the default; MULTI runs as one at the level."""
+def test_consistency_belongs_to_the_connection(client: RawClient) -> None:
+    """RESET and new connections use the default level. A transaction has one level."""
     default = client.value("CONSISTENCY", "GET")
     client.do("CONSISTENCY", "SET", "ALL")
     client.do("RESET")
@@ -112,6 +112,6 @@ def test_consistency_is_of_the_connection(client: RawClient) -> None:
     [("foo",), ("SET", "foo"), ("SET",), ("QUORUM", "nonsense"), ("QUORUM", "GET"), ("5", "GET")],
 )
 def test_wrong_consistency(client: RawClient, arguments: tuple[str, ...]) -> None:
-    """What is no level or no command is refused; the connection's level stays."""
+    """An invalid level or command is refused and leaves the level unchanged."""
     assert isinstance(client.value("CONSISTENCY", *arguments), ErrorReply)
     assert client.value("PING") == b"PONG"

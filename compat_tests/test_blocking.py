@@ -1,4 +1,4 @@
-"""Commands that wait for elements: who is served, in which order, and what ends a wait."""
+"""Blocking commands: order of service, timeouts and CLIENT UNBLOCK."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def _blocked(client: RawClient) -> int:
 
 @pytest.mark.parametrize("name", CALLS)
 def test_commands_on_each_state_of_a_key(both: Both, name: str) -> None:
-    """Elements that are there, elements that come, a string, and no elements in a transaction."""
+    """The key has elements, gets them later, is a string, or is empty in a transaction."""
     call = CALLS[name]
     adding = ("ZADD", "k", 1, "a", 2.5, "b", 3, "c") if "z" in name else ("RPUSH", "k", 1, 2, 3)
     both.do(*adding)
@@ -119,7 +119,7 @@ def test_first_come_first_served(both: Both) -> None:
 
 
 def test_moves_wake_further_clients(both: Both) -> None:
-    """An element travels through three lists, and round a circle."""
+    """An element moves through three lists, and in a cycle."""
     first, second, third = (both.another() for _ in range(3))
     block(first, "BLMOVE", "b", "c", "LEFT", "RIGHT", 0)
     block(second, "BLMOVE", "a", "b", "LEFT", "RIGHT", 0)
@@ -190,7 +190,7 @@ def test_how_a_list_comes_into_being(both: Both, commands: list[tuple[Argument, 
 
 
 def test_transactions_are_seen_when_they_end(both: Both) -> None:
-    """What a transaction adds and takes away wakes nobody."""
+    """An element that a transaction adds and removes wakes no client."""
     waiting = both.another()
     block(waiting, "BLPOP", "k", 0)
     both.pipeline(("MULTI",), ("RPUSH", "k", "a"), ("DEL", "k"), ("EXEC",))
@@ -200,7 +200,7 @@ def test_transactions_are_seen_when_they_end(both: Both) -> None:
 
 
 def test_later_commands_wait(both: Both) -> None:
-    """A pipeline goes on after the blocking command; other clients are not held up."""
+    """The pipeline continues after the blocking command. Other clients do not wait."""
     waiting = both.another()
     block(waiting, "BLPOP", "k", 0)
     waiting.send_bytes(encode_command("SET", "later", 1) + encode_command("BLPOP", "k", 0))
@@ -228,7 +228,7 @@ def test_a_client_that_goes_away_takes_nothing(both: Both, later: bytes) -> None
 
 
 def test_lists_and_sorted_sets_at_one_key(both: Both) -> None:
-    """Each client gets what it waits for."""
+    """Each client is served only by its own type."""
     for_member, for_element = both.another(), both.another()
     block(for_member, "BZPOPMIN", "k", 0)
     block(for_element, "BLPOP", "k", 0)
@@ -259,7 +259,7 @@ def test_unblock(both: Both) -> None:
 
 
 def test_pause(both: Both) -> None:
-    """A pause of writes holds blocking pops up before they begin."""
+    """CLIENT PAUSE WRITE delays blocking pops."""
     waiting = both.another()
     both.do("RPUSH", "k", "a")
     both.do("CLIENT", "PAUSE", 5000, "WRITE")

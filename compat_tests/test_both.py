@@ -58,7 +58,7 @@ def test_elements_are_split_at_the_first_level() -> None:
 
 
 def test_tolerance_is_for_numbers_above_zero_only() -> None:
-    """-1 and -2 of TTL are answers, not distances; lengths and strings must be equal."""
+    """The TTL replies -1 and -2, lengths and strings must be equal."""
     assert is_close(100, 99, 1)
     assert not is_close(100, 98, 1)
     assert not is_close(-1, -2, 5)
@@ -69,7 +69,6 @@ def test_tolerance_is_for_numbers_above_zero_only() -> None:
 
 
 def test_a_shape_keeps_types_and_lengths() -> None:
-    """Values are forgotten, keys of maps and lengths of arrays are not."""
     assert shape_of([1, {b"a": b"x"}]) == shape_of([2, {b"a": b"y"}])
     assert shape_of([1]) != shape_of([1, 1])
     assert shape_of({b"a": 1}) != shape_of({b"b": 1})
@@ -92,7 +91,6 @@ def test_differing_replies_fail(both2: Both) -> None:
 
 
 def test_the_table_of_differences_is_rendered() -> None:
-    """Every difference has a reason and stands in the rendered table, names are unique."""
     names = [difference.name for difference in KNOWN_DIFFERENCES]
     assert len(set(names)) == len(names)
     table = rendered_table()

@@ -1,4 +1,4 @@
-"""CLIENT and its sub-commands."""
+"""CLIENT and its subcommands."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def fields_of(line: bytes) -> dict[bytes, bytes]:
     ids=str,
 )
 def test_replies_and_errors(both: Both, command: tuple[Argument, ...]) -> None:
-    """Each sub-command takes or refuses its arguments with the same bytes."""
+    """Each subcommand accepts or refuses its arguments with the same bytes."""
     both.do("CLIENT", *command)
     both.do("CLIENT", "GETNAME")
 
@@ -270,7 +270,7 @@ def test_pause_of_writes(both2: Both) -> None:
 
 
 def test_pause_of_everything(both2: Both) -> None:
-    """Under ALL reads wait too, until the time is over."""
+    """Reads wait too, until the timeout."""
     other = both2.another()
     both2.do("CLIENT", "PAUSE", "250", "ALL")
     for client in (other.redis, other.meridian):
@@ -280,7 +280,6 @@ def test_pause_of_everything(both2: Both) -> None:
 
 
 def test_pause_ends_by_itself(both2: Both) -> None:
-    """After its time a pause is over."""
     started = time.monotonic()
     both2.do("CLIENT", "PAUSE", "100", "WRITE")
     both2.another().do("SET", "key", "1")
@@ -314,7 +313,7 @@ def test_wrong_tracking(both: Both, command: tuple[Argument, ...]) -> None:
 
 
 def test_tracking(both: Both) -> None:
-    """A RESP3 connection that tracks is told when a key that it read is changed by another."""
+    """A tracking client is notified when another client changes a key that it has read."""
     if not _has_tracking(both):
         pytest.skip(reason_for("tracking"))
     reader = both.another(protocol=3)
@@ -331,7 +330,7 @@ def test_tracking(both: Both) -> None:
 
 
 def test_connection_limit_is_an_error(both2: Both) -> None:
-    """Beyond maxclients a new connection is told so and closed."""
+    """A connection beyond maxclients gets an error and is closed."""
     both2.do("CONFIG", "GET", "maxclients")
     both2.do("CONFIG", "SET", "maxclients", "5")
     opened, answers = [], []

@@ -104,7 +104,7 @@ def test_keys(client: Any) -> None:
 
 
 def test_server_methods(client: Any) -> None:
-    """What redis-py parses it can parse: INFO, CONFIG, CLIENT, COMMAND, SLOWLOG, TIME, MEMORY."""
+    """redis-py can parse INFO, CONFIG, CLIENT, COMMAND, SLOWLOG, TIME and MEMORY."""
     client.set("key", "value")
     info = client.info()
     assert info["redis_version"].startswith("7.")
@@ -245,7 +245,6 @@ def test_publish_and_subscribe(client: Any) -> None:
 
 
 def test_ioredis(meridian_process: Server) -> None:
-    """Its queue and channels, on connections of their own."""
     node = shutil.which("node")
     if node is None or not (MODULES / "ioredis").is_dir():
         pytest.skip("node or ioredis is not installed (see .ci/node-packages)")
@@ -384,7 +383,7 @@ def test_locks(client: Any) -> None:
 
 
 def test_registered_scripts(client: Any) -> None:
-    """Alone and in a pipeline with MULTI, where redis-py loads them first."""
+    """Scripts run alone and in transactions, where redis-py loads them first."""
     script = client.register_script("return redis.call('incrby', KEYS[1], ARGV[1])")
     assert script(keys=["a"], args=[5]) == 5
     client.script_flush()

@@ -77,12 +77,10 @@ def cluster(cluster_pair: Pair, request: pytest.FixtureRequest) -> Iterator[Both
     ids=repr,
 )
 def test_keys_have_the_same_slots(cluster: Both, key: str) -> None:
-    """Hash tags and odd braces included."""
     cluster.do("CLUSTER", "KEYSLOT", key)
 
 
 def test_a_key_of_any_bytes_has_the_same_slot(cluster: Both) -> None:
-    """A thousand short ones."""
     for number in range(1000):
         cluster.do("CLUSTER", "KEYSLOT", bytes([number % 256, number // 256, 0x7B, number % 7]))
 
@@ -119,12 +117,12 @@ def test_a_key_of_any_bytes_has_the_same_slot(cluster: Both) -> None:
     ids=str,
 )  # fmt: skip
 def test_replies_are_equal(cluster: Both, command: str) -> None:
-    """Errors above all, in the order in which they are asked about."""
+    """Most are errors, which must be checked in the same order."""
     cluster.do(*command.split())
 
 
 def test_errors_about_nodes_are_equal(cluster: Both) -> None:
-    """Their own ids are others, so each is asked about itself."""
+    """The node ids differ, so each server gets its own."""
     ids = {
         name: client.value("CLUSTER", "MYID").decode()
         for name, client in (("redis", cluster.redis), ("meridian", cluster.meridian))
@@ -146,7 +144,7 @@ def _lines(client: RawClient, *command: Argument) -> list[str]:
 
 
 def test_info_has_the_fields_of_redis_in_their_order(cluster: Both) -> None:
-    """And the same counts; what else Meridian knows comes last."""
+    """Additional fields of Meridian come last."""
     redis, meridian = (
         dict(line.split(":") for line in _lines(client, "CLUSTER", "INFO"))
         for client in (cluster.redis, cluster.meridian)
@@ -163,7 +161,6 @@ def test_info_has_the_fields_of_redis_in_their_order(cluster: Both) -> None:
 
 
 def test_nodes_have_the_fields_of_redis(cluster: Both) -> None:
-    """Eight and then the slots."""
     (one,), (other,) = (
         [line.split(" ") for line in _lines(client, "CLUSTER", "NODES")]
         for client in (cluster.redis, cluster.meridian)
@@ -176,7 +173,6 @@ def test_nodes_have_the_fields_of_redis(cluster: Both) -> None:
 
 
 def test_slots_have_the_form_of_redis(cluster: Both) -> None:
-    """First, last, and the node that serves them with a map of nothing."""
     redis, meridian = cluster.values("CLUSTER", "SLOTS")
     for (first, last, (host, port, identifier, further)), server in (
         (redis[0], cluster.pair.redis),
@@ -189,7 +185,6 @@ def test_slots_have_the_form_of_redis(cluster: Both) -> None:
 
 
 def test_shards_have_the_form_of_redis(cluster: Both) -> None:
-    """The same names in the same order, and the same values where they are not of the process."""
     redis, meridian = (as_map(reply[0]) for reply in cluster.values("CLUSTER", "SHARDS"))
     assert list(redis) == list(meridian) == [b"slots", b"nodes"]
     assert redis[b"slots"] == meridian[b"slots"] == [0, 16383]
@@ -200,7 +195,6 @@ def test_shards_have_the_form_of_redis(cluster: Both) -> None:
 
 
 def test_keys_of_slots(cluster: Both) -> None:
-    """Counted and given, whatever the order."""
     slot = str(cluster.do("CLUSTER", "KEYSLOT", "a"))
     for number in range(20):
         cluster.do("SET", f"{{a}}{number}", "x")
@@ -231,14 +225,12 @@ def test_keys_of_slots(cluster: Both) -> None:
     ids=str,
 )
 def test_transactions_have_one_slot(cluster: Both, commands: list[str]) -> None:
-    """What is refused, and when."""
     for command in commands:
         cluster.do(*command.split())
     cluster.reopen()
 
 
-def test_the_mode_is_told(cluster: Both) -> None:
-    """To those who ask INFO and HELLO."""
+def test_info_and_hello_show_cluster_mode(cluster: Both) -> None:
     for client in (cluster.redis, cluster.meridian):
         assert "redis_mode:cluster" in _lines(client, "INFO", "server")
         assert "cluster_enabled:1" in _lines(client, "INFO", "cluster")
@@ -255,5 +247,4 @@ def test_the_mode_is_told(cluster: Both) -> None:
     ids=str,
 )  # fmt: skip
 def test_without_cluster_enabled(both: Both, command: str) -> None:
-    """Everything is refused in the same words."""
     both.do(*command.split())

@@ -1,4 +1,4 @@
-"""COMMAND and its sub-commands: what cluster clients, proxies and shells learn about commands."""
+"""COMMAND and its subcommands, which cluster clients, proxies and shells use."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FIELDS = (
     "key specifications",
 )
 SUBCOMMANDS_FIELD = 9
-#: Sub-commands of Redis 7.2 that Meridian has (see the table of known differences).
+#: Subcommands of Redis 7.2 that Meridian has (see the table of known differences).
 LATER = {b"client|setinfo", b"cluster|myshardid"}
 QUALIFIED = tuple(
     f"{container}|{name}" for container, names in SUBCOMMANDS.items() for name in names
@@ -56,9 +56,9 @@ def test_command_info(both: Both, name: str) -> None:
 
 @pytest.mark.parametrize("name", QUALIFIED)
 def test_command_info_of_subcommands(both: Both, name: str) -> None:
-    """A sub-command is described like a command, under its qualified name and in its container."""
+    """A subcommand is described like a command, under its qualified name and in its container."""
     redis, meridian = both.values("COMMAND", "INFO", name)
-    assert meridian[0] is not None, "unknown sub-command"
+    assert meridian[0] is not None, "unknown subcommand"
     assert difference(redis[0], meridian[0]) == []
     container = name.split("|")[0]
     reply = both.meridian.value("COMMAND", "INFO", container)
@@ -66,7 +66,6 @@ def test_command_info_of_subcommands(both: Both, name: str) -> None:
 
 
 def test_unknown_commands(both: Both) -> None:
-    """What does not exist is null, in its place."""
     both.do("COMMAND", "INFO", "nonsense")
     both.do("COMMAND", "INFO", "client|nonsense")
     both.do("COMMAND", "INFO", "get|x")
@@ -76,20 +75,20 @@ def test_unknown_commands(both: Both) -> None:
 
 
 def test_command_info_is_byte_equal(both: Both) -> None:
-    """For a command without sub-commands the whole reply is equal, types included."""
+    """For a command without subcommands the whole reply is equal, types included."""
     for name in ("get", "set", "mset", "lcs", "multi", "ping", "expire"):
         both.do("COMMAND", "INFO", name)
 
 
 def _top_level(client: RawClient) -> set[str]:
-    """Return the names of COMMAND LIST that are no sub-commands."""
+    """Return the names in COMMAND LIST without subcommands."""
     names = [name.decode() for name in client.value("COMMAND", "LIST")]
     assert all(name in names for name in QUALIFIED)
     return {name for name in names if "|" not in name}
 
 
 def test_the_whole_table(both: Both) -> None:
-    """COMMAND, COMMAND INFO, COMMAND LIST and COMMAND COUNT speak of the same commands."""
+    """COMMAND, COMMAND INFO, COMMAND LIST and COMMAND COUNT agree."""
     for client in (both.redis, both.meridian):
         table = client.value("COMMAND")
         names = [entry[0].decode() for entry in table]
@@ -177,13 +176,12 @@ def test_wrong_use(both: Both, arguments: tuple[str, ...]) -> None:
     ids=str,
 )
 def test_keys_of_a_command(both: Both, command: tuple[str, ...]) -> None:
-    """GETKEYS finds the keys, GETKEYSANDFLAGS says what is done to them."""
     both.do("COMMAND", "GETKEYS", *command)
     both.do("COMMAND", "GETKEYSANDFLAGS", *command)
 
 
 def _argument_shape(argument: Any) -> Any:
-    """Return what of a documented argument a program relies on: all but the display texts."""
+    """Return a documented argument without its display texts."""
     fields = as_map(argument)
     shape = {
         name.decode(): fields.get(name)

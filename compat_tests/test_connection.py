@@ -1,4 +1,4 @@
-"""PING ECHO AUTH HELLO SELECT QUIT RESET and what a connection remembers."""
+"""PING, ECHO, AUTH, HELLO, SELECT, QUIT, RESET and the state of a connection."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_simple_commands(both: Both, command: tuple[Argument, ...]) -> None:
     ],
 )
 def test_hello(both: Both, arguments: tuple[Argument, ...]) -> None:
-    """HELLO switches protocol, names and authenticates, or refuses and leaves all as it was."""
+    """HELLO sets protocol, name and user, or fails without a change."""
     expect_same_hello(both, *arguments)
     both.do("GET", "missing")
     both.do("CLIENT", "GETNAME")
@@ -97,7 +97,7 @@ def test_hello(both: Both, arguments: tuple[Argument, ...]) -> None:
 
 
 def test_hello_switches_back(both: Both) -> None:
-    """Nulls and maps follow the protocol of the moment."""
+    """Nulls and maps follow the current protocol."""
     for version in ("3", "2", "3", "3", "2"):
         expect_same_hello(both, version)
         both.do("GET", "missing")

@@ -122,7 +122,7 @@ def test_a_restart_keeps_everything(server: Server, connect: Connect) -> None:
 
 
 def test_acknowledged_writes_survive_a_kill_under_load(server: Server, connect: Connect) -> None:
-    """Every SET that was answered before the kill is there; half a transaction never is."""
+    """Transactions are recovered completely or not at all."""
     client = connect()
     acknowledged = -1
     batches = 10
@@ -133,7 +133,7 @@ def test_acknowledged_writes_survive_a_kill_under_load(server: Server, connect: 
             commands += [["EXEC"]]
         client.pipeline(commands)
         acknowledged = batch * 50 + 49
-    # What follows is sent and not waited for: it may or may not have happened.
+    # These commands are not acknowledged, so they may be lost.
     for index in range(batches * 50, batches * 50 + 500):
         for command in (("MULTI",), ("SET", f"a{index}", index), ("SET", f"b{index}", index)):
             client.send(*command)
@@ -217,7 +217,7 @@ def _with_file(command: list[str], path: str) -> list[str]:
 
 
 def test_a_second_process_is_refused(server: Server, connect: Connect) -> None:
-    """A directory in use is not opened again; the first process goes on."""
+    """The data directory is locked, and the first process keeps serving."""
     if is_redis_under_test():
         pytest.skip("redis-server does not lock its directory")
     assert shutil.which(server.command[0])

@@ -1,4 +1,4 @@
-"""Wrong arguments of every command, made systematically from what COMMAND says of it."""
+"""Invalid arguments for every command, generated from its arity."""
 
 from __future__ import annotations
 
@@ -50,7 +50,6 @@ def test_wrong_number_of_arguments(both: Both, name: str) -> None:
     [f"{container}|{name}" for container, names in SUBCOMMANDS.items() for name in names],
 )
 def test_wrong_number_of_arguments_of_subcommands(both: Both, qualified: str) -> None:
-    """The same for sub-commands; the text names both words."""
     words = qualified.split("|")
     for count in _wrong_counts(_arity(both, qualified)):
         if count < 2:
@@ -130,7 +129,7 @@ COMPARABLE = [name for name in COMMANDS if name not in UNSAFE | INCOMPARABLE]
 
 @pytest.mark.parametrize("name", COMPARABLE)
 def test_junk_arguments(both2: Both, name: str) -> None:
-    """Any arguments of a right number give the same reply; only times and orders may differ."""
+    """Arbitrary arguments get the same reply, except for times and order."""
     both2.do("MSET", "x", "text", "1", "10", "", "empty")
     arity = _arity(both2, name)
     counts = [arity] if arity > 0 else range(-arity, -arity + 3)
@@ -140,7 +139,6 @@ def test_junk_arguments(both2: Both, name: str) -> None:
 
 
 def test_random_junk(both2: Both) -> None:
-    """So do argument lists made by Hypothesis."""
     words = st.sampled_from([*JUNK, "NX", "XX", "PX", "KEEPTTL", "PERSIST", "IDX", "LEN", "DB"])
 
     @given(st.sampled_from(COMPARABLE), st.lists(words, max_size=7))

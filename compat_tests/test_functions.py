@@ -35,12 +35,11 @@ if TYPE_CHECKING:
     ],
 )
 def test_without_libraries(both: Both, command: str) -> None:
-    """What reads, empties or is wrong gives the replies of Redis."""
     both.do(*command.split(" "))
 
 
 def test_restore_of_an_empty_dump(both: Both) -> None:
-    """What `redis-cli --cluster add-node` does when a cluster has no functions."""
+    """`redis-cli --cluster add-node` does this."""
     payload = both.do("FUNCTION", "DUMP")
     both.do("FUNCTION", "RESTORE", payload)
     both.do("FUNCTION", "RESTORE", payload, "REPLACE")

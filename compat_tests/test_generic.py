@@ -1,4 +1,4 @@
-"""Generic key commands except lifetimes (test_lifetimes.py) and iteration (test_iteration.py)."""
+"""Commands for keys of any type, except expiry and iteration."""
 
 from __future__ import annotations
 
@@ -161,7 +161,7 @@ def test_object_encoding_of_a_fresh_value(both: Both, value: str) -> None:
 
 
 def test_object(both: Both) -> None:
-    """OBJECT's sub-commands answer null for a missing key, errors for wrong use."""
+    """OBJECT's subcommands answer null for a missing key, errors for wrong use."""
     both.do("SET", "key", "a value that is no number")
     for command in (
         ("OBJECT", "ENCODING", "missing"),
@@ -253,7 +253,7 @@ def test_swapdb(both: Both) -> None:
 
 
 def test_keys_of_any_bytes(both: Both) -> None:
-    """A key is any bytes: zero bytes, line ends, everything that is special in storage."""
+    """Keys may contain zero bytes, line ends and the separators of storage keys."""
     keys = (
         b"",
         b"\x00",

@@ -1,4 +1,4 @@
-"""The commands for positions, with distances and coordinates to the last digit."""
+"""Geo commands, with distances and coordinates equal to the last digit."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 SICILY = ("13.361389", "38.115556", "Palermo", "15.087269", "37.502669", "Catania")
 CIRCLE = ("FROMLONLAT", 15, 37, "BYRADIUS", 200, "km")
-#: One sensible call of each command.
+#: One valid call of each command.
 CALLS: dict[str, tuple[Argument, ...]] = {
     "geoadd": ("k", *SICILY, 12, 37, "new"),
     "geodist": ("k", "Palermo", "Catania"),
@@ -50,7 +50,7 @@ def test_commands_on_each_state_of_a_key(both: Both, name: str) -> None:
 
 
 def test_positions(both: Both) -> None:
-    """Those at the ends of the map, and those that are not on it."""
+    """Includes positions at and beyond the limits of the map."""
     for longitude, latitude in (
         (180, "85.05112878"), (-180, "-85.05112878"), (0, 0), ("-0.0", "1e-9"), (179.999999, -1),
         (181, 0), (0, 86), ("x", 1), (1, "nan"), ("inf", 1), ("1.5e2", "0x10"),

@@ -1,4 +1,4 @@
-"""The 16 hash commands, and what commands for keys of any type do with a hash."""
+"""Hash commands, and generic commands on hashes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from compat_tests.both import Both
     from compat_tests.raw_client import Argument
 
-#: One sensible call of each command on the key `k`.
+#: One valid call of each command on the key `k`.
 CALLS: dict[str, tuple[Argument, ...]] = {
     "hdel": ("f", "none"),
     "hexists": ("f",),
@@ -68,7 +68,7 @@ def test_numbers_in_fields(both: Both) -> None:
 
 
 def test_encodings(both: Both) -> None:
-    """By Redis' thresholds, which CONFIG changes; a hash table stays one."""
+    """The configured thresholds apply. A hash table is not converted back."""
     both.do("CONFIG", "SET", "hash-max-listpack-entries", 4, "hash-max-listpack-value", 10)
     for size in (10, 11):
         both.do("HSET", "value", "f", "x" * size)
@@ -120,7 +120,7 @@ def test_commands_for_keys_of_any_type(both: Both) -> None:
 
 
 def test_a_watched_hash(both: Both) -> None:
-    """A change of one field, or of none, decides about EXEC."""
+    """Only a change of the hash aborts EXEC."""
     other = both.another()
     for command in (("HSET", "k", "f", "2"), ("HDEL", "k", "none"), ("HDEL", "k", "f")):
         both.do("HSET", "k", "f", "1")
@@ -133,7 +133,7 @@ def test_a_watched_hash(both: Both) -> None:
 
 
 def test_many_fields(both: Both) -> None:
-    """A hash table is scanned completely, whatever the count, and random fields are its own."""
+    """HSCAN returns all fields with any COUNT. HRANDFIELD returns existing fields."""
     fields = [word for number in range(700) for word in (f"f{number}", number)]
     both.do("HSET", "k", *fields)
     both.do("HLEN", "k")

@@ -1,4 +1,4 @@
-"""Expiry: setting it, asking for it, and keys that go, by reading them and by themselves."""
+"""Setting and reading expiry times; passive and active expiry."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_combined_conditions(both2: Both, setter: str, flags: tuple[str, ...]) -
     ],
 )
 def test_numbers(both: Both, setter: str, number: Argument) -> None:
-    """Past moments delete, too large ones are refused, with the same text."""
+    """Past times delete the key. Times that are too large are refused."""
     both.do("SET", "key", "value", "EX", "777")
     both.do(setter, "key", number)
     both.do("EXISTS", "key")
@@ -101,7 +101,6 @@ def test_numbers(both: Both, setter: str, number: Argument) -> None:
 
 
 def test_absolute_times_are_exact(both: Both) -> None:
-    """EXPIREAT and its kin store the moment that was given, to the millisecond."""
     both.do("SET", "key", "value")
     for setter, number in (
         ("EXPIREAT", FAR_S),
@@ -158,7 +157,6 @@ def test_persist_and_missing(both: Both) -> None:
     ],
 )
 def test_an_expired_key_is_gone_for_every_command(both2: Both, read: tuple[str, ...]) -> None:
-    """Once its moment has passed a key does not exist, whoever asks first."""
     both2.do("SET", "key", "5", "PX", "5")
     other = both2.another()
     other.do("SET", "watch", "x", "PX", "5")
@@ -171,8 +169,8 @@ def test_an_expired_key_is_gone_for_every_command(both2: Both, read: tuple[str, 
     both2.do("TTL", "key")
 
 
-def test_expired_keys_go_without_being_read(both2: Both) -> None:
-    """The active cycle removes keys that nobody asks for, in every database."""
+def test_keys_expire_without_being_read(both2: Both) -> None:
+    """Active expiry covers all databases."""
     for database in (0, 1, 9):
         both2.do("SELECT", database)
         for index in range(40):
@@ -187,7 +185,6 @@ def test_expired_keys_go_without_being_read(both2: Both) -> None:
 
 
 def test_a_shorter_lifetime_wins(both2: Both) -> None:
-    """A changed lifetime counts, the earlier one does not."""
     both2.do("SET", "key", "value", "PX", "30")
     both2.do("EXPIRE", "key", "1000")
     both2.do("SET", "gone", "value", "EX", "1000")
@@ -200,7 +197,6 @@ def test_a_shorter_lifetime_wins(both2: Both) -> None:
 
 
 def test_a_recreated_key_has_no_lifetime(both2: Both) -> None:
-    """After a key expired, a new one of its name lives on."""
     both2.do("SET", "key", "old", "PX", "5")
     both2.eventually(0, "EXISTS", "key")
     both2.do("APPEND", "key", "new")

@@ -1,4 +1,4 @@
-"""The 17 list commands that never block, and what commands for keys of any type do with a list."""
+"""List commands that do not block, and generic commands on lists."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from compat_tests.both import Both
     from compat_tests.raw_client import Argument
 
-#: One sensible call of each command on the key `k`.
+#: One valid call of each command on the key `k`.
 CALLS: dict[str, tuple[Argument, ...]] = {
     "lindex": ("k", 1),
     "linsert": ("k", "BEFORE", "b", "new"),

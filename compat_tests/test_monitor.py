@@ -47,7 +47,7 @@ def expect_same_lines(watcher: Both, count: int) -> list[tuple[bytes, bytes]]:
     ids=lambda command: repr(command)[:40],
 )
 def test_a_command_is_shown(both: Both, command: tuple[Argument, ...]) -> None:
-    """Time, database, address and quoted arguments stand in one simple string."""
+    """A line has time, database, address and quoted arguments."""
     watcher = both.another()
     watcher.do("MONITOR")
     both.do(*command)
@@ -57,7 +57,7 @@ def test_a_command_is_shown(both: Both, command: tuple[Argument, ...]) -> None:
 
 
 def test_the_database_is_that_after_the_command(both: Both) -> None:
-    """A line is written when the command has run, so SELECT shows where it led."""
+    """SELECT is shown with the new database."""
     watcher = both.another()
     watcher.do("MONITOR")
     both.do("SELECT", "3")
@@ -66,7 +66,7 @@ def test_the_database_is_that_after_the_command(both: Both) -> None:
     assert lines == [(b"3", b'"SELECT" "3"'), (b"3", b'"ECHO" "in three"')]
 
 
-def test_what_is_not_shown(both: Both) -> None:
+def test_hidden_commands(both: Both) -> None:
     """Administrative commands, wrong arity and unknown commands are hidden, AUTH too."""
     watcher = both.another()
     watcher.do("MONITOR")

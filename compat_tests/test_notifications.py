@@ -30,7 +30,7 @@ def listener(both: Both) -> Iterator[Both]:
 
 
 def events(both: Both, listener: Both) -> list[Any]:
-    """Compare what has been published since the last call; return it."""
+    """Compare and return the messages since the last call."""
     both.do("PUBLISH", "end", END)
     redis, meridian = _until_end(listener.redis), _until_end(listener.meridian)
     assert redis == meridian

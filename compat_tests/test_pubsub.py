@@ -1,4 +1,4 @@
-"""Publish and subscribe: confirmations, messages, what subscribers may send, PUBSUB."""
+"""Pub/sub: confirmations, messages, commands of subscribers, PUBSUB."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ KINDS = ("", "p", "s")
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_confirmations(both: Both, kind: str) -> None:
-    """One for each name, also for one that is there or is not; without names, one at least."""
+    """Each channel gets one confirmation. A command without channels gets at least one."""
     both.do(f"{kind}unsubscribe")
     both.do(f"{kind}UNSUBSCRIBE", "a", "b")
     both.reply()
@@ -52,8 +52,8 @@ def test_messages(both: Both) -> None:
         client.silence(0.01)
 
 
-def test_what_subscribers_may_send(both: Both) -> None:
-    """Few commands in RESP2, all in RESP3; again all of them after the last UNSUBSCRIBE."""
+def test_commands_of_subscribers(both: Both) -> None:
+    """RESP2 allows only a few commands until the last UNSUBSCRIBE; RESP3 allows all."""
     both.do("SUBSCRIBE", "a")
     for command in (
         ("PING",), ("PING", "x"), ("PING", "x", "y"), ("GET", "k"), ("get",), ("NOSUCH",),
@@ -75,7 +75,7 @@ def test_a_pause_of_writes_holds_messages_up(both: Both) -> None:
 
 
 def test_a_client_gets_its_own_messages(both: Both) -> None:
-    """In RESP3, before the reply to PUBLISH."""
+    """In RESP3 the message precedes the reply to PUBLISH."""
     client = both.another(3)
     client.do("SUBSCRIBE", "a")
     client.do("PUBLISH", "a", "x")
@@ -122,7 +122,7 @@ def test_a_transaction_publishes_to_its_client(both: Both) -> None:
 
 
 def test_replies_switched_off(both: Both) -> None:
-    """Confirmations and messages come all the same."""
+    """Confirmations and messages are still sent."""
     client = both.another(3)
     client.send_bytes(encode_command("CLIENT", "REPLY", "OFF") + encode_command("PING"))
     client.do("SUBSCRIBE", "a")
@@ -149,7 +149,7 @@ def test_pubsub(both: Both) -> None:
 
 
 def test_client_types(both: Both) -> None:
-    """CLIENT LIST and CLIENT KILL know subscribers."""
+    """CLIENT LIST and CLIENT KILL can select subscribers."""
     listener = both.another()
     numbers = listener.values("CLIENT", "ID")
     listener.do("SUBSCRIBE", "a", "b")
@@ -167,7 +167,7 @@ def test_client_types(both: Both) -> None:
 
 
 def test_slow_subscribers_are_closed(both: Both) -> None:
-    """Above `client-output-buffer-limit pubsub`; others get all messages."""
+    """`client-output-buffer-limit pubsub` applies. Other subscribers get all messages."""
     both.do("CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 0 0")
     slow, listener = both.another(), both.another()
     slow.do("SUBSCRIBE", "a")

@@ -1,4 +1,4 @@
-"""The page of compatibility is what the tables of this folder say."""
+"""Generation of docs/compatibility.md."""
 
 from __future__ import annotations
 
@@ -11,14 +11,13 @@ from compat_tests.render import PAGE, main, rendered_page, rendered_table, serve
 
 
 def test_page_in_the_repository_is_current() -> None:
-    """What users read is what is compared: the page cannot drift from the tables."""
     assert PAGE.read_text(encoding="utf-8") == rendered_page()
 
 
 def test_missing_and_changed_pages_are_found_and_written(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """`--check` fails without writing; a run writes; then all is well until somebody edits."""
+    """`--check` reports an outdated page without writing it."""
     page = tmp_path / "page.md"
     given = ["--page", str(page)]
     assert main([*given, "--check"]) == 1
@@ -31,14 +30,14 @@ def test_missing_and_changed_pages_are_found_and_written(
 
 
 def test_every_known_difference_is_a_row_of_four_cells() -> None:
-    """A pipe inside a cell is escaped, so that no row falls apart."""
+    """Pipes inside cells are escaped."""
     _, _, *rows = rendered_table().splitlines()
     assert len(rows) == len(KNOWN_DIFFERENCES)
     assert {row.replace("\\|", "").count("|") for row in rows} == {5}
 
 
-def test_sub_commands_are_told_from_arguments() -> None:
-    """`OBJECT HELP` names a sub-command, `DEL key` names none."""
+def test_sub_commands_differ_from_arguments() -> None:
+    """`OBJECT HELP` names a subcommand, `DEL key` names none."""
     page = "| `DEL key [key ...]` | x |\n| `OBJECT HELP` | x |\n| `PING [message]` | x |\n"
     redis = dict.fromkeys(("del", "object", "object|help", "ping"), "facts")
     assert served_names(page, redis) == {"del", "object", "object|help", "ping"}

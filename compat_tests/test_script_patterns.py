@@ -1,4 +1,4 @@
-"""What applications do with scripts: locks, rate limiters, queues; both servers answer alike."""
+"""Typical scripts of applications: locks, rate limiters and queues."""
 
 from __future__ import annotations
 
@@ -152,7 +152,7 @@ def test_read_only_scripts(both: Both) -> None:
 
 
 def test_wrong_calls(both: Both) -> None:
-    """Numbers of keys, unknown digests, sub-commands."""
+    """Numbers of keys, unknown digests, subcommands."""
     for command in (
         "EVAL", "EVAL 1", "EVAL 1 x", "EVAL 1 -1", "EVAL 1 2 a", "EVALSHA abc 0",
         f"EVALSHA {'a' * 40} 0", f"EVALSHA_RO {'a' * 40} 0", "SCRIPT", "SCRIPT NONSENSE",
@@ -193,7 +193,7 @@ def test_sets_without_order_are_sorted_for_scripts(both: Both) -> None:
 
 
 def test_all_commands_in_scripts(both: Both) -> None:
-    """DEBUG SET-DISABLE-DENY-SCRIPTS, and what all types of replies become."""
+    """DEBUG SET-DISABLE-DENY-SCRIPTS lets a script convert every type of reply."""
     both.do("DEBUG", "SET-DISABLE-DENY-SCRIPTS", "1")
     types = (
         "string", "integer", "double", "bignum", "null", "array", "set", "map", "attrib",

@@ -322,6 +322,5 @@ def test_libraries(both: Both, script: str) -> None:
 
 @pytest.mark.parametrize("script", NOT_LUA)
 def test_compile_errors(both: Both, script: str) -> None:
-    """What is no script is refused with the message of the compiler."""
     both.do("EVAL", script, "0")
     both.do("SCRIPT", "LOAD", script)

@@ -106,7 +106,6 @@ def info(client: RawClient, *sections: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("section", INFO_FIELDS)
 def test_info_fields_exist_and_have_their_type(both: Both, section: str) -> None:
-    """Each field that tools read is there, alone and in the whole, and reads as they expect."""
     for client in (both.redis, both.meridian):
         for fields in (info(client, section), info(client), info(client, section.upper())):
             for name, pattern in INFO_FIELDS[section].items():
@@ -269,7 +268,6 @@ def test_config_get_by_pattern(both: Both) -> None:
 
 
 def test_time_and_lastsave(both: Both) -> None:
-    """TIME is two strings, seconds and microseconds; LASTSAVE a moment that is not ahead."""
     redis, meridian = both.shape("clock", "TIME")
     for seconds, microseconds in (redis, meridian):
         assert abs(int(seconds) - time.time()) < 5
@@ -414,7 +412,6 @@ def test_memory(both: Both) -> None:
 
 
 def test_debug(both: Both) -> None:
-    """DEBUG SLEEP holds the server, OBJECT describes a value, what is unknown is refused."""
     started = time.monotonic()
     both.do("DEBUG", "SLEEP", "0.05")
     assert time.monotonic() - started >= 0.05
@@ -436,7 +433,7 @@ def test_debug(both: Both) -> None:
 
 
 def test_active_expiry_can_be_stopped(both2: Both) -> None:
-    """Without the active cycle expired keys are counted until somebody reads them."""
+    """Without active expiry, expired keys count until a client reads them."""
     both2.do("DEBUG", "SET-ACTIVE-EXPIRE", "0")
     try:
         both2.do("MSET", "a", "1", "b", "1")

@@ -1,4 +1,4 @@
-"""The 17 set commands, and what commands for keys of any type do with a set."""
+"""Set commands, and generic commands on sets."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from compat_tests.both import Both
     from compat_tests.raw_client import Argument
 
-#: One sensible call of each command on the set `k`, and `other`, which has one of its two members.
+#: One valid call of each command on the set `k`, and `other`, which has one of its two members.
 CALLS: dict[str, tuple[Argument, ...]] = {
     "sadd": ("k", "m", "new", "new"),
     "scard": ("k",),
@@ -94,8 +94,8 @@ def test_the_count_and_limit_of_intersections(both: Both) -> None:
     both.do("SINTERCARD", 2, "a", "none")
 
 
-def test_results_replace_what_was_there(both: Both) -> None:
-    """A key of any type, its expiry included; an empty result deletes it."""
+def test_results_replace_the_destination(both: Both) -> None:
+    """The destination loses its type and expiry. An empty result deletes it."""
     both.do("SADD", "a", 1, 2, "text")
     both.do("SADD", "b", 2)
     for name in ("SUNIONSTORE", "SINTERSTORE", "SDIFFSTORE"):
@@ -113,7 +113,7 @@ def test_results_replace_what_was_there(both: Both) -> None:
 
 
 def test_moves(both: Both) -> None:
-    """SMOVE within a set, to a new one, and of what is not there."""
+    """SMOVE within a set, to a new set, and of a missing member."""
     both.do("SADD", "a", "m", "n")
     both.do("SMOVE", "a", "a", "m")
     both.do("SMOVE", "a", "a", "none")
@@ -130,7 +130,7 @@ def test_moves(both: Both) -> None:
 
 
 def test_encodings(both: Both) -> None:
-    """By Redis' threshold, which CONFIG changes; a hash table stays one."""
+    """The configured threshold applies. A hash table is not converted back."""
     both.do("CONFIG", "SET", "set-max-intset-entries", 4)
     for member in ("1", "-5", 2**63 - 1, 2**63, "01", "+1", " 1", "", "1.0", "text"):
         both.do("DEL", "k")
@@ -214,7 +214,7 @@ def test_a_watched_set(both: Both, command: tuple[Argument, ...]) -> None:
 
 
 def test_many_members(both: Both) -> None:
-    """A hash table is scanned completely, whatever the count, and random members are its own."""
+    """SSCAN returns all members with any COUNT. SRANDMEMBER returns existing members."""
     members = [f"m{number}" for number in range(1500)]
     both.do("SADD", "k", *members)
     both.do("SCARD", "k")

@@ -1,4 +1,4 @@
-"""The sorted set commands, and what commands for keys of any type do with a sorted set."""
+"""Sorted set commands, and generic commands on sorted sets."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from compat_tests.both import Both
     from compat_tests.raw_client import Argument
 
-#: One sensible call of each command on the sorted set `k`, and `other`, which has one of its three
+#: One valid call of each command on the sorted set `k`, and `other`, which has one of its three
 #: members.
 CALLS: dict[str, tuple[Argument, ...]] = {
     "zadd": ("k", 1, "m", "2.5", "new", 3, "new"),
@@ -116,7 +116,7 @@ def test_scores_are_shown_as_by_redis(both: Both) -> None:
     both.do("ZRANDMEMBER", "other", 0, "WITHSCORES")
 
 
-def test_the_zero_with_a_sign_in_large_sorted_sets(both: Both) -> None:
+def test_negative_zero_in_large_sorted_sets(both: Both) -> None:
     """Redis keeps it only in a skip list."""
     reason_for("negative-zero")
     both.do("ZADD", "k", 1, "x" * 65)
@@ -154,7 +154,7 @@ def test_combined_scores(both: Both) -> None:
 
 
 def test_encodings(both: Both) -> None:
-    """By Redis' thresholds, which CONFIG changes; a skip list stays one."""
+    """The configured thresholds apply. A skip list is not converted back."""
     both.do("CONFIG", "SET", "zset-max-listpack-entries", 3)
     both.do("CONFIG", "SET", "zset-max-listpack-value", 5)
     for count in range(4):

@@ -64,7 +64,7 @@ def test_all_options(both: Both, key: str) -> None:
     both.do("SORT_RO", key, "STORE", "result")
 
 
-def test_the_order_that_elements_have(both: Both) -> None:
+def test_unsorted_order(both: Both) -> None:
     """A constant pattern after BY prevents sorting; a stored set is sorted as text."""
     both.do("RPUSH", "list", "b", "c", "a", "d")
     both.do("ZADD", "zset", 1, "b", 2, "c", 3, "a", 4, "d")
@@ -95,7 +95,7 @@ def test_the_order_that_elements_have(both: Both) -> None:
         (b"1\x00x", "0"),
     ],
 )
-def test_what_is_a_number(both: Both, values: tuple[Argument, ...]) -> None:
+def test_number_syntax(both: Both, values: tuple[Argument, ...]) -> None:
     """Elements are read as by strtod; equal numbers are sorted as text."""
     both.do("RPUSH", "list", *values)
     both.do("SORT", "list")
@@ -104,7 +104,7 @@ def test_what_is_a_number(both: Both, values: tuple[Argument, ...]) -> None:
 
 
 def test_a_watched_result(both: Both) -> None:
-    """STORE changes its key, even with an empty result if there was something."""
+    """STORE changes an existing key even if the result is empty."""
     other = both.another()
     both.do("RPUSH", "list", 2, 1)
     for command in (

@@ -16,7 +16,7 @@ MINIMUM = -(2**63)
 FAR_S = 4_102_444_800  # the year 2100
 FAR_MS = FAR_S * 1000
 
-#: Texts that an integer parser must take or refuse exactly as Redis does.
+#: Texts that an integer parser must accept or refuse exactly as Redis does.
 INTEGER_TEXTS = (
     "0",
     "1",
@@ -46,7 +46,7 @@ INTEGER_TEXTS = (
     b"\xff\xfe",
 )
 
-#: Texts that a floating point parser must take or refuse exactly as Redis does.
+#: Texts that a floating point parser must accept or refuse exactly as Redis does.
 FLOAT_TEXTS = (
     "0",
     "-0",
@@ -138,7 +138,7 @@ def test_set_options_in_every_combination(
 @pytest.mark.parametrize("option", ["EX", "PX", "EXAT", "PXAT"])
 @pytest.mark.parametrize("number", [*INTEGER_TEXTS, "-100", str(2**53), str(MAXIMUM // 1000)])
 def test_set_lifetime_numbers(both: Both, option: str, number: Argument) -> None:
-    """Each number of SET, GETEX, SETEX and PSETEX is taken or refused with the same text."""
+    """Each number of SET, GETEX, SETEX and PSETEX is accepted or refused with the same text."""
     if (option, number) == ("PX", "1"):
         number = "100000"  # a millisecond is over before the next command
     both.do("SET", "key", "old")
@@ -174,7 +174,6 @@ def test_set_lifetime_numbers(both: Both, option: str, number: Argument) -> None
     ],
 )
 def test_set_syntax_errors(both: Both, tail: tuple[Argument, ...]) -> None:
-    """What SET cannot read it refuses with the same text and without a change."""
     both.do("SET", "key", "old")
     both.do("SET", "key", "new", *tail)
     both.do("GET", "key")
@@ -238,7 +237,6 @@ def test_getex(both: Both, tail: tuple[Argument, ...]) -> None:
 
 
 def test_getdel_getset_setnx(both: Both) -> None:
-    """The old value is returned; what does not exist is null."""
     for command in (
         ("GETDEL", "no"),
         ("GETSET", "a", "1"),
@@ -267,7 +265,7 @@ def test_increment_of_any_value(both: Both, command: str, value: Argument) -> No
 @pytest.mark.parametrize("command", ["INCRBY", "DECRBY"])
 @pytest.mark.parametrize("amount", INTEGER_TEXTS)
 def test_increment_by_any_amount(both: Both, command: str, amount: Argument) -> None:
-    """An amount is taken or refused by the strict rule; sums beyond 64 bits are refused."""
+    """An amount is accepted or refused by the strict rule; sums beyond 64 bits are refused."""
     for value in (None, "0", str(MAXIMUM), str(MINIMUM), "-1", "abc"):
         both.do("DEL", "key")
         if value is not None:

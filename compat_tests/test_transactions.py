@@ -88,8 +88,8 @@ def test_wrong_use(both: Both) -> None:
         ("AUTH", "x", "y", "z"),
     ],
 )
-def test_what_cannot_be_queued_aborts(both: Both, refused: tuple[str, ...]) -> None:
-    """A command refused at queue time aborts the transaction, the same ones in both."""
+def test_a_refused_command_aborts(both: Both, refused: tuple[str, ...]) -> None:
+    """A command that is refused in MULTI aborts the transaction."""
     both.do("MULTI")
     both.do("SET", "a", "1")
     both.do(*refused)
@@ -101,7 +101,7 @@ def test_what_cannot_be_queued_aborts(both: Both, refused: tuple[str, ...]) -> N
 
 
 def test_syntax_errors_are_found_at_exec(both: Both) -> None:
-    """Errors that only the command itself can see do not abort and do not undo the others."""
+    """Errors during EXEC neither abort it nor undo other commands."""
     for command in (
         ("MULTI",),
         ("SET", "a", "1", "EX", "abc"),
@@ -131,7 +131,7 @@ def test_discard(both: Both) -> None:
     both.do("EXEC")
 
 
-#: What another connection may do to a database that holds `key` = "10" and `timed` = "20".
+#: Commands of another connection on a database that holds `key` = "10" and `timed` = "20".
 TOUCHING = (
     (("SET", "key", "10"),),
     (("SET", "key", "other"),),
@@ -208,7 +208,7 @@ def test_watch(
     watched: tuple[str, ...],
     same_connection: bool,
 ) -> None:
-    """EXEC is null exactly when a watched key was changed since WATCH, by whomever."""
+    """EXEC returns null if and only if any client has changed a watched key."""
     both2.do("SET", "key", "10")
     both2.do("SET", "timed", "20", "PXAT", FAR_MS)
     both2.do("WATCH", *watched)
@@ -277,7 +277,7 @@ def test_watch_twice_and_in_two_databases(both: Both) -> None:
 
 
 def test_an_aborted_exec_ends_the_watch_too(both: Both) -> None:
-    """EXECABORT goes before a dirty watch, and both states are gone afterwards."""
+    """EXECABORT takes precedence over a changed key, and both states are reset."""
     other = both.another()
     both.do("WATCH", "key")
     other.do("SET", "key", "1")
@@ -301,7 +301,6 @@ def test_isolation(both: Both) -> None:
 
 
 def test_a_lost_connection_drops_its_transaction(both: Both) -> None:
-    """What was queued by a client that went away never happens."""
     lost = both.another()
     lost.do("MULTI")
     lost.do("SET", "key", "1")
@@ -337,7 +336,7 @@ def test_large_transaction(both: Both) -> None:
 
 
 def test_bytes_after_exec_in_the_same_packet(both: Both) -> None:
-    """EXEC does not swallow what follows, complete or not."""
+    """Complete and partial commands after EXEC are kept."""
     data = encode_command("MULTI") + encode_command("PING") + encode_command("EXEC")
     tail = encode_command("ECHO", "later")
     both.send_bytes(data + tail[:9])
