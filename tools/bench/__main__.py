@@ -19,6 +19,7 @@ from tools.bench import (
     idle,
     mixed,
     page,
+    patterns,
     plot,
     profiles,
     redis_benchmark,
@@ -26,7 +27,7 @@ from tools.bench import (
     workload,
 )
 from tools.bench.machine import cores_for_measuring
-from tools.bench.servers import BenchmarkError
+from tools.bench.servers import BenchmarkError, meridian_server, redis_server
 from tools.connection import Address, ConnectionLost, ErrorReply
 from tools.ctl.general import PASSWORD_VARIABLE, address
 
@@ -94,6 +95,7 @@ def parser() -> argparse.ArgumentParser:
     )
     add_growth(measurements.add_parser("growth", help="commands on small and large collections"))
     add_page(measurements.add_parser("page", help="compare, idle, mixed, growth as Markdown"))
+    add_patterns(measurements.add_parser("patterns", help="locks, workers and a full cache"))
     return top
 
 
@@ -195,6 +197,16 @@ def add_idle(command: argparse.ArgumentParser) -> None:
     add_servers(command)
     add_formats(command)
     command.set_defaults(run=run_idle)
+
+
+def add_patterns(command: argparse.ArgumentParser) -> None:
+    add = command.add_argument
+    add("--requests", type=positive, default=20_000, help="requests per round (default 20,000)")
+    add("--workers", type=positive, default=1000, help="clients in BRPOP (default 1,000)")
+    add("--cache-mb", type=positive, default=0, help="also measure a cache with this maxmemory")
+    add("--settle", type=duration, default=120, help="seconds until sizes are read (default 120)")
+    add_servers(command)
+    command.set_defaults(run=run_patterns, output=None)
 
 
 def add_mixed(command: argparse.ArgumentParser) -> None:
@@ -347,6 +359,22 @@ def run_idle(options: argparse.Namespace) -> str:
         extra=server_options(options.option),
     )
     return report.json_of(result) if options.json else idle.as_text(result)
+
+
+def run_patterns(options: argparse.Namespace) -> str:
+    settings = patterns.Settings(
+        requests=options.requests,
+        workers=options.workers,
+        cache_mb=options.cache_mb,
+        settle_s=options.settle,
+    )
+    core = options.server_core
+    with (
+        redis_server(options.redis_server, core) as redis,
+        meridian_server(options.meridian, core, server_options(options.option)) as meridian,
+        compare.on_core(options.load_core),
+    ):
+        return patterns.measure((redis, meridian), settings)
 
 
 def run_mixed(options: argparse.Namespace) -> str:
