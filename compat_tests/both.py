@@ -1,6 +1,6 @@
 """Sends the same commands to both servers and compares the replies.
 
-`both.do(...)` requires equal bytes and is the usual way. The other methods are for replies that cannot be
+`both.do(...)` requires equal bytes. The other methods are for replies that cannot be
 equal (times, orders, memory sizes); those that compare shapes only must name an entry of the table
 of known differences. A failure prints the protocol, the last commands and both replies.
 """

@@ -35,6 +35,8 @@ DRAFT_MARKER = b"\x00"
 _PREFIX = struct.Struct(">HI")
 _GENERATION_AND_KIND = struct.Struct(">QB")
 _pack_prefix = _PREFIX.pack
+# Searching bytes for an integer is several times faster than for bytes.
+_OPEN_BRACE = ord("{")
 #: Keys up to this length without a 00 byte or hash tag are encoded in one step.
 SHORT_KEY_BYTES_MAX = 512
 #: Functions that pack (slot, keyspace id, key), by key length. With the slot this takes 0.15 us, a
@@ -78,18 +80,18 @@ def hash_tag(user_key: bytes) -> bytes:
 
 def slot_of(user_key: bytes) -> int:
     """Returns the hash slot of a user key, 0 to 16383."""
-    if b"{" in user_key:
+    if _OPEN_BRACE in user_key:
         return crc_hqx(hash_tag(user_key), 0) & 16383
     return crc_hqx(user_key, 0) & 16383
 
 
 def metadata_key(keyspace_id: int, user_key: bytes) -> bytes:
     """Returns the storage key of a user key's metadata record (about 0.4 us)."""
-    if b"{" in user_key:
+    if _OPEN_BRACE in user_key:
         slot = crc_hqx(hash_tag(user_key), 0) & 16383
     else:
         slot = crc_hqx(user_key, 0) & 16383
-    if b"\x00" in user_key:
+    if 0 in user_key:
         user_key = user_key.replace(b"\x00", b"\x00\xff")
     return _pack_prefix(slot, keyspace_id) + user_key + TERMINATOR
 
@@ -146,7 +148,7 @@ def is_metadata_key(key: bytes) -> bool:
 def user_key_of(key: bytes) -> bytes:
     """Returns the user key of a metadata or element key."""
     raw = key[PREFIX_BYTES : metadata_length(key) - 2]
-    return raw.replace(b"\x00\xff", b"\x00") if b"\x00" in raw else raw
+    return raw.replace(b"\x00\xff", b"\x00") if 0 in raw else raw
 
 
 def parse_key(key: bytes) -> ParsedKey:

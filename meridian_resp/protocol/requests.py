@@ -60,9 +60,9 @@ __all__ = ["ProtocolError", "RequestLimits", "RequestParser"]
 
 _LINE_END: Final = b"\r\n"
 _STAR: Final = ord("*")
-# Chunks up to this size are first tried as one small command with at most 5 arguments.
+# Chunks up to this size are first tried as one small command with at most 7 arguments.
 _SMALL_CHUNK_BYTES_MAX: Final = BULK_BYTES_MAX_MIN
-_SMALL_SPLITS: Final = 12
+_SMALL_SPLITS: Final = 16
 _LENGTH_LINES: Final = [b"$%d" % length for length in range(_SMALL_CHUNK_BYTES_MAX + 1)]
 # The count line, by the number of parts of the split: the count, two per argument, and the end.
 _COUNT_LINES: Final = [b"*%d" % ((parts - 2) // 2) for parts in range(_SMALL_SPLITS + 2)]

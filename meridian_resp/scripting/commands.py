@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 
 TOO_MANY_KEYS: Final = "ERR Number of keys can't be greater than number of args"
 NEGATIVE_KEYS: Final = "ERR Number of keys can't be negative"
-#: Of a SHA1 in hexadecimal. Anything else is refused before the other arguments are looked at.
+#: Length of a SHA-1 digest in hexadecimal. Redis checks it before the other arguments.
 DIGEST_LENGTH: Final = 40
 NO_DEBUGGER: Final = "ERR There is no debugger for scripts"
+_KEY_COUNTS: Final = {b"%d" % count: count for count in range(1, 20)}
 
 RUN: Final = (
     Flag.NOSCRIPT | Flag.STALE | Flag.SKIP_MONITOR | Flag.MAY_REPLICATE | Flag.NO_MANDATORY_KEYS
@@ -58,7 +59,7 @@ def run(
     """Runs the script of EVAL or EVALSHA."""
     if is_digest and len(arguments[1]) != DIGEST_LENGTH:
         raise CommandError(NO_SCRIPT)
-    count = integer_argument(arguments[2])
+    count = _KEY_COUNTS.get(arguments[2]) or integer_argument(arguments[2])
     if count > len(arguments) - 3:
         raise CommandError(TOO_MANY_KEYS)
     if count < 0:

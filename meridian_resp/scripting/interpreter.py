@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Sequence
 from importlib import import_module
 from importlib.resources import files
 from typing import Any, Final, NoReturn, Protocol
@@ -37,8 +36,8 @@ _FREE_PLACES: Final = 8200
 #: There is always enough memory for shorter arguments and replies.
 _LONG_BYTES: Final = 1 << 16
 #: A script checks after this number of commands whether it must end.
-_CALLS_PER_LOOK: Final = 8
-_BULK, _INTEGER, _MINUS = b"$:-"
+_CALLS_PER_CHECK: Final = 8
+_BULK, _INTEGER, _MINUS, _LINE_FEED = b"$:-\n"
 _LEVELS: Final = (logging.DEBUG, logging.INFO, logging.INFO, logging.WARNING)
 _CHUNK_NAME: Final = b"@meridian"
 OUT_OF_MEMORY: Final = b"ERR The script exceeds the memory limit of scripts (%d MB)" % (
@@ -128,7 +127,7 @@ class Interpreter:
         places = [self._lua.table() for _ in range(_FREE_PLACES)]
         del places
         self._null = self._lua.eval(b"newproxy()")
-        self._compile, self._run_with, self._run, self._ok = self._lua.execute(
+        self._compile, self._run_with, self._run, ok = self._lua.execute(
             _source("sandbox.lua"),
             self._functions(),
             self._libraries(),
@@ -137,6 +136,8 @@ class Interpreter:
             _version_number(),
             name=_CHUNK_NAME,
         )
+        #: The Lua values of the most frequent replies.
+        self._short_replies = {OK: ok, b"$-1\r\n": False, b":0\r\n": 0, b":1\r\n": 1}
 
     def _functions(self) -> object:
         """Returns the Python functions for the sandbox."""
@@ -182,19 +183,19 @@ class Interpreter:
             raise CompileError(result[1].decode("utf-8", "surrogateescape"))
         return result
 
-    def run(
-        self, function: object, protocol: int, keys: Sequence[bytes], arguments: Sequence[bytes]
-    ) -> bytes:
-        """Runs a script; returns its reply in this protocol version. Raises Failure."""
-        size = sum(map(len, keys)) + sum(map(len, arguments))
+    def run(self, function: object, protocol: int, key_count: int, words: list[bytes]) -> bytes:
+        """Runs a script with keys and arguments; returns the encoded reply. Raises Failure."""
+        size = 0
+        for word in words:
+            size += len(word)
         if size > _LONG_BYTES or self._lua.get_memory_used() > self._collect_at:
             self._make_room(size)
         try:
-            if len(keys) + len(arguments) <= _PASSED_DIRECTLY_MAX:
-                result = self._run_with(function, protocol, len(keys), *keys, *arguments)
+            if len(words) <= _PASSED_DIRECTLY_MAX:
+                result = self._run_with(function, protocol, key_count, *words)
             else:
-                table = self._lua.table_from
-                result = self._run(function, protocol, table(keys), table(arguments))
+                keys, arguments = map(self._lua.table_from, (words[:key_count], words[key_count:]))
+                result = self._run(function, protocol, keys, arguments)
         except self._lupa.LuaMemoryError:
             self.is_exhausted = True
             raise Failure(OUT_OF_MEMORY) from None
@@ -247,22 +248,22 @@ class Interpreter:
                 arguments = self._arguments(given)
                 break
         else:
-            arguments = list(given) or self._arguments(given)
+            arguments = [*given] or self._arguments(given)
         self._calls += 1
-        if not self._calls % _CALLS_PER_LOOK:
+        if not self._calls % _CALLS_PER_CHECK:
             # A slow command executes few Lua instructions.
             reason = self._host.interrupt()
             if reason is not None:
                 raise Raised(reason, is_final=True)
         reply = self._host.call(arguments)
-        if reply == OK:
-            return self._ok
+        if len(reply) <= len(OK) and reply in self._short_replies:
+            return self._short_replies[reply]
         first = reply[0]
         if len(reply) > _LONG_BYTES:
             # Short elements need more memory in Lua than in the reply.
             self._require_room(2 * len(reply) + 100 * reply.count(b"\n"))
         if first == _BULK:
-            return False if reply[1] == _MINUS else reply[reply.index(b"\n") + 1 : -2]
+            return reply[reply.index(_LINE_FEED) + 1 : -2]
         if first == _INTEGER:
             return int(reply[1:-2])
         if first == _MINUS:

@@ -14,7 +14,7 @@ local host, libraries, null, version, version_number = ...
 
 local error, getfenv, getmetatable, next, pairs = error, getfenv, getmetatable, next, pairs
 local rawequal, rawget, rawset, select, setfenv = rawequal, rawget, rawset, select, setfenv
-local setmetatable, tonumber, tostring, type = setmetatable, tonumber, tostring, type
+local setmetatable, tonumber, tostring, type, unpack = setmetatable, tonumber, tostring, type, unpack
 local pcall, xpcall, loadstring, collectgarbage = pcall, xpcall, loadstring, collectgarbage
 local byte, format, gsub, match, sub = string.byte, string.format, string.gsub, string.match, string.sub
 local concat, ceil, floor = table.concat, math.ceil, math.floor
@@ -619,6 +619,9 @@ local function run(f, protocol, keys, arguments)
   local is_good, value = xpcall(f, located)
   globals.KEYS, globals.ARGV = nil, nil
   if is_good then
+    if value == 0 or value == 1 then
+      return value == 0 and ':0\r\n' or ':1\r\n'
+    end
     local kind = type(value)
     if kind == 'string' then
       return '$' .. #value .. '\r\n' .. value .. '\r\n'
@@ -642,18 +645,10 @@ end
 
 -- Few keys and arguments are passed as arguments of this function, which is the fastest way.
 local function run_with(f, protocol, count, ...)
-  local keys, arguments = {}, {...}
-  if count > 0 then
-    local all = arguments
-    arguments = {}
-    for place = 1, count do
-      keys[place] = all[place]
-    end
-    for place = count + 1, #all do
-      arguments[place - count] = all[place]
-    end
+  if count == 1 then
+    return run(f, protocol, {(...)}, {select(2, ...)})
   end
-  return run(f, protocol, keys, arguments)
+  return run(f, protocol, {unpack({...}, 1, count)}, {select(count + 1, ...)})
 end
 
 local function compile(source)

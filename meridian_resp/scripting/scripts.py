@@ -85,7 +85,7 @@ class Run:
     keys: list[bytes]
     is_read_only: bool
     #: Time at which other clients are served next.
-    next_look_s: float
+    serve_at_s: float
     #: It may need memory although `maxmemory` is reached.
     allows_oom: bool
     #: The script has called a write command.
@@ -257,14 +257,14 @@ class Scripts:
         threshold_ms = self._settings.busy_reply_threshold_ms
         now_s = self._monotonic()
         busy_at_s = now_s + threshold_ms / 1000 if threshold_ms else math.inf
-        keys, arguments = command[3 : 3 + key_count], command[3 + key_count :]
+        keys = command[3 : 3 + key_count]
         allows_oom = script.flags is not None and ScriptFlag.ALLOW_OOM in script.flags
         run = Run(script.digest, command, keys, is_read_only, busy_at_s, allows_oom)
         protocol = self._context.session.protocol
         self._caller.begin(run)
         self.running = run
         try:
-            return interpreter.run(script.function, protocol, keys, arguments)
+            return interpreter.run(script.function, protocol, key_count, command[3:])
         except Failure as failure:
             text = failure.text.decode("utf-8", "surrogateescape")
             if failure.place is not None:
@@ -292,7 +292,7 @@ class Scripts:
         run = self.running
         if run is None:
             return None  # compiling also takes instructions
-        if self._monotonic() < run.next_look_s:
+        if self._monotonic() < run.serve_at_s:
             return run.end
         if not run.is_busy:
             run.is_busy = True
@@ -303,7 +303,7 @@ class Scripts:
                 run.digest,
             )
         self._caller.serve_others()
-        run.next_look_s = self._monotonic() + SERVING_PAUSE_S
+        run.serve_at_s = self._monotonic() + SERVING_PAUSE_S
         return run.end
 
     def kill(self) -> None:

@@ -43,6 +43,8 @@ class Notifications:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._events = KeyspaceEvents(0)
+        # Testing the flag would take a microsecond for each read of a missing key.
+        self._publishes_misses = False
 
     @property
     def is_on(self) -> bool:
@@ -52,6 +54,7 @@ class Notifications:
     def select(self, events: KeyspaceEvents) -> None:
         """Sets which events are published, and in which form."""
         self._events = events
+        self._publishes_misses = KeyspaceEvents.KEY_MISS in events
         keyspace = self._context.keyspace
         (keyspace.observe if self.is_on else keyspace.unobserve)(self)
 
@@ -87,7 +90,7 @@ class Notifications:
 
     def missed(self, database: Database, key: bytes) -> None:
         """Must be called when a command has read a key that does not exist."""
-        if self._events & KeyspaceEvents.KEY_MISS:
+        if self._publishes_misses:
             self._publish(KeyspaceEvents.KEY_MISS, "keymiss", database, key)
 
     def _publish(
