@@ -17,6 +17,14 @@ def free_port() -> int:
     return next(port for port in _PORTS if _is_free(port))
 
 
+def free_port_range(count: int) -> int:
+    """Returns the first of several consecutive free ports."""
+    while True:
+        ports = [free_port() for _ in range(count)]
+        if ports[-1] - ports[0] == count - 1:
+            return ports[0]
+
+
 def _reserved_ports() -> Iterator[int]:
     for first in range(20_000, 32_000, _BLOCK):
         with socket.socket() as lock:

@@ -33,7 +33,11 @@ MAKE_IN_TEXT = re.compile(r"`make ([a-z-]+)`")
 TARGETS = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
 VARIABLES = set(re.findall(r"^([A-Z_]+) \?=", (ROOT / "Makefile").read_text(), re.MULTILINE))
 #: Programs that are not ours; what follows them is not checked.
-FOREIGN = {"redis-cli", "redis-benchmark", "curl", "git", "cd", "kill"}
+FOREIGN = {
+    "redis-cli", "redis-benchmark", "curl", "git", "cd", "kill", "cp", "df", "docker", "export",
+    "install", "journalctl", "kubectl", "pip", "prometheus", "python3", "source", "systemctl",
+    "useradd",
+}  # fmt: skip
 ENVIRONMENT = {"DAMAGES", "FORGED_MESSAGES", "HYPOTHESIS_PROFILE", "MERIDIAN_PASSWORD"}
 
 
@@ -65,7 +69,7 @@ def shown_commands(text: str) -> Iterator[list[str]]:
         if language == "console":
             for line in block.splitlines():
                 if line.startswith("$ "):
-                    yield shlex.split(line[2:])
+                    yield shlex.split(line[2:].removesuffix("&"))
 
 
 def complaint_about(words: list[str]) -> str:
@@ -74,7 +78,7 @@ def complaint_about(words: list[str]) -> str:
         name = words.pop(0).partition("=")[0]
         if name not in ENVIRONMENT:
             return f"nothing reads the variable {name}"
-    program = words[0].removeprefix(".venv/bin/")
+    program = words[0].rpartition("/bin/")[2]
     try:
         if program == "make":
             return complaint_about_make(words[1:])
@@ -87,6 +91,8 @@ def complaint_about(words: list[str]) -> str:
         elif program == "python" and words[1] == "-m":
             found = importlib.util.find_spec(words[2])
             return "" if found else f"there is no module {words[2]}"
+        elif program == "python":
+            return "" if (ROOT / words[1]).is_file() else f"there is no file {words[1]}"
         elif program not in FOREIGN:
             return "not a program that this test knows"
     except (SystemExit, Exception) as error:
@@ -134,7 +140,7 @@ def test_links_lead_somewhere(name: str) -> None:
             continue
         path, _, anchor = link.partition("#")
         target = (ROOT / name).parent / path if path else ROOT / name
-        known = anchors_of(target.read_text(encoding="utf-8")) if target.is_file() else set()
+        known = anchors_of(target.read_text(encoding="utf-8")) if anchor else set()
         if not target.exists() or (anchor and anchor not in known):
             broken.append(link)
     assert broken == []

@@ -1,26 +1,38 @@
-"""Waits for the nodes that a tool has started to become a cluster."""
+"""Makes a cluster of the nodes that a tool has started."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping
 
 from tools.connection import Address, Connection, ConnectionLost
 
 FORM_SECONDS_MAX = 60.0
 
 
-def wait_until_formed(addresses: Sequence[Address]) -> None:
-    """Waits until each node serves all keys and knows all others.
+def form_cluster(gossip_ports: Mapping[Address, int]) -> None:
+    """Connects running nodes, and waits until each serves all keys and knows all others.
+
+    Nodes that meet at the same moment are all in the first cluster map, so nothing has to move.
 
     Raises:
         ConnectionLost: a node has stopped, or a minute has passed.
     """
+    first, *others = gossip_ports
+    with Connection(first) as connection:
+        for other in others:
+            connection.call("CLUSTER", "MEET", other.host, other.port, gossip_ports[other])
+        if not others:
+            connection.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     deadline = time.monotonic() + FORM_SECONDS_MAX
-    wanted = {"cluster_state:ok", f"cluster_known_nodes:{len(addresses)}"}
-    for address in addresses:
+    for address in gossip_ports:
         with Connection(address) as connection:
-            while not wanted <= set(connection.call_text("CLUSTER", "INFO").split()):
+            while not _is_formed(connection, len(gossip_ports)):
                 if time.monotonic() > deadline:
                     raise ConnectionLost(f"no cluster was formed in {FORM_SECONDS_MAX:.0f} s")
                 time.sleep(0.05)
+
+
+def _is_formed(connection: Connection, nodes: int) -> bool:
+    info = dict(line.split(":", 1) for line in connection.call_text("CLUSTER", "INFO").split())
+    return info["cluster_state"] == "ok" and int(info["cluster_known_nodes"]) >= nodes

@@ -25,7 +25,7 @@ from tools.bench.progress import Progress
 from tools.bench.report import aligned, machine_lines
 from tools.bench.servers import BenchmarkError, Server, free_ports, meridian_server
 from tools.connection import Connection
-from tools.local_cluster import wait_until_formed
+from tools.local_cluster import form_cluster
 
 LEVELS = ("one", "quorum", "all", "linearizable")
 #: Commands in each packet that writes the keys before the measurement.
@@ -133,19 +133,14 @@ def measure(settings: Settings) -> ClusterResult:
 def meridian_cluster(count: int, options: Sequence[str]) -> Iterator[list[Server]]:
     """Runs a cluster during the block."""
     with ExitStack() as stack:
-        nodes, gossip_ports = [], []
+        nodes, gossip_ports = [], {}
         for _ in range(count):
-            gossip_ports += free_ports(1)
-            extra = ["--cluster-enabled", "yes", "--gossip-port", str(gossip_ports[-1]), *options]
+            [port] = free_ports(1)
+            extra = ["--cluster-enabled", "yes", "--gossip-port", str(port), *options]
             node = stack.enter_context(meridian_server("", None, extra))
             nodes.append(attrs.evolve(node, setup=" ".join(options) or "default options"))
-        # Nodes that meet at the same moment all take part in the first cluster map.
-        with Connection(nodes[0].address) as first:
-            for node, port in zip(nodes[1:], gossip_ports[1:], strict=True):
-                first.call("CLUSTER", "MEET", node.address.host, node.address.port, port)
-            if count == 1:
-                first.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-        wait_until_formed([node.address for node in nodes])
+            gossip_ports[node.address] = port
+        form_cluster(gossip_ports)
         yield nodes
 
 

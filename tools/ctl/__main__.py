@@ -12,6 +12,7 @@ from tools.connection import Address, ConnectionLost, ErrorReply
 from tools.ctl.commands import (
     changes,
     configuration,
+    demo,
     inspection,
     sstable,
     status,
@@ -30,6 +31,7 @@ if something is wrong:
   meridian-ctl recover --accept-loss 8c6f      continue without a node whose disk is lost
 
 examples:
+  meridian-ctl demo                            try a cluster of three nodes on this machine
   meridian-ctl --server db1:7401 health        for scripts: the exit code is 0 or 1
   meridian-ctl config set maxclients 20000
   meridian-ctl plan                            which partitions would move
@@ -39,7 +41,7 @@ examples:
 COMMAND --help describes a command.
 """
 
-MODULES = (status, configuration, inspection, changes, wal, sstable, verify)
+MODULES = (status, configuration, inspection, changes, wal, sstable, verify, demo)
 
 NO_PASSWORD = f" Use --password or the variable {PASSWORD_VARIABLE}"
 
