@@ -56,7 +56,7 @@ system-packages: $(STAMP) ## install redis-server and other programs for the tes
 # arq is installed without its dependencies, because it asks for an older redis-py than the others.
 test: $(STAMP) system-packages ## run all tests (options for pytest in PYTEST_ARGS="...")
 	@[ $(VENV)/.installed-applications -nt pyproject.toml ] || { \
-		$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[applications]' && \
+		$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[applications,deployment]' && \
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps 'arq>=0.28,<0.29' && \
 		touch $(VENV)/.installed-applications; } || \
 		printf 'meridian: the tests of some applications are SKIPPED; all others run.\n'

@@ -32,7 +32,7 @@ CLUSTER_ROWS: Final[tuple[MetricRow[ClusterReport], ...]] = (
         lambda report: report.statistics.control.map_epoch,
     ),
     _Row(
-        "meridian_cluster_transitions_open",
+        "meridian_cluster_moves",
         _GAUGE,
         "Partitions that are being moved.",
         lambda report: report.statistics.control.open_moves,
@@ -216,11 +216,10 @@ LABELLED_ROWS: Final[tuple[LabelledRow, ...]] = (
         "meridian_phi",
         _GAUGE,
         "Suspicion level (phi) of each node that sends heartbeats to this node: by default, 1 is"
-        " suspected and 8 is dead. The probability of an error is 10^-phi.",
+        " suspected and 8 is dead. The probability of an error is 10^-phi. Infinite for members"
+        " that were declared dead.",
         "node",
-        lambda report: {
-            node: round(reading.phi, PHI_DIGITS) for node, reading in report.phi.items()
-        },
+        lambda report: {node: round(phi, PHI_DIGITS) for node, phi in report.phi.items()},
     ),
     LabelledRow(
         "meridian_cluster_members",

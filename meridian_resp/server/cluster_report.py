@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from attrs import evolve, frozen
 
 from cluster.identity import NodeId
-from cluster.membership.heartbeats import PhiReading
+from cluster.membership.messages import MemberStatus
 from cluster.metadata.metadata_log import MetadataStatus
 from cluster.overview import Event
 from cluster.statistics import ClusterStatistics
@@ -37,7 +38,7 @@ class ClusterReport:
         refresh: collects the reports of the members for `describe`.
         troubles: problems, one sentence each.
         statistics: counters and gauges.
-        phi: of the nodes that send heartbeats to this node.
+        phi: of the nodes that send heartbeats to this node, and infinity for dead members.
         metadata: state of the metadata log.
         forwarding: statistics of forwarded requests; None before the node serves clients.
     """
@@ -46,7 +47,7 @@ class ClusterReport:
     refresh: Callable[[], Awaitable[None]]
     troubles: tuple[str, ...]
     statistics: ClusterStatistics
-    phi: Mapping[NodeId, PhiReading]
+    phi: Mapping[NodeId, float]
     metadata: MetadataStatus
     forwarding: ForwardingStatistics | None = None
 
@@ -80,7 +81,16 @@ def report_of(
         refresh=lambda: collect_reports(port),
         troubles=tuple(troubles(port.map(), port.members())),
         statistics=statistics,
-        phi=port.phi(),
+        phi=_phi(port),
         metadata=port.metadata(),
         forwarding=forwarding,
     )
+
+
+def _phi(port: ClusterPort) -> dict[NodeId, float]:
+    """Dead nodes are no longer monitored, but an alert on their phi must not end."""
+    cluster_map = port.map()
+    members = {} if cluster_map is None else cluster_map.members
+    dead = [view.node for view in port.members() if view.status is MemberStatus.DEAD]
+    readings = {node: reading.phi for node, reading in port.phi().items()}
+    return readings | {node: math.inf for node in dead if node in members}

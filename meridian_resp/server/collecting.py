@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
+
+from attrs import evolve
 
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.session.runnable import Runnable
@@ -28,7 +31,8 @@ def collect_statistics(node: Node) -> ServerStatistics:
     resident, peak = _memory_bytes()
     commands_per_s, input_per_s, output_per_s = node.rates.per_second() or (None, 0.0, 0.0)
     commands = node.runnables.by_full_name.values()
-    return ServerStatistics(
+    disk_free, disk_size = _disk_bytes(node.settings.dir)
+    statistics = ServerStatistics(
         version=__version__,
         redis_version=REDIS_VERSION,
         run_id=node.run_id,
@@ -77,7 +81,23 @@ def collect_statistics(node: Node) -> ServerStatistics:
         errors_by_code=dict(node.dispatcher.errors_by_code),
         read_failures=node.dispatcher.read_failures,
         last_read_failure=node.dispatcher.last_read_failure,
+        disk_free_bytes=disk_free,
+        disk_size_bytes=disk_size,
         slow_commands=node.slow_log.total,
+    )
+    return _with_replication(statistics, node)
+
+
+def _with_replication(statistics: ServerStatistics, node: Node) -> ServerStatistics:
+    status = node.replication()
+    if status is None or node.serving is None:
+        return statistics
+    return evolve(
+        statistics,
+        replicas_stale=node.serving.replicas.core.state.stale_total,
+        partitions_led=len(node.serving.replicas.served),
+        partitions_without_leader=len(status.leaderless),
+        partitions_under_replicated=len(status.degraded),
     )
 
 
@@ -105,6 +125,15 @@ def _of_command(command: Runnable, default_level: str) -> CommandStatistics:
         duration_buckets=tuple(command.duration_buckets),
         duration_sum=command.duration_sum_s,
     )
+
+
+def _disk_bytes(directory: str) -> tuple[int, int]:
+    """Returns (free, all) bytes of a directory's file system; 0 if unknown."""
+    try:
+        usage = shutil.disk_usage(directory)
+    except OSError:
+        return 0, 0
+    return usage.free, usage.total
 
 
 def _memory_bytes() -> tuple[int, int]:

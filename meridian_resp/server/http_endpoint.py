@@ -1,4 +1,4 @@
-"""A small HTTP server for `/metrics`, `/status`, `/healthz` and `/livez`: h11 on Trio.
+"""A small HTTP server for the status page, `/status`, `/metrics` and health checks: h11 on Trio.
 
 It shares the process with the reactor, so everything has a limit: the number of connections, the
 size of headers and body, the time for a request to arrive and for a response to be sent. It only
@@ -20,14 +20,16 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from email.utils import formatdate
 from http import HTTPStatus
+from importlib import resources
 from typing import Final
 
 import attrs
 import h11
+import msgspec
 import trio
 from attrs import frozen
 
-from meridian_resp.commands.cluster.meridian_values import JsonValue
+from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue
 from meridian_resp.server.cluster_report import ClusterReport
 from meridian_resp.server.metrics import MeridianCollector, render_metrics
 from meridian_resp.session.statistics import ServerStatistics
@@ -49,6 +51,16 @@ _RECEIVE_BYTES: Final = 16 * 1024
 _TEXT: Final = "text/plain; charset=utf-8"
 #: Sent immediately to a Redis client, which would otherwise wait until its timeout.
 _NOT_RESP: Final = "this port (http-port) speaks HTTP; Redis clients connect to another one (port)"
+#: The files of the status page by path, with their content types.
+_FILES: Final = {
+    b"/": ("index.html", "text/html"),
+    b"/page.css": ("page.css", "text/css"),
+    b"/page.js": ("page.js", "text/javascript"),
+    b"/icon.svg": ("icon.svg", "image/svg+xml"),
+}
+_REPORTS: Final = (b"/metrics", b"/status", b"/healthz", b"/readyz", b"/livez")
+#: The browser loads nothing from other servers and runs no script that is part of a text.
+_POLICY: Final = ("Content-Security-Policy", "default-src 'self'; base-uri 'none'")
 
 
 @frozen
@@ -95,6 +107,11 @@ class HttpEndpoint:
         self._sources = sources
         self._collector = MeridianCollector(sources.server, sources.storage, sources.cluster)
         self._connections_max = connections_max
+        directory = resources.files(__package__) / "page"
+        self._files = {
+            path: _Page(200, (directory / name).read_bytes(), f"{kind}; charset=utf-8", [_POLICY])
+            for path, (name, kind) in _FILES.items()
+        }
         self.connections = 0
         #: Connections without a current request, the one that has waited longest first.
         self._waiting: dict[_Connection, None] = {}
@@ -146,21 +163,25 @@ class HttpEndpoint:
     async def _page(self, request: h11.Request) -> _Page:
         """Returns the requested page. Internal errors are logged, with status 500 as response."""
         path = request.target.partition(b"?")[0]
-        if path not in (b"/metrics", b"/status", b"/healthz", b"/livez"):
-            return _Page(404, b"not found: try /metrics, /status, /healthz or /livez\n")
+        if path not in _REPORTS and path not in _FILES:
+            return _Page(404, b"not found: try /, %b\n" % b", ".join(_REPORTS))
         if request.method not in (b"GET", b"HEAD"):
             return _Page(405, b"only GET and HEAD\n", headers=[("Allow", "GET, HEAD")])
+        if path in _FILES:
+            return self._files[path]
         try:
             if path == b"/metrics":
                 return await self._metrics(request)
             if path == b"/status":
                 if cluster := self._sources.cluster():
                     await cluster.refresh()
-                body = json.dumps(status_document(self._sources), indent=2).encode() + b"\n"
+                # The indenting encoder of `json` is written in Python and would delay clients.
+                compact = json.dumps(status_document(self._sources)).encode()
+                body = msgspec.json.format(compact) + b"\n"
                 return _Page(200, body, "application/json")
             if path == b"/livez":
                 return _Page(200, b"ok\n")
-            reasons = self._sources.health()
+            reasons = self._sources.readiness() if path == b"/readyz" else self._sources.health()
             if reasons:
                 return _Page(503, "\n".join([*reasons, ""]).encode())
             return _Page(200, b"ok\n")
@@ -298,6 +319,9 @@ class HttpSources:
         health: reasons why the node is not healthy, one sentence each; empty if it is healthy.
         ports: port numbers by use, for example `{"client": 7401, "http": 7402}`.
         cluster: the cluster state; None without a cluster.
+        readiness: reasons why the node should not get clients yet.
+        activity: throughput and latency of the last minutes.
+        slow_commands: the newest entries of the slow log, without keys or values.
     """
 
     server: Callable[[], ServerStatistics]
@@ -305,6 +329,9 @@ class HttpSources:
     health: Callable[[], Sequence[str]]
     ports: Callable[[], Mapping[str, int]]
     cluster: Callable[[], ClusterReport | None] = lambda: None
+    readiness: Callable[[], Sequence[str]] = tuple
+    activity: Callable[[], JsonObject] = dict
+    slow_commands: Callable[[], Sequence[JsonObject]] = tuple
 
 
 def status_document(sources: HttpSources) -> dict[str, JsonValue]:
@@ -346,6 +373,7 @@ def status_document(sources: HttpSources) -> dict[str, JsonValue]:
             "cache_bytes": server.cache_bytes,
             "cache_bytes_max": server.cache_bytes_max,
         },
+        "disk": {"free_bytes": server.disk_free_bytes, "size_bytes": server.disk_size_bytes},
         "keyspace": {
             "databases": [
                 {"index": database.index, "keys": database.keys, "expiring": database.expiring}
@@ -358,4 +386,6 @@ def status_document(sources: HttpSources) -> dict[str, JsonValue]:
         },
         "cluster": None if cluster is None else cluster.describe(),
         "storage": attrs.asdict(sources.storage()),
+        "slow_commands": list(sources.slow_commands()),
+        "activity": sources.activity(),
     }

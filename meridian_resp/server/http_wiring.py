@@ -11,14 +11,21 @@ import trio
 
 from cluster.transport.network import listen_failure
 from meridian_resp.commands.cluster.meridian_documents import unserved
+from meridian_resp.commands.cluster.meridian_values import JsonObject
 from meridian_resp.config.component_options import gossip_port
 from meridian_resp.config.sources import Origin
 from meridian_resp.server import http_endpoint
+from meridian_resp.server.activity import INTERVAL_S, Activity
 from meridian_resp.server.cluster_report import ClusterReport, report_of
 from meridian_resp.server.http_endpoint import HttpSources
 from meridian_resp.server.node import Node
 
 logger = logging.getLogger("meridian")
+
+#: How long a starting node waits for all partitions to have a leader before it is ready.
+_LEADERS_S = 60.0
+_SLOW_COMMANDS_MAX = 10
+_CLIENT_NAME_BYTES_MAX = 64
 
 
 async def serve_http(
@@ -46,12 +53,16 @@ async def serve_http(
             throttle_mb=settings.transfer_throughput_mb,
         )
 
+    activity = Activity()
     sources = HttpSources(
         server=node.statistics,
         storage=node.storage_statistics,
         health=partial(health, node),
         ports=ports,
         cluster=cluster,
+        readiness=Readiness(node).reasons,
+        activity=activity.document,
+        slow_commands=partial(slow_commands, node),
     )
     hosts = settings.http_bind or settings.bind or ("127.0.0.1",)
     async with trio.open_nursery() as nursery:
@@ -72,10 +83,65 @@ async def serve_http(
                     task_status.started()
                     return
                 raise named from None
-        logger.info(
-            "Metrics and status: http://%s:%d/status", reachable_host(hosts), settings.http_port
-        )
+        logger.info("Status page: http://%s:%d/", reachable_host(hosts), settings.http_port)
         task_status.started()
+        began_s = trio.current_time()
+        while True:
+            await trio.sleep(INTERVAL_S)
+            activity.sample(trio.current_time() - began_s, node.statistics().commands)
+
+
+def slow_commands(node: Node) -> list[JsonObject]:
+    """Describes the newest slow commands.
+
+    HTTP needs no password, so this omits arguments, and the secret names of renamed commands.
+    """
+    described: list[JsonObject] = []
+    for entry in node.slow_log.newest(_SLOW_COMMANDS_MAX):
+        spec = node.context.commands.find(entry.arguments[0])
+        described.append({
+            "id": entry.identifier,
+            "at_s": entry.at_s,
+            "duration_s": entry.duration_usec / 1e6,
+            "command": "unknown" if spec is None else spec.name,
+            "client": entry.address,
+            "client_name": entry.client_name[:_CLIENT_NAME_BYTES_MAX].decode("ascii", "replace"),
+        })  # fmt: skip
+    return described
+
+
+class Readiness:
+    """Whether a starting node has caught up, so that it may get clients and the next may restart.
+
+    A ready node stays ready while it is in a cluster. Otherwise a failure of other nodes would
+    take all nodes out of the load balancer.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._started_s = node.io.monotonic()
+        self._has_caught_up = False
+
+    def reasons(self) -> list[str]:
+        node, status = self._node, self._node.replication()
+        if node.cluster is None or node.serving is None or status is None:
+            return []
+        replicas = node.serving.replicas
+        if replicas.map is None:
+            self._has_caught_up = False
+            return ["this node belongs to no cluster yet"]
+        if self._has_caught_up:
+            return []
+        is_early = node.io.monotonic() - self._started_s < _LEADERS_S
+        if status.leaderless and (is_early or len(status.leaderless) == status.partitions):
+            return [f"{len(status.leaderless)} partitions have no leader yet"]
+        own_id = node.cluster.own_id
+        own = {number for number, it in replicas.map.partitions.items() if own_id in it.voters}
+        following = {number for number, it in replicas.core.groups.items() if it.follows}
+        if lagging := own.difference(following, replicas.served, status.leaderless):
+            return [f"{len(lagging)} copies on this node are catching up"]
+        self._has_caught_up = True
+        return []
 
 
 def health(node: Node) -> list[str]:

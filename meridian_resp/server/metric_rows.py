@@ -46,14 +46,44 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_replicas_stale_total",
         _COUNTER,
-        "Outdated replicas found by reads and repaired.",
+        "Times that a replica got out of sync, counted by its leader, which then repairs it.",
         lambda server: server.replicas_stale,
+    ),
+    _Server(
+        "meridian_partitions_led",
+        _GAUGE,
+        "Partitions that this node leads.",
+        lambda server: server.partitions_led,
+    ),
+    _Server(
+        "meridian_partitions_without_leader",
+        _GAUGE,
+        "Partitions whose leader this node cannot reach.",
+        lambda server: server.partitions_without_leader,
+    ),
+    _Server(
+        "meridian_partitions_under_replicated",
+        _GAUGE,
+        "Partitions with a leader, of which this node knows that a copy is not in sync.",
+        lambda server: server.partitions_under_replicated,
     ),
     _Server(
         "meridian_uptime_seconds",
         _GAUGE,
         "Time since the start.",
         lambda server: server.uptime_s,
+    ),
+    _Server(
+        "meridian_disk_free_bytes",
+        _GAUGE,
+        "Free space of the file system with the data directory.",
+        lambda server: server.disk_free_bytes,
+    ),
+    _Server(
+        "meridian_disk_size_bytes",
+        _GAUGE,
+        "Size of that file system, 0 if it cannot be read.",
+        lambda server: server.disk_size_bytes,
     ),
     _Server(
         "meridian_connected_clients",

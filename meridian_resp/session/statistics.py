@@ -105,6 +105,7 @@ class ServerStatistics:
         cache_bytes, cache_bytes_max: estimated memory of cached values and its limit.
         resident_bytes, resident_bytes_peak: resident memory of the process and its maximum, 0 if
             unknown.
+        disk_free_bytes, disk_size_bytes: of the file system with the data, 0 if unknown.
         databases: all databases, or those with keys.
         commands: commands called or rejected at least once.
         duration_bounds_s: upper bounds of the buckets of command durations, in seconds.
@@ -112,7 +113,9 @@ class ServerStatistics:
         read_failures, last_read_failure: number of commands that failed because data could not be
             read, and the last error.
         slow_commands: number of commands recorded by SLOWLOG.
-        replicas_stale: number of outdated replicas found by reads and repaired.
+        replicas_stale: how often a follower of this node got out of sync.
+        partitions_led, partitions_without_leader, partitions_under_replicated: as far as this node
+            knows; 0 without a cluster.
     """
 
     version: str
@@ -154,6 +157,8 @@ class ServerStatistics:
     cache_bytes_max: int = 0
     resident_bytes: int = 0
     resident_bytes_peak: int = 0
+    disk_free_bytes: int = 0
+    disk_size_bytes: int = 0
     databases: tuple[DatabaseStatistics, ...] = ()
     commands: tuple[CommandStatistics, ...] = ()
     duration_bounds_s: Sequence[float] = DURATION_BOUNDS_S
@@ -162,6 +167,9 @@ class ServerStatistics:
     last_read_failure: str = ""
     slow_commands: int = 0
     replicas_stale: int = 0
+    partitions_led: int = 0
+    partitions_without_leader: int = 0
+    partitions_under_replicated: int = 0
 
 
 SAMPLES_MAX: Final = 17

@@ -146,7 +146,9 @@ def cluster_of(
                 node.kill()
 
 
-def wait_until(is_so: Callable[[], object], within_s: float, what: str) -> float:
+def wait_until(
+    is_so: Callable[[], object], within_s: float, what: str, *, pause_s: float = _PAUSE_S
+) -> float:
     """Ask until it is so; how many seconds that took."""
     started = time.monotonic()
     failure: Exception | None = None
@@ -156,7 +158,7 @@ def wait_until(is_so: Callable[[], object], within_s: float, what: str) -> float
                 return took
         except OSError as error:
             failure = error
-        time.sleep(_PAUSE_S)
+        time.sleep(pause_s)
     raise AssertionError(f"not within {within_s} s: {what}" + (f" ({failure})" if failure else ""))
 
 

@@ -81,7 +81,7 @@ def test_every_count_is_exported() -> None:
         ("meridian_cluster_requests_total", "refused"): 3,
         ("meridian_cluster_requests_total", "timed_out"): 2,
         ("meridian_cluster_map_epoch",): 14,
-        ("meridian_cluster_transitions_open",): 6,
+        ("meridian_cluster_moves",): 6,
         ("meridian_cluster_troubles",): 2,
         ("meridian_metadata_term",): 3,
         ("meridian_metadata_commit_index",): 41,

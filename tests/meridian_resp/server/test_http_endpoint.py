@@ -152,7 +152,7 @@ async def test_health_page() -> None:
 
 async def test_other_paths_and_methods() -> None:
     """404 for what is not there, 405 with the allowed methods for what may not be done."""
-    assert (await ask("/"))[0] == 404
+    assert (await ask("/../http_endpoint.py"))[0] == 404
     assert (await ask("/metrics/"))[0] == 404
     assert (await ask("/metrics", method="DELETE"))[0] == 405
     status, headers, _ = await ask("/healthz", method="POST", headers="Content-Length: 0\r\n")
