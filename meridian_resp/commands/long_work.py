@@ -1,7 +1,7 @@
 """Commands that read or store many elements, atomically and without delaying other clients.
 
-The functions here raise `NotInMemory` until their job has a result (keyspace/jobs.py). In
-transactions and scripts, and for few elements, they do the work at once.
+The functions here raise `NotInMemory` until their job has a result (keyspace/jobs.py). For
+few elements they do the work at once.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def compute(
 
     The steps must not use the context, which belongs to other commands between the slices.
     """
-    if not is_long(size) or context.server.is_in_transaction:
+    if not is_long(size):
         return finish(steps)
     return _result(context, _job_name(context, arguments, sources), sources, steps, None)
 
@@ -87,7 +87,7 @@ def store(
 ) -> Reply:
     """Replaces a key by the result of steps as for `compute`; replies with its length."""
     database, generation = context.database, 0
-    if not is_long(size) or context.server.is_in_transaction:
+    if not is_long(size):
         value = finish(steps)
     else:
         name, large = _job_name(context, arguments, sources), context.keyspace.large
@@ -113,7 +113,7 @@ def draft_of(
 
     Returns the generation for `Effects.put`; 0 if the elements are left for the end of the tick.
     """
-    if not is_long(len(value), value.content_bytes) or context.server.is_in_transaction:
+    if not is_long(len(value), value.content_bytes):
         return 0
     context.keyspace.check_length(key)
     name = _job_name(context, arguments, ())

@@ -13,6 +13,7 @@ started too often runs without a pause, so neither side starves.
 from __future__ import annotations
 
 import traceback
+from collections import deque
 from collections.abc import Callable, Generator, Hashable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -33,8 +34,8 @@ _RESTARTS_MAX: Final = 3
 #: A writer stops waiting for jobs that have not advanced in so many of its own slices. Their
 #: clients are paused then, or the writer is a script, during which nothing else runs.
 _IDLE_SLICES_MAX: Final = 16
-#: A job pauses while its partition has more entries that are not committed.
-_WAITING_ENTRIES_MAX: Final = 8
+#: A job pauses while so many of its slices are not committed.
+_UNCOMMITTED_SLICES_MAX: Final = 16
 
 
 def finish(steps: Steps[T]) -> T:
@@ -68,8 +69,12 @@ class Job:
         self.is_done = self.is_stale = False
         self.result: object = None
         self.failure: Exception | None = None
+        #: The last entry of the target's log before each of the latest slices.
+        self._entries: deque[int] = deque(maxlen=_UNCOMMITTED_SLICES_MAX)
 
     def step(self) -> None:
+        if self.target is not None and self.target.log is not None:
+            self._entries.append(self.target.log.last)
         try:
             next(self._steps)
         except StopIteration as stop:
@@ -84,11 +89,11 @@ class Job:
             self.step()
             yield
 
-    def take_turn(self) -> bool:
-        """Returns whether a slice should run in this tick: replicas must keep up with it."""
-        self.turns += 1
+    @property
+    def is_ahead(self) -> bool:
+        """Whether the next slice should wait until the replicas have earlier ones."""
         log = None if self.target is None or self.is_done else self.target.log
-        return log is None or len(log.waiting) <= _WAITING_ENTRIES_MAX
+        return log is not None and self._entries[0] > log.applied
 
     def cancel(self) -> None:
         self._steps.close()

@@ -106,7 +106,18 @@ class LongCommands:
     @property
     def has_work(self) -> bool:
         """Whether the next tick must run a slice or send a reply."""
-        return bool(self.slices or self.ended)
+        for _, work in self.slices or ():
+            if isinstance(work, Slices) or work.job is None or not work.job.is_ahead:
+                return True
+        return bool(self.ended)
+
+    def fail_tick(self, refusal: bytes) -> None:
+        """Ends the commands in slices, which may have read changes that are now undone."""
+        for session, work in list(self.slices):
+            if isinstance(work, Slices):
+                self.slices.remove((session, work))
+                work.steps.close()
+                self.end(session, refusal)
 
     def end(self, session: Session, reply: Reply | RunAgain) -> None:
         """Replies to a busy session at the end of the tick, since its next commands may run
@@ -178,7 +189,8 @@ class LongCommands:
         """
         session, job = load.session, load.job
         if job is not None and not (job.is_done or session.is_gone):
-            if job in advanced or not job.take_turn():
+            job.turns += 1
+            if job in advanced or job.is_ahead:
                 return True
             advanced.add(job)
         try:

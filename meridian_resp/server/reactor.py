@@ -329,6 +329,7 @@ class Reactor:
             "The log could not be written, and the last commands were undone: %s", failure
         )
         refusal = error(writes_refused(str(failure)))
+        self._long_commands.fail_tick(refusal)
         for session in self._output.dirty:
             session.replies.fail_tick(refusal)
             if session.queue is not None:

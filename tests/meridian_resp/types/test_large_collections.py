@@ -249,6 +249,13 @@ def test_long_replies_show_one_moment() -> None:
     assert parsed(received)[0][::2] in (names, names[1:-1])
 
 
+def test_a_long_reply_does_not_show_a_change_that_was_undone() -> None:
+    server = Server()
+    server.reply("RPUSH l" + " x" * 3000)
+    server.files.on_call = fail_at(server.files.calls + 1, errno.ENOSPC)
+    assert isinstance(server.reply("LPUSH l undone", "LRANGE l 0 -1"), Exception)
+
+
 def test_records_are_those_of_the_format_document() -> None:
     runner = CommandRunner()
     runner.run("HSET", "k", "f", "v", "g", "x" * 1024)

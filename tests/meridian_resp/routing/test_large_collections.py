@@ -1,0 +1,123 @@
+"""Collections with one record per element in replicated partitions."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from storage.keys import SYSTEM_PREFIX, owner_of
+from tests.harness import collection_model as model
+from tests.harness.effort import effort
+from tests.harness.joined_servers import KEYS, JoinedServer, JoinedServers, joined
+
+#: Server 1 leads their slot.
+OLD, NEW = f"{{{KEYS[1]}}}old", f"{{{KEYS[1]}}}new"
+NAMES = [f"e{number:03}" for number in range(100)]
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    model.use_small_limits(monkeypatch)
+
+
+def stored_elements(server: JoinedServer) -> int:
+    return sum([bool(owner_of(key)) for key, _ in server.engine.store.scan(b"", SYSTEM_PREFIX)])
+
+
+async def compact(servers: JoinedServers, number: int) -> None:
+    for _ in range(servers[number].engine.store.options.level0_compaction_tables):
+        await servers.ask(number, *[f"SET {key} v" for key in KEYS.values()])
+        await servers[number].engine.flush()
+    await trio.sleep(1)
+
+
+async def test_old_elements_do_not_return_on_replicas_that_have_not_compacted(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(4, f"SADD {OLD} {' '.join(NAMES[:60])}")
+    await servers.ask(4, f"DEL {OLD}")
+    await compact(servers, 1)
+    assert [stored_elements(servers[number]) for number in (1, 2)] == [0, 60]
+    servers.kill(1)
+    await servers.start(1)
+    await servers.settle()
+    assert await servers.ask(4, f"SADD {OLD} {' '.join(NAMES[60:])}") == 40
+    servers.kill(1)
+    assert sorted(await servers.ask(4, f"SMEMBERS {OLD}")) == NAMES[60:]
+
+
+async def test_a_replica_answers_at_one_with_and_without_a_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}")
+    await servers.ask(1, f"COPY {OLD} {NEW}", f"LTRIM {NEW} 20 29")
+    assert await servers.ask(2, f"CONSISTENCY ONE LINDEX {OLD} 7") == "e007"
+    await trio.sleep(0.02)
+    servers.kill(1)
+    servers.kill(3)
+    await trio.sleep(5)
+    assert await servers.ask(2, f"CONSISTENCY ONE LRANGE {NEW} 0 -1") == NAMES[20:30]
+
+
+@pytest.mark.parametrize("via", [1, 4])
+async def test_a_rename_continues_at_the_next_leader(
+    servers: JoinedServers, autojump_clock: Clock, via: int
+) -> None:
+    await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}")
+    servers.held |= {(2, 1), (3, 1)}
+    client = servers.connect(via)
+    client.send(f"RENAME {OLD} {NEW}")
+    assert await client.take() == []
+    servers.held |= {(1, 2), (1, 3)}
+    await trio.sleep(3)
+    assert 100 < stored_elements(servers[2]) < 200
+    servers.heal()
+    assert await client.replies(1) == ["OK"]
+    assert await client.pipeline(f"EXISTS {OLD}", f"LRANGE {NEW} 0 -1") == [0, NAMES]
+    await servers.settle()
+    for _ in range(2):
+        await compact(servers, 1)
+    assert stored_elements(servers[1]) == 100
+
+
+async def test_a_pop_of_a_client_that_leaves_during_the_load_takes_nothing(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}", f"COPY {OLD} {NEW}")
+    servers.held.add((4, 1))
+    client = servers.connect(4)
+    client.send(f"BLPOP {NEW} 0")
+    await client.take()
+    client.socket.reset()
+    await trio.sleep(0.01)
+    servers.heal()
+    await trio.sleep(0.1)
+    assert await servers.ask(1, f"LLEN {NEW}") == 100
+
+
+@pytest.mark.parametrize("seed", range(effort(1, 20)))
+async def test_random_requests_across_changes_of_leader(autojump_clock: Clock, seed: int) -> None:
+    rng, state = Random(seed), model.State()
+    async with joined(4) as servers:
+        for number in range(120):
+            if number % 30 == 15:
+                servers.kill(3)  # the leader of the model's keys
+                await trio.sleep(2)
+            elif number % 30 == 29:
+                await servers.start(3)
+                await servers.settle()
+            request = model.random_request(rng, "hlsz"[number // 30])
+            if number % 10 == 9:
+                request = model.READ_ALL
+            socket = servers.connect(rng.choice(list(servers.running))).socket
+            socket.send(request.encoded())
+            received = b""
+            with trio.fail_after(10):
+                while (replies := request.replies_in(received)) is None:
+                    await trio.sleep(0.01)
+                    received += socket.take()
+            state, expected = request.run(state)
+            assert replies == expected, request
