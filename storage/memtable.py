@@ -11,6 +11,7 @@ corrected with a sample of the records.
 
 from __future__ import annotations
 
+import weakref
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -28,6 +29,7 @@ SYSTEM_SHARD = 255  # no data key begins with this byte
 # Two bytes objects, with 33 bytes of overhead each, and a dict entry at a load of 2/3.
 ENTRY_BYTES = 170
 _GROUPING_PUTS = 2048
+_FREED_RECORDS = 4000
 _STEP_RECORDS = 64
 # Approximate size of the sample: records from both ends of all shards.
 _SAMPLE_RECORDS = 256
@@ -60,7 +62,8 @@ class Memtable:
     """
 
     __slots__ = (
-        "_orders", "estimated_bytes", "grouping_at", "logged_bytes", "puts", "shards",
+        "__weakref__", "_orders", "estimated_bytes", "grouping_at", "logged_bytes", "puts",
+        "shards",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -176,10 +179,24 @@ class Memtable:
             [content + ENTRY_BYTES * count for count, content, _ in self.lengths()]
         )
 
-    def parts(self) -> list[object]:
-        """Returns the large inner objects, so that the caller can free them a few at a time.
+    def free_slices(self) -> Iterator[None]:
+        """Returns steps that free the records. Freeing a million at once takes 54 ms.
 
-        Freeing a million records at once takes 54 ms. Drop the memtable first, then these parts
-        one by one. Views that still read a part keep it alive.
+        Drop the memtable before the first step. A scan that still reads it is not disturbed.
         """
-        return [*filter(None, self.shards), *self._orders.values()]
+        return _free(weakref.ref(self), list(self.shards), dict(self._orders))
+
+
+def _free(
+    memtable: weakref.ref[Memtable], shards: list[dict[bytes, bytes]], orders: dict[int, KeyOrder]
+) -> Iterator[None]:
+    while shards:
+        shard = shards.pop()
+        orders.pop(len(shards), None)
+        if shard:
+            yield
+        # All elements of a collection are in one shard.
+        while len(shard) > 4 * _FREED_RECORDS and memtable() is None:
+            for _ in range(_FREED_RECORDS):
+                shard.popitem()
+            yield

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from meridian_resp.keyspace.jobs import Steps, finish
 from meridian_resp.keyspace.large_collections import is_long
-from meridian_resp.keyspace.values import Entry
+from meridian_resp.keyspace.values import Entry, NotInMemory
 from meridian_resp.protocol.replies import Parts, Reply, integer
 from meridian_resp.session.outcomes import Slices
 
@@ -28,6 +28,8 @@ T = TypeVar("T")
 SLICE_ITEMS: Final = 1000
 #: Copying a reference takes a tenth of that time.
 _PARTS_COPIED: Final = 10
+#: A job that has started again more often runs without a pause.
+_RESTARTS_MAX: Final = 3
 
 
 def in_parts(items: Iterable[T]) -> Iterator[list[T]]:
@@ -135,4 +137,10 @@ def _result(
     target: Database | None,
 ) -> T:
     places = [(context.database, key) for key in sources]
-    return context.keyspace.jobs.result(name, places, steps, target=target, locks=True)
+    while True:
+        try:
+            return context.keyspace.jobs.result(name, places, steps, target=target, locks=True)
+        except NotInMemory as missing:
+            if missing.job is None or missing.job.restarts <= _RESTARTS_MAX:
+                raise
+            context.server.finish_now(missing.load)

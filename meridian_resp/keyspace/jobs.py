@@ -30,7 +30,6 @@ T = TypeVar("T")
 Steps = Generator[None, None, T]
 Place = tuple["Database", bytes]
 
-_RESTARTS_MAX: Final = 3
 #: A writer stops waiting for jobs that have not advanced in so many of its own slices. Their
 #: clients are paused then, or the writer is a script, during which nothing else runs.
 _IDLE_SLICES_MAX: Final = 16
@@ -138,8 +137,6 @@ class Jobs:
                 self._remove(name)
             self._add(name, job)
             job.step()
-            if locks and job.restarts > _RESTARTS_MAX:
-                finish(job.run())
         if not job.is_done:
             raise NotInMemory(job.run(), job)
         result, failure = job.result, job.failure

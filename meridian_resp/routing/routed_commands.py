@@ -243,8 +243,7 @@ class RoutedCommands:
                     if has_leader:
                         missing.load.close()
                         return None
-                    for _ in missing.load:
-                        pass
+                    context.server.finish_now(missing.load)
             if isinstance(outcome, Slices):
                 return None if has_leader else session.encode(run_to_end(outcome))
             assert not isinstance(outcome, WaitForKeys)

@@ -589,8 +589,7 @@ class Dispatcher:
             return None
         if isinstance(failure, NotInMemory):
             if self._context.server.is_in_transaction:
-                for _ in failure.load:
-                    pass
+                self._context.server.finish_now(failure.load)
             else:
                 self._context.session.is_waiting = True
                 self._long_commands.load(self._context.session, failure)

@@ -62,6 +62,8 @@ from storage.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
+_SLICES_PER_KEEP_ALIVE: Final = 50
+
 _TENTH_S: Final = 0.1
 
 T = TypeVar("T")
@@ -455,6 +457,12 @@ class Node:
         """See `ServerPort.change_state`."""
         session.parser.authenticated = session.is_authenticated
         self.conditions.change_state(session)
+
+    def finish_now(self, steps: Iterable[None]) -> None:
+        """See `ServerPort.finish_now`."""
+        for count, _ in enumerate(steps, 1):
+            if self.serving is not None and not count % _SLICES_PER_KEEP_ALIVE:
+                self.serving.keep_alive()
 
     def execute_queued(self, session: Session) -> bytes:
         """See `ServerPort.execute_queued`."""

@@ -92,6 +92,9 @@ class ServerPort(Protocol):
     def change_state(self, session: Session) -> None:
         """Must be called after the state of a session has changed (AUTH, MULTI, RESET, HELLO)."""
 
+    def finish_now(self, steps: Iterable[None]) -> None:
+        """Runs slices without serving clients, but shows other nodes that this one is alive."""
+
     def execute_queued(self, session: Session) -> bytes:
         """Runs the queued commands of the session as a transaction; returns the reply of EXEC."""
 

@@ -45,7 +45,6 @@ logger = logging.getLogger(__name__)
 
 RETRY_FIRST_S = 0.1
 RETRY_MAX_S = 10.0
-_RELEASE_EACH = 1
 #: Steps of measuring a memtable per turn of the event loop, if a flush is urgent.
 _URGENT_STEPS = 8
 #: CPU time of a flush per byte read, until it has been measured.
@@ -305,12 +304,11 @@ class Flusher:
 
 
 async def _release(seals: list[Seal]) -> None:
-    """Frees the memtables in small parts; see `Memtable.parts`."""
+    """Frees the memtables in small parts; see `Memtable.free_slices`."""
     for seal in seals:
-        parts = seal.memtable.parts()
+        steps = seal.memtable.free_slices()
         seal.memtable = type(seal.memtable)()
-        while parts:
-            del parts[-_RELEASE_EACH:]
+        for _ in steps:
             await trio.lowlevel.checkpoint()
 
 

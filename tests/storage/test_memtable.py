@@ -164,3 +164,14 @@ def test_a_large_shard_is_sorted_in_steps() -> None:
     assert steps > 9
     assert [key for key, _ in memtable.scan(b"", b"\xff")] == sorted(memtable.shards[1])
     assert not memtable.sort_step(1)
+
+
+def test_a_large_shard_is_freed_in_slices_unless_a_scan_reads_it() -> None:
+    for is_read in (False, True):
+        memtable = Memtable()
+        memtable.apply([(b"\x01%d" % number, b"r") for number in range(25_000)])
+        scan = memtable.scan(b"", b"\xff") if is_read else None
+        steps = memtable.free_slices()
+        del memtable
+        count = len(list(steps))
+        assert count > 2 if scan is None else len(list(scan)) == 25_000
