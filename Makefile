@@ -22,7 +22,7 @@ SECONDS ?= 60
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help install run check test test-long test-quick system-packages lint format docs bench clean simulate simulate-hostile simulate-swim
+.PHONY: help install run check test test-long test-upgrade test-quick system-packages lint format docs bench clean simulate simulate-hostile simulate-swim
 
 help: ## list the targets
 	@printf 'Meridian: make TARGET\n\n'
@@ -64,6 +64,9 @@ test: $(STAMP) system-packages ## run all tests (options for pytest in PYTEST_AR
 
 test-long: ## run all tests with more seeds, examples and crash points
 	LONG_TESTS=1 $(MAKE) test PYTEST_ARGS="$(PYTEST_ARGS) --timeout 1200"
+
+test-upgrade: $(STAMP) ## upgrade a running cluster from an earlier commit, FROM=HEAD
+	UPGRADE_FROM=$(or $(FROM),HEAD) $(BIN)/pytest tests/process/test_cluster_upgrade.py
 
 test-quick: $(STAMP) ## run the tests that take less than a second each
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m 'not slow'

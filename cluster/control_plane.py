@@ -150,6 +150,7 @@ class ControlPlane:
             open_moves=0 if state.map is None else len(state.map.moves()),
             reports=self._reporting.reports,
             counts=dict(state.outbox.counts),
+            protocol=0 if state.map is None else state.map.protocol,
         )
 
     def check_invariants(self) -> None:
@@ -326,6 +327,12 @@ class ControlPlane:
             return
         if state.own_id not in newer.members:
             state.leave_cluster("it was removed from its cluster")
+        elif not state.metadata.supports(newer.protocol):
+            state.stop(
+                f"the cluster uses protocol version {newer.protocol}, but this build supports "
+                f"{state.metadata.protocol_min} to {state.metadata.protocol_max}. Start the "
+                "release that the other nodes run"
+            )
         elif state.bootstrap.cluster == newer.cluster:
             self._use_map(newer)
         elif newer is not self._offered:
@@ -335,6 +342,10 @@ class ControlPlane:
     def _use_map(self, newer: ClusterMap) -> None:
         state, swim, now = self.state, self.state.swim, self.state.now
         removed = set() if state.map is None else set(state.map.removed)
+        if state.map is not None and state.map.protocol != newer.protocol:
+            state.outbox.log(
+                logging.INFO, f"The cluster now uses protocol version {newer.protocol}"
+            )
         state.map, state.is_detached = newer, False
         swim.set_cluster(newer.cluster, now)
         swim.advertise_epoch(newer.epoch)

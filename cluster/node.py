@@ -67,6 +67,7 @@ from cluster.transport.peer_sockets import PeerSockets
 from cluster.transport.poller import Poller
 from cluster.transport.statistics import DUPLICATE, LinkView
 from cluster.transport.tls import TlsContexts, load_tls
+from cluster.versions import PROTOCOL_MIN
 from storage.blocking import run_in_thread
 from storage.files import FileSystem
 from storage.wakeup import Wakeup
@@ -492,8 +493,11 @@ class ClusterNode:
             case events.Answered(request_id, answer):
                 self._answer(request_id, answer)
             case events.MapChanged(newer):
-                cluster = None if newer is None else newer.cluster
-                self.peers.identity = evolve(self.peers.identity, cluster=cluster)
+                self.peers.identity = evolve(
+                    self.peers.identity,
+                    cluster=None if newer is None else newer.cluster,
+                    protocol_min=PROTOCOL_MIN if newer is None else newer.protocol,
+                )
                 if self._handler is not None:
                     self._handler.on_map_changed()
                 self._io.wake()

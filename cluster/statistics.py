@@ -18,7 +18,7 @@ class ControlStatistics:
 
     Attributes:
         stage: of the bootstrap: unformed, proposing, prepared, committed or formed.
-        map_epoch: 0 without a map.
+        map_epoch, protocol: 0 without a map.
         reports: by member, as of the last `CollectReports`.
         counts: dropped packets and messages by reason.
     """
@@ -30,6 +30,7 @@ class ControlStatistics:
     open_moves: int
     reports: Mapping[NodeId, NodeReport]
     counts: Mapping[str, int]
+    protocol: int = 0
 
 
 @frozen

@@ -13,6 +13,7 @@ from msgspec import Meta
 
 from cluster.encoding import Value
 from cluster.identity import Nonce
+from cluster.versions import PROTOCOL_MAX, PROTOCOL_MIN, Version
 
 TEXT_CHARACTERS_MAX = 64
 WEIGHT_MIN = 0.001
@@ -34,7 +35,6 @@ ALL_ROLES = Role.COORDINATOR | Role.STORAGE | Role.REBALANCER
 Name = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
 Weight = Annotated[float, Meta(ge=WEIGHT_MIN, le=WEIGHT_MAX)]
 Port = Annotated[int, Meta(ge=0, le=65535)]
-_Version = Annotated[int, Meta(ge=0, le=255)]
 
 
 class NodeMetadata(Value, frozen=True):
@@ -56,7 +56,10 @@ class NodeMetadata(Value, frozen=True):
     roles: Role = ALL_ROLES
     client_port: Port = 7401
     software_version: Name = ""
-    protocol_min: _Version = 1
-    protocol_max: _Version = 1
+    protocol_min: Version = PROTOCOL_MIN
+    protocol_max: Version = PROTOCOL_MAX
     follows: Nonce = 0
     name: Name = ""
+
+    def supports(self, version: int) -> bool:
+        return self.protocol_min <= version <= self.protocol_max

@@ -30,11 +30,13 @@ from cluster.membership.messages import (
     Suspect,
 )
 from cluster.membership.table import Member
+from cluster.membership.timers import Action
 
 
 @define(eq=False)
 class _Probe:
     target: NodeId
+    on_timeout: Action
     nacks_expected: int = 0
     nacks: int = 0
 
@@ -109,7 +111,8 @@ class Prober:
                 del self._relays[ack.sequence]
                 self._local.send_packet(relay.asker, (Ack(relay.sequence),))
             return
-        if self._probes.pop(ack.sequence, None) is not None:
+        if (probe := self._probes.pop(ack.sequence, None)) is not None:
+            self._local.timers.cancel_if_next(probe.on_timeout)
             self._local.awareness.apply(-1)
 
     def nack(self, nack: Nack) -> None:
@@ -126,14 +129,14 @@ class Prober:
         if target is None:
             return
         sequence = self._next_sequence()
-        self._probes[sequence] = _Probe(target.node)
+        probe = self._probes[sequence] = _Probe(target.node, lambda _: self._ask_others(sequence))
         messages: list[Message] = [Ping(sequence, target.node)]
         if target.status is MemberStatus.SUSPECTED:
             messages.append(Suspect(target.node, target.precedence, local.node))
         local.send_packet(target.endpoint, messages)
         local.count("probes")
         timeout = local.awareness.scale(options.probe_timeout_s)
-        local.timers.at(now + timeout, lambda _now: self._ask_others(sequence))
+        local.timers.at(now + timeout, probe.on_timeout)
         local.timers.at(now + interval, lambda at: self._conclude(sequence, at))
 
     def _ask_others(self, sequence: int) -> None:

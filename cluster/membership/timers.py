@@ -1,6 +1,6 @@
 """The timers of the membership core, on a clock that excludes pauses of the process.
 
-Timers cannot be cancelled. An action checks whether it is still needed when it fires.
+Only the next timer can be cancelled, so an action checks whether it is still needed.
 
 After a pause (SIGSTOP, a suspended virtual machine), all timers are overdue and the replies are
 still unread in the sockets. The node must not suspect its peers for that. So if the earliest timer
@@ -41,6 +41,11 @@ class Timers:
         """
         self._count += 1
         heapq.heappush(self._heap, (when, self._count, action))
+
+    def cancel_if_next(self, action: Action) -> None:
+        """Saves the wake-up for an action that has become unnecessary, if it is the next one."""
+        if self._heap and self._heap[0][2] is action:
+            heapq.heappop(self._heap)
 
     def deadline(self) -> float | None:
         """Returns when the next action is due, on the caller's clock."""

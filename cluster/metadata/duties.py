@@ -89,6 +89,7 @@ class Duties:
             if view.cluster is None
             and view.status is MemberStatus.ALIVE
             and view.is_met
+            and view.metadata.supports(current.protocol)
             and now - view.changed_at >= self._options.admit_after_s
             and view.node not in current.members
             and view.node not in current.removed
@@ -132,6 +133,7 @@ def member_of(view: MemberView) -> MapMember:
         capacity_weight=metadata.capacity_weight,
         roles=metadata.roles,
         name=metadata.name,
+        protocol_max=metadata.protocol_max,
         start=view.generation.nonce,
     )
 
@@ -151,7 +153,9 @@ def _updated(
         announced = member_of(view)
         if announced.start != member.start and not _is_next_start(member, view, status):
             continue
-        if member.with_metadata_of(announced) != member:
+        if member.with_metadata_of(announced) != member and view.metadata.supports(
+            current.protocol
+        ):
             commands.append(UpdateMember(announced))
     return commands
 

@@ -65,6 +65,7 @@ def initial_map(initial: InitialCluster) -> ClusterMap:
         },
         next_partition=len(pieces),
         settings=dict(initial.settings),
+        protocol=min(member.protocol_max for member in initial.members),
     )
     first.check_invariants()
     return first

@@ -47,12 +47,20 @@ def apply_command(
 
 def _apply(current: ClusterMap, command: MapCommand) -> tuple[ClusterMap, CommandResult]:
     try:
-        changed = _HANDLERS[type(command)](current, command)
+        changed = _with_protocol(_HANDLERS[type(command)](current, command))
     except CommandRejected as rejected:
         return current, CommandResult(False, rejected.text, current.epoch)
     changed = current if changed == current else replace(changed, epoch=current.epoch + 1)
     text = _bump_text(current, changed, command) if isinstance(command, BumpEpoch) else ""
     return changed, CommandResult(True, text, changed.epoch)
+
+
+def _with_protocol(changed: ClusterMap) -> ClusterMap:
+    """Raises the protocol version if all members allow it. Rejects a member that lacks it."""
+    in_use = changed.protocol
+    common = min((member.protocol_max for member in changed.members.values()), default=in_use)
+    require(common >= in_use, f"the node does not support protocol version {in_use}")
+    return changed if common == in_use else replace(changed, protocol=common)
 
 
 def _bump_text(before: ClusterMap, after: ClusterMap, command: BumpEpoch) -> str:

@@ -31,6 +31,7 @@ from cluster.membership.node_metadata import (
     Weight,
 )
 from cluster.slots import ALL_SLOTS, SlotSet
+from cluster.versions import Version
 
 RESULTS_MAX = 256
 REPLICAS_DEFAULT = 3
@@ -82,6 +83,7 @@ class MapMember(Value, frozen=True):
     start: Nonce = 0
     is_set_back: bool = False
     name: Name = ""
+    protocol_max: Version = 1
 
     @property
     def weight(self) -> float:
@@ -111,6 +113,7 @@ class MapMember(Value, frozen=True):
             capacity_weight=other.capacity_weight,
             roles=other.roles,
             name=other.name,
+            protocol_max=other.protocol_max,
             start=other.start,
             is_set_back=self.is_set_back and not other.start,
         )
@@ -224,6 +227,7 @@ class ClusterMap(Value, frozen=True):
         results: of the newest commands, oldest first. Only members of the metadata log have them.
         wanted_owners: slots that were given to a member by hand, until partitions have been
             split or created for them.
+        protocol: the newest protocol version that all members support.
     """
 
     cluster: ClusterId
@@ -238,6 +242,7 @@ class ClusterMap(Value, frozen=True):
     continues: tuple[Predecessor, ...] = ()
     results: tuple[RememberedResult, ...] = ()
     wanted_owners: Mapping[NodeId, SlotSet] = {}
+    protocol: Version = 1
 
     def __post_init__(self) -> None:
         for name in ("members", "partitions", "settings", "wanted_owners"):

@@ -20,6 +20,7 @@ from cluster.identity import (
     id_from_bytes,
     id_to_bytes,
 )
+from cluster.versions import PROTOCOL_MAX, PROTOCOL_MIN
 from storage.codec import U16, U64, decode_blob, decode_varint, encode_blob, encode_varint
 from storage.errors import CorruptionError
 
@@ -27,8 +28,6 @@ from storage.errors import CorruptionError
 HELLO: Final = 1
 CHALLENGE_BYTES: Final = 32
 NAME_BYTES_MAX: Final = 255
-PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 1
 
 _NO_CLUSTER = bytes(ID_BYTES)
 _VERSION_MAX = 255

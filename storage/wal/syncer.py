@@ -92,7 +92,8 @@ class Syncer:
                 # Drop the copies that the last sync made unnecessary, if appends have not dropped
                 # them.
                 await self._forget()
-                await self._sync_once()
+                if self._store.log.sync_target() is not None:
+                    await self._sync_once()
             else:
                 await self._store.sync_wakeup.wait()
                 if self._is_requested or self._store.log.has_sealed_unsynced():

@@ -33,6 +33,8 @@ class ClusterProcess:
     gossip_port: int
     host: Host | None = None
     options: tuple[str, ...] = ()
+    #: Directory with the packages to run; None for the installed ones.
+    build: Path | None = None
     server: ServerProcess | None = None
     log: list[str] = field(factory=list)
     _reader: threading.Thread | None = None
@@ -61,7 +63,11 @@ class ClusterProcess:
         """Start the process and wait until it serves."""
         self.directory.mkdir(exist_ok=True)
         process = subprocess.Popen(
-            self.command(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+            self.command(),
+            cwd=self.build,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
         )
         self.server = ServerProcess(process, self.port)
         self.server.wait_ready()
@@ -125,6 +131,7 @@ def cluster_of(
     *,
     hosts: Sequence[Host] = (),
     options: Sequence[str] = (),
+    build: Path | None = None,
 ) -> Iterator[list[ClusterProcess]]:
     """So many fresh nodes that run and know nothing of each other; killed at the end."""
     nodes = []
@@ -133,7 +140,7 @@ def cluster_of(
         port, gossip_port = (7401, 7400) if host is not None else (free_port(), free_port())
         nodes.append(
             ClusterProcess(
-                number, directory / f"n{number}", port, gossip_port, host, tuple(options)
+                number, directory / f"n{number}", port, gossip_port, host, tuple(options), build
             )
         )
     try:

@@ -23,9 +23,9 @@ from cluster.metadata.values import Claim, ClusterMap, InitialCluster
 from cluster.slots import SlotSet
 from cluster.transport.frames import encode_frame
 from cluster.transport.handshake import Handshake
-from cluster.transport.hello import PROTOCOL_MAX
 from cluster.transport.messages import PeerMessage, encode_message
 from cluster.transport.seal import Sealer, seal_key
+from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import initial_of, member, node_id
 from tests.harness.memory_peers import identity_of
 

@@ -138,6 +138,7 @@ def info_text(
         *_message_lines(statistics),
         ("total_cluster_links_buffer_limit_exceeded", statistics.peers.dropped),
         ("meridian_map_epoch", epoch),
+        ("meridian_protocol_version", statistics.control.protocol),
     ]
     return "".join([f"{name}:{value}\r\n" for name, value in lines])
 

@@ -50,10 +50,10 @@ def examples() -> dict[str, Value]:
     log.note(first, after, proposal)
     delta = log.delta_since(1, after)
     assert delta is not None
-    return {"genesis": initial, "proposal": proposal, "map": after, "delta": delta}
+    return {"initial": initial, "proposal": proposal, "map": after, "delta": delta}
 
 
-@pytest.mark.parametrize("name", ["genesis", "proposal", "map", "delta"])
+@pytest.mark.parametrize("name", ["initial", "proposal", "map", "delta"])
 def test_examples(name: str) -> None:
     """The documented bytes are those that the code writes and reads."""
     (block,) = re.findall(rf"^```hex {name}\n(.*?)^```$", TEXT, re.DOTALL | re.MULTILINE)

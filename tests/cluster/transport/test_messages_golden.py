@@ -6,9 +6,9 @@ import pytest
 
 from cluster.identity import NodeId
 from cluster.transport.frames import FrameReader
-from cluster.transport.hello import PROTOCOL_MAX, PROTOCOL_MIN
 from cluster.transport.messages import decode_message
 from cluster.transport.seal import Opener, seal_key
+from cluster.versions import PROTOCOL_MAX, PROTOCOL_MIN
 from tests.harness import peer_captures
 from tests.harness.memory_peers import identity_of
 

@@ -1,0 +1,68 @@
+"""The protocol version of a cluster follows its oldest member, and never falls."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.membership.node_metadata import NodeMetadata
+from cluster.metadata.commands import AcceptLoss, AddMember, UpdateMember
+from cluster.requests import Meet
+from tests.cluster.control.calm_world import CalmWorld, formed, map_of
+from tests.sim.bootstrap_nodes import node_id
+from tests.sim.cluster_world import SimulatedMachine
+
+
+def install(world: CalmWorld, machine: SimulatedMachine, oldest: int, newest: int) -> None:
+    world.world.crash(machine, "kept")
+    machine.metadata = replace(machine.metadata, protocol_min=oldest, protocol_max=newest)
+    world.world.start(machine)
+    world.run(4.0)
+
+
+def test_the_version_rises_with_the_last_member_and_downgrades_work_until_then() -> None:
+    world = formed(is_stop_expected=True)
+    first, second, third = world.machines
+    for machine, newest in ((first, 2), (second, 2), (first, 1), (third, 2)):
+        install(world, machine, 1, newest)
+        assert [map_of(each).protocol for each in world.machines] == [1, 1, 1]
+    install(world, first, 1, 2)
+    assert [map_of(each).protocol for each in world.machines] == [2, 2, 2]
+    install(world, first, 1, 1)
+    assert "uses protocol version 2, but this build supports 1 to 1" in first.stopped_for
+    install(world, first, 1, 2)
+    assert world.is_agreed() and first.map is not None
+
+
+def test_a_build_that_has_dropped_the_version_in_use_does_not_start() -> None:
+    world = formed(is_stop_expected=True)
+    install(world, world.machines[0], 2, 3)
+    assert "uses protocol version 1" in world.machines[0].stopped_for
+
+
+def test_a_dead_member_holds_the_version_back_until_it_is_removed() -> None:
+    world = formed()
+    first, second, dead = world.machines
+    install(world, first, 1, 2)
+    install(world, second, 1, 2)
+    world.world.crash(dead, "kept")
+    world.run(30.0)
+    assert map_of(first).protocol == 1
+    world.must(first, AcceptLoss((dead.node,), map_of(first).epoch))
+    assert map_of(first).protocol == 2
+
+
+@pytest.mark.parametrize("version", [1, 3])
+def test_a_node_without_the_version_in_use_is_not_added(version: int) -> None:
+    world = CalmWorld(2)
+    for machine in world.machines:
+        install(world, machine, 1, 2)
+    world.meet()
+    member = world.machines[0]
+    metadata = NodeMetadata(protocol_min=version, protocol_max=version)
+    world.must(world.world.add(world.options, metadata=metadata), Meet((member.port.endpoint,)))
+    world.run(10.0)
+    assert (map_of(member).protocol, len(map_of(member).members)) == (2, 2)
+    old = replace(map_of(member).members[member.node], protocol_max=1)
+    for command in (UpdateMember(old), AddMember(replace(old, node=node_id(9)))):
+        assert "protocol version 2" in world.refused(member, command)
