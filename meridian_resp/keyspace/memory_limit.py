@@ -51,17 +51,22 @@ class MemoryLimit:
         self.bytes_max = 0
         self.policy = EvictionPolicy.NOEVICTION
         self.is_exceeded = False
-        #: Deleted keys that are still cached, with the entry of the partition's log that deletes
-        #: them; 0 without a cluster.
-        self._deleted: list[tuple[Database, bytes, int]] = []
+        #: Deleted keys that are still cached, with the log entry that must be applied before they
+        #: are dropped; 0 until their tick is appended.
+        self._deleted: dict[tuple[Database, bytes], int] = {}
+        self._deleted_bytes = 0
         self._bytes_before = 0
         #: The shard of all databases from which keys are taken.
         self._at = 0
 
     @property
+    def _used_bytes(self) -> int:
+        return self._keyspace.cache_bytes - self._deleted_bytes
+
+    @property
     def excess_bytes(self) -> int:
         """Bytes above the limit, if one more small key is added."""
-        return self._keyspace.cache_bytes + OVERHEAD_BYTES - self.bytes_max
+        return self._used_bytes + OVERHEAD_BYTES - self.bytes_max
 
     @property
     def cache_bytes_max(self) -> int:
@@ -69,7 +74,9 @@ class MemoryLimit:
 
         It is above the limit. Otherwise `is_exceeded` would be false afterwards.
         """
-        return self.bytes_max + self.bytes_max // 16 if self.is_exceeded else sys.maxsize
+        if not self.is_exceeded:
+            return sys.maxsize
+        return self.bytes_max + self.bytes_max // 16 + self._deleted_bytes
 
     def set(self, bytes_max: int, policy: EvictionPolicy) -> None:
         """Changes the limit; takes effect in this tick."""
@@ -80,9 +87,11 @@ class MemoryLimit:
     def enforce(self) -> None:
         """Deletes keys above the limit. Must be called before the commit of the tick."""
         keyspace = self._keyspace
-        total = keyspace.cache_bytes
+        # This notes the deletions. Also, `_evict` may move changed keys out of `hot`.
+        keyspace.write_changes()
+        total = self._used_bytes
         added, self._bytes_before = total - self._bytes_before, total
-        excess = self.excess_bytes
+        excess = total + OVERHEAD_BYTES - self.bytes_max
         if excess > 0 and keyspace.may_log and not keyspace.is_paused:
             freed = self._evict(excess, added)
             self.is_exceeded = not freed
@@ -92,15 +101,19 @@ class MemoryLimit:
 
     def note_deleted(self, database: Database, key: bytes) -> None:
         """Remembers a deleted key, which must not count as a value."""
-        self._deleted.append((database, key, 0 if database.log is None else database.log.last + 1))
+        if (database, key) not in self._deleted:
+            self._deleted_bytes += live_bytes(key, ABSENT)
+        self._deleted[database, key] = 0
 
     def forget_deleted(self) -> None:
         """Removes deleted keys from the cache. Must be called after the commit of the tick."""
-        deleted, self._deleted = self._deleted, []
-        for one in deleted:
-            database, key, entry = one
-            if database.log is not None and database.log.waiting and entry > database.log.applied:
-                self._deleted.append(one)
+        deleted, self._deleted, self._deleted_bytes = self._deleted, {}, 0
+        for (database, key), entry in deleted.items():
+            log, shard = database.log, hash(key) & SHARD_MASK
+            if log is not None and log.waiting and (entry or log.last) > log.applied:
+                if ABSENT in (database.hot[shard].get(key), database.cold[shard].get(key)):
+                    self._deleted[database, key] = entry or log.last
+                    self._deleted_bytes += live_bytes(key, ABSENT)
             else:
                 database.forget_deleted(key)
 
@@ -118,8 +131,6 @@ class MemoryLimit:
     def _evict(self, excess: int, added: int) -> int:
         """Deletes keys; returns the number of freed bytes."""
         keyspace = self._keyspace
-        # The search changes the generations of the cache, where changed keys must stay in `hot`.
-        keyspace.write_changes()
         freed = 0
         chosen: list[tuple[Database, bytes, Live]] = []
         try:
@@ -155,7 +166,7 @@ class MemoryLimit:
         databases = self._keyspace.all_databases
         shards = SHARDS * len(databases)
         for _ in range(2 * shards):
-            index, shard = divmod(self._at, SHARDS)
+            index, shard = divmod(self._at % shards, SHARDS)
             database = databases[index]
             cold = database.cold[shard]
             while cold:
@@ -171,10 +182,13 @@ class MemoryLimit:
 
     def _expiring_first(self) -> Iterator[tuple[Database, bytes, Live]]:
         """Keys in the order of their expiry."""
-        databases = {one.keyspace_id: one for one in self._keyspace.all_databases}
-        while first := self._keyspace.expiry_index.take_first():
+        keyspace = self._keyspace
+        databases = {one.keyspace_id: one for one in keyspace.databases}
+        while first := keyspace.expiry_index.take_first():
             bucket, keyspace_id, key = first
             database = databases.get(keyspace_id)
+            if keyspace.partitions is not None:
+                database = keyspace.find_database(0, key)  # partitions share keyspace ids
             if database is not None:
                 live = database.peek(key)
                 # Otherwise the expiry has changed since, and the index has the new one, too.

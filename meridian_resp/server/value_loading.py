@@ -62,6 +62,8 @@ class ValueLoading:
         limit, effects = self._keyspace.memory_limit, self._keyspace.effects
         try:
             for _ in walk_in_slices(database, lambda key, _kind: database.cache(key)):
+                if database not in self._keyspace.all_databases:
+                    return  # another node leads the partition now
                 effects.clear()
                 if limit.excess_bytes > 0:
                     self._end_tick()
