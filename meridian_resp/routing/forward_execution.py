@@ -15,6 +15,7 @@ same effect on every node are accepted (`is_portable`).
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 from meridian_resp import errors
@@ -54,6 +55,7 @@ NOT_READY: Final = "NOQUORUM the leader is still waiting for a majority; nothing
 MALFORMED: Final = "ERR The forwarded request is malformed"
 _ANSWERED: Final = Status.ANSWERED
 _COMMAND: Final = Kind.COMMAND
+_SCRIPTS: Final = Kind.SCRIPTS
 
 
 def is_portable(spec: CommandSpec) -> bool:
@@ -195,10 +197,20 @@ class ForwardExecution:
         if request.refusal is not None and request.kind is Kind.CANCEL:
             if lane is not None:
                 self._cancel(lane, request)
+        elif request.kind is _SCRIPTS:
+            self._change_scripts(request.commands)
         elif lane is not None or not self._start(peer, request):
             if lane is None:
                 lane = self._lanes[key] = self._held[key] = _Lane()
             lane.requests.append((request, self._context.server.monotonic()))
+
+    def _change_scripts(self, sources: list[list[bytes]]) -> None:
+        scripts = self._context.server.scripts
+        if not sources:
+            scripts.flush()
+            return
+        with suppress(CommandError):  # EVALSHA then gets NOSCRIPT, and the client sends the source
+            scripts.load(sources[0][0])
 
     def _advance(self, key: _LaneKey, lane: _Lane) -> None:
         """Runs the requests of a lane until one must wait."""

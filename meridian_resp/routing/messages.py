@@ -29,6 +29,8 @@ class Kind(enum.IntEnum):
     """OK as soon as `count` replicas have appended all earlier writes; fsynced if negative."""
     CANCEL = 5
     """Ends the blocking request with the same number. It has no reply of its own."""
+    SCRIPTS = 6
+    """Caches the script in `commands[0]`; without commands, empties the cache. It has no reply."""
 
 
 class Status(enum.IntEnum):

@@ -12,6 +12,7 @@ leader. gathering.py has the commands that need several leaders.
 from __future__ import annotations
 
 from binascii import crc_hqx
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -29,7 +30,7 @@ from meridian_resp.routing.forward_execution import (
     is_portable,
 )
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
-from meridian_resp.routing.messages import Kind
+from meridian_resp.routing.messages import ForwardedRequest, Kind
 from meridian_resp.routing.replicas import ONE
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import (
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 
     from meridian_resp.keyspace.database import Database
     from meridian_resp.protocol.replies import Reply
+    from meridian_resp.routing.connections import Connections
     from meridian_resp.routing.forwarding import Forwarding
     from meridian_resp.routing.gathering import Gathering
     from meridian_resp.routing.replicas import Partition, Replicas
@@ -81,10 +83,16 @@ class RoutedCommands:
     """Wraps handlers so that each request is executed by the node that leads its slot."""
 
     def __init__(
-        self, replicas: Replicas, routing: Routing, forwarding: Forwarding, gathering: Gathering
+        self,
+        replicas: Replicas,
+        connections: Connections,
+        routing: Routing,
+        forwarding: Forwarding,
+        gathering: Gathering,
     ) -> None:
         self._replicas = replicas
         self._served = replicas.by_slot
+        self._connections = connections
         self._routing = routing
         self._forwarding = forwarding
         self._gathering = gathering
@@ -99,6 +107,8 @@ class RoutedCommands:
                 runnable.handler = partial(self._watch, command)
             elif name in FOR_PARTITIONS:
                 runnable.handler = partial(self._route_all_keys, command)
+            elif name in ("script|load", "script|flush"):
+                runnable.handler = partial(self._change_scripts, command)
             elif name in _ORDERED:
                 runnable.handler = partial(self._run_in_order, command)
             elif keys and runnable.spec.group is not Group.PUBSUB:
@@ -110,6 +120,12 @@ class RoutedCommands:
                     runnable.handler = partial(self._route_keys, command)
 
     # --- commands with keys ---
+
+    def is_elsewhere(self, session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:
+        """Returns whether a command or EXEC has keys, and this node serves none of them."""
+        commands = session.queue or () if spec.name == "exec" else [(spec, arguments)]
+        keys = [key for one, given in commands for key in keys_of(one, split_level(given)[1])]
+        return bool(keys) and not any(self._served[slot_of(key)] for key in keys)
 
     def _route_one_key(self, command: _Command, place: int) -> Handler:
         route = self._route
@@ -133,7 +149,7 @@ class RoutedCommands:
             return self._gathering.split(context.session, spec, arguments, level)
         if slot is None:
             # A script without keys, or an invalid call for which the handler returns an error.
-            return command.handler(context, arguments)
+            return self._run_in_order(command, context, arguments)
         return self._route(command, context, arguments, slot)
 
     def _route(
@@ -296,6 +312,17 @@ class RoutedCommands:
 
     # --- scripts ---
 
+    def _change_scripts(
+        self, command: _Command, context: Context, arguments: list[bytes]
+    ) -> Outcome:
+        """Runs SCRIPT LOAD or FLUSH here, and sends it to the connected nodes before the reply."""
+        reply = self._run_in_order(command, context, arguments)
+        if not context.settings.cluster_redirects:
+            sources = [arguments[2:]] if command.spec.name == "load" else []
+            for peer in self._connections.by_node.values():
+                peer.requests.append(ForwardedRequest(0, 0, 0, 2, "", sources, Kind.SCRIPTS))
+        return reply
+
     def check_call(
         self, client: Session, spec: CommandSpec, arguments: list[bytes], slot: int | None
     ) -> None:
@@ -437,10 +464,14 @@ def _foreign_key(key: bytes, called: int, declared: int | None) -> str:
 
 
 def _with_source(context: Context, spec: CommandSpec, given: list[bytes]) -> list[bytes]:
-    """Replaces EVALSHA by EVAL, as the other node may not have the script."""
-    other = _EVAL_NAMES.get(spec.name)
-    if other is None:
+    """Replaces EVALSHA by EVAL, as the leader may not have the script. Caches that of an EVAL."""
+    if Flag.SCRIPT not in spec.flags:
         return given
     level, arguments = split_level(given)
+    other = _EVAL_NAMES.get(spec.name)
+    if other is None:
+        with suppress(CommandError):  # the leader returns the same error
+            context.server.scripts.remember(arguments[1])
+        return given
     source = context.server.scripts.source(arguments[1])
     return given if source is None else at_level(level, [other, source, *arguments[2:]])

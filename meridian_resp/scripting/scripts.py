@@ -122,7 +122,10 @@ class Caller(Protocol):
 
 
 class Scripts:
-    """Implements `ScriptPort`, and `Host` for the running script."""
+    """Implements `ScriptPort`, and `Host` for the running script.
+
+    On a cluster node, `keep_alive` prevents elections while a long script runs.
+    """
 
     def __init__(
         self,
@@ -131,17 +134,19 @@ class Scripts:
         caller: Caller,
         monotonic: Callable[[], float],
         rng: random.Random,
+        keep_alive: Callable[[], None] | None,
     ) -> None:
         self._context = context
         self._settings = settings
         self._caller = caller
         self._monotonic = monotonic
         self._random = rng
+        self._keep_alive = keep_alive
         #: Scripts by SHA-1 digest in lower case.
         self._scripts: dict[str, Script] = {}
         #: Digests of scripts that were only added by EVAL, oldest first.
         self._evaluated: dict[str, None] = {}
-        #: Compiled scripts by their text, and by their digest as clients write it.
+        #: Compiled scripts by their text, and by their digest.
         self._named: tuple[dict[bytes, Script], dict[bytes, Script]] = ({}, {})
         self._interpreter: Interpreter | None = None
         self.running: Run | None = None
@@ -171,6 +176,11 @@ class Scripts:
             self._add(digest, source)
         self._evaluated.pop(digest, None)
         return digest.encode()
+
+    def remember(self, source: bytes) -> None:
+        """See `ScriptPort.remember`."""
+        if source not in self._named[False]:
+            self._find(source, is_digest=False)
 
     def source(self, digest: bytes) -> bytes | None:
         """See `ScriptPort.source`."""
@@ -205,7 +215,8 @@ class Scripts:
                     del self._evaluated[oldest], self._scripts[oldest]
                     self._forget_names()
         self._compile(script)
-        self._named[is_digest][given] = script
+        if not is_digest or given == given.lower():  # other spellings could fill the memory
+            self._named[is_digest][given] = script
         return script
 
     def _forget_names(self) -> None:
@@ -292,6 +303,8 @@ class Scripts:
         run = self.running
         if run is None:
             return None  # compiling also takes instructions
+        if self._keep_alive is not None:
+            self._keep_alive()
         if self._monotonic() < run.serve_at_s:
             return run.end
         if not run.is_busy:

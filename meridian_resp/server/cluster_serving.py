@@ -101,7 +101,9 @@ class DataPlane:
             request_tick=output.request_tick,
         )
         self.gathering = Gathering(replicas, self.routing, self.forwarding, random)
-        self.commands = RoutedCommands(replicas, self.routing, self.forwarding, self.gathering)
+        self.commands = RoutedCommands(
+            replicas, self.connections, self.routing, self.forwarding, self.gathering
+        )
 
 
 class ClusterServing:
@@ -143,6 +145,7 @@ class ClusterServing:
         self._is_fsync_always = self.replicas.options.is_fsync_always
         #: When the core must be called next. After that, this process counts as paused.
         self._due_at = math.inf
+        self._kept_alive_at = -math.inf
         settings.on_change("cluster-require-full-coverage", self._take_coverage)
         settings.on_change("consistency-default", self._take_default_level)
         parts.port.attach(self)
@@ -255,7 +258,14 @@ class ClusterServing:
             self._port.request_nowait(ReportVoters(tuple(reports)), lambda answer: None)
 
     def keep_alive(self) -> None:
-        """Shows the peers that this node lives, in the middle of a long command."""
+        """Shows the peers that this node lives, in the middle of a long command.
+
+        Does nothing until a tick is overdue, so it may be called often.
+        """
+        now = self._monotonic()
+        if now < max(self._due_at, self._kept_alive_at) + _CHECK_S:
+            return
+        self._kept_alive_at = now
         for connection in list(self.connections.by_node.values()):
             if not connection.queued_bytes:
                 connection.send(TickMessage([], [], []), 0)

@@ -371,7 +371,11 @@ class Dispatcher:
             return self._refuse(session, runnable, errors.wrong_arguments(runnable.name))
         if not session.is_authenticated and Flag.NO_AUTH not in spec.flags:
             return self._refuse(session, runnable, errors.NO_AUTH)
-        if self._conditions.is_out_of_memory and needs_memory(session, spec):
+        if (
+            self._conditions.is_out_of_memory
+            and needs_memory(session, spec)
+            and not (self._router and self._router.is_elsewhere(session, spec, arguments))
+        ):
             return self._refuse(session, runnable, errors.OUT_OF_MEMORY)
         would_write = runnable.is_write or (spec.name == "exec" and has_writes(session))
         if would_write and self._conditions.refusal is not None:

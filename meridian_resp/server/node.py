@@ -234,7 +234,10 @@ class Node:
         calls = ScriptCalls(
             self.context, self.runnables, self.dispatcher, self.conditions, busy, self._router
         )
-        self.scripts = Scripts(self.context, self.settings, calls, self.io.monotonic, rng)
+        keep_alive = None if self.serving is None else self.serving.keep_alive
+        self.scripts = Scripts(
+            self.context, self.settings, calls, self.io.monotonic, rng, keep_alive
+        )
 
     def _follow_settings(self) -> None:
         """Applies settings now and whenever CONFIG SET changes them."""

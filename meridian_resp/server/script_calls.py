@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from cluster.slots import slot_of
 from meridian_resp import errors
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import Later, Slices, WaitForKeys
-from meridian_resp.session.registry import NO_FLAGS, WRITING, Flag
+from meridian_resp.session.registry import NO_FLAGS, WRITING, Flag, Keys
 from meridian_resp.session.session import InternalSession, Session
 
 if TYPE_CHECKING:
@@ -61,13 +62,12 @@ class ScriptCalls:
         self._busy = busy
         self._router = router
         #: Commands that most scripts call; they need none of the checks of `_call_checked`.
-        self._usual: dict[bytes, Runnable] = {}
-        if router is None:
-            self._usual = {
-                name: runnable
-                for name, runnable in runnables.plain.items()
-                if not runnable.spec.flags & (Flag.NOSCRIPT | Flag.MAY_REPLICATE)
-            }
+        self._usual = {
+            name: runnable
+            for name, runnable in runnables.plain.items()
+            if not runnable.spec.flags & (Flag.NOSCRIPT | Flag.MAY_REPLICATE)
+            and (router is None or _has_one_key(runnable))
+        }
         self.allows_all = False
         self._client: Session
         self._run: Run
@@ -126,6 +126,7 @@ class ScriptCalls:
             or not runnable.least <= len(arguments) <= runnable.most
             or (runnable.is_write and run.is_read_only)
             or not self._conditions.is_plain
+            or (self._router is not None and slot_of(arguments[1]) != self._slot)
         ):
             return self._call_checked(arguments)
         if runnable.is_write:
@@ -196,3 +197,9 @@ class ScriptCalls:
             except CommandError as failure:
                 return failure.text
         return None
+
+
+def _has_one_key(runnable: Runnable) -> bool:
+    """Returns whether the first argument is the only key of a command."""
+    keys = runnable.spec.keys
+    return len(keys) == 1 and keys[0] == Keys(keys[0].flags, notes=keys[0].notes)

@@ -20,6 +20,9 @@ class ScriptPort(Protocol):
     def load(self, source: bytes) -> bytes:
         """Stores a script for EVALSHA; returns its digest."""
 
+    def remember(self, source: bytes) -> None:
+        """Caches a script as EVAL does, without running it."""
+
     def source(self, digest: bytes) -> bytes | None:
         """Returns the source of a stored script."""
 

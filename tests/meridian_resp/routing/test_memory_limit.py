@@ -1,0 +1,86 @@
+"""`maxmemory` in a cluster: each node limits the partitions that it leads."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from tests.harness.joined_servers import KEYS, JoinedServers
+
+A, B, C = KEYS.values()
+LIMIT = 40_000
+
+
+async def limit(servers: JoinedServers, policy: str) -> None:
+    for number in servers.running:
+        command = f"CONFIG SET maxmemory {LIMIT} maxmemory-policy {policy}"
+        assert await servers.ask(number, command) == "OK"
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru", "volatile-ttl"])
+async def test_a_cache_keeps_its_size_across_changes_of_leader(
+    servers: JoinedServers, autojump_clock: Clock, policy: str
+) -> None:
+    async def fill(prefix: str) -> None:
+        commands = [f"SETEX {prefix}{n} {1000 + n} {'x' * 700}" for n in range(170)]
+        assert set(await servers.connect(4).pipeline(*commands)) == {"OK"}
+        await check()
+
+    async def check() -> None:
+        await trio.sleep(2)
+        sizes = [await servers.ask(number, "DBSIZE") for number in servers.running]
+        assert 35 < max(sizes) <= 42
+        assert len(await servers.ask(4, "KEYS *")) == sum(sizes)
+
+    await limit(servers, policy)
+    await fill("first")
+    servers.kill(1)
+    await check()
+    await fill("second")
+    await servers.start(1)
+    await limit(servers, policy)
+    await servers.settle()
+    await fill("third")
+
+
+async def test_uncommitted_evictions_do_not_cause_more(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await limit(servers, "allkeys-lru")
+    client = servers.connect(1)
+    await client.pipeline(*[f"SET {{{A}}}{number} 1" for number in range(220)])
+    servers.isolate(1)
+    for number in range(220, 260):
+        await client.ask(f"CONSISTENCY ONE SET {{{A}}}{number} 1")
+    assert 220 < await client.ask("DBSIZE") < 260
+
+
+async def test_a_key_that_is_deleted_twice_does_not_return(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await limit(servers, "allkeys-lru")
+    client = servers.connect(1)
+    await client.ask(f"SET {A} old", "CONSISTENCY ONE")
+    servers.held = {(2, 1), (3, 1)}
+    await client.ask(f"DEL {A}")
+    await client.ask(f"SET {A} again")
+    await trio.sleep(0.05)
+    servers.isolate(1)
+    await client.ask(f"DEL {A}")
+    servers.held = {(1, 2), (1, 3)}
+    servers.wakeup.ring()
+    await client.take()
+    assert await client.ask(f"GET {A}") is None
+
+
+async def test_a_full_node_refuses_writes_only_for_its_own_keys(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await limit(servers, "noeviction")
+    assert await servers.ask(1, f"SET {A} {'x' * LIMIT}") == "OK"
+    for number in (1, 2):
+        assert (await servers.ask(number, f"SET {A} 1")).startswith("OOM")
+        assert "EXECABORT" in await servers.ask(number, "MULTI", f"SET {A} 1", "EXEC")
+        assert await servers.ask(number, f"SET {B} 1") == "OK"
+        assert await servers.ask(number, "MULTI", f"SET {B} 1", "EXEC") == ["OK"]

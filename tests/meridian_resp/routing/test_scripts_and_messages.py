@@ -1,0 +1,68 @@
+"""Scripts, blocked clients and subscribers through any node, and across a change of leader."""
+
+from __future__ import annotations
+
+import hashlib
+
+import trio
+from trio.abc import Clock
+
+from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.simulated_server import request
+
+A, B, C = KEYS.values()
+COUNT = "return redis.call('incr', '{' .. KEYS[1] .. '}undeclared')"
+DIGEST = hashlib.sha1(COUNT.encode()).hexdigest()
+
+
+async def test_script_load_and_flush_reach_all_nodes(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    assert await servers.ask(1, request("SCRIPT", "LOAD", COUNT)) == DIGEST
+    assert await servers.ask(4, f"SCRIPT EXISTS {DIGEST}") == [1]
+    servers.kill(1)
+    await trio.sleep(0.1)
+    assert [await servers.ask(n, f"EVALSHA {DIGEST} 1 {A}") for n in (2, 3, 4)] == [1, 2, 3]
+    assert await servers.ask(4, "SCRIPT FLUSH") == "OK"
+    for number in (2, 3, 4):
+        assert (await servers.ask(number, f"EVALSHA {DIGEST} 1 {A}")).startswith("NOSCRIPT")
+
+
+async def test_evalsha_works_for_any_key_after_a_forwarded_eval(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """Clients such as ioredis send the source only once, and do not retry in a transaction."""
+    assert await servers.ask(4, request("EVAL", COUNT, 1, A)) == 1
+    assert await servers.ask(4, "MULTI", f"EVALSHA {DIGEST} 1 {B}", "EXEC") == [1]
+    (reply,) = await servers.ask(4, "MULTI", f"EVAL nonsense 1 {A}", "EXEC")
+    assert "Error compiling" in reply
+
+
+async def test_a_script_without_keys_waits_for_earlier_requests(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    subscriber, client = servers.connect(4), servers.connect(4)
+    await subscriber.ask("SUBSCRIBE news")
+    servers.isolate(4)
+    client.send(f"SET {A} 1", request("EVAL", "redis.call('publish', 'news', 'set')", 0))
+    assert await subscriber.take() == []
+    servers.heal()
+    assert await subscriber.take() == [["message", "news", "set"]]
+
+
+async def test_subscribers_and_workers_are_served_by_the_next_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    for number in servers.running:
+        await servers.ask(number, "CONFIG SET notify-keyspace-events Elx")
+    subscriber, worker = servers.connect(4), servers.connect(4)
+    await subscriber.pipeline("PSUBSCRIBE __keyevent*", f"SSUBSCRIBE {A}")
+    await servers.ask(4, f"SETEX {{{A}}}session 2 x")
+    worker.send(f"BLMOVE {A} {{{A}}}taken LEFT LEFT 0")
+    await worker.take()
+    await servers[1].serving.resign()
+    servers.kill(1)
+    await servers.ask(2, "MULTI", f"RPUSH {A} job", f"SPUBLISH {A} queued", "EXEC")
+    assert await worker.replies(1) == ["job"]
+    channels = [message[-2].rpartition(":")[2] for message in await subscriber.replies(5)]
+    assert channels == ["rpush", A, "lpush", "lpop", "expired"]
