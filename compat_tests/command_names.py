@@ -128,3 +128,4 @@ SUBCOMMANDS = {
     "script": ("debug", "exists", "flush", "help", "kill", "load"),
     "slowlog": ("get", "help", "len", "reset"),
 }
+QUALIFIED = tuple(f"{parent}|{name}" for parent, names in SUBCOMMANDS.items() for name in names)

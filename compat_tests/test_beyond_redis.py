@@ -25,7 +25,7 @@ LEVELS = ("ONE", "QUORUM", "ALL", "LOCAL_QUORUM", "LINEARIZABLE")
 def client(meridian_process: Server) -> Iterator[RawClient]:
     """A connection to the server under test, on empty databases."""
     if is_redis_under_test():
-        pytest.skip("redis-server is under test, and this is not of Redis")
+        pytest.skip("redis-server lacks these features")
     found = RawClient(meridian_process.address)
     found.do("FLUSHALL")
     yield found

@@ -95,10 +95,10 @@ def test_refused_timeouts(both: Both, timeout: str) -> None:
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_time_is_over(both: Both, name: str) -> None:
+def test_timeout(both: Both, name: str) -> None:
     call = [0.01 if argument == 60 else argument for argument in CALLS[name]]
-    assert both.do(name, *call) is None
-    both.pipeline((name, *call), ("PING",))
+    both.send_bytes(encode_command(name, *call) + encode_command("PING"))
+    assert [both.reply(), both.reply()] == [None, b"PONG"]
 
 
 def test_first_come_first_served(both: Both) -> None:

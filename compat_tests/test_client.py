@@ -9,7 +9,8 @@ import pytest
 
 from compat_tests.both import wait_until
 from compat_tests.known_differences import reason_for
-from compat_tests.raw_client import ConnectionClosedError, ErrorReply, Push, RawClient
+from compat_tests.raw_client import ConnectionClosedError, RawClient
+from compat_tests.servers import is_redis_under_test
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
@@ -287,46 +288,10 @@ def test_pause_ends_by_itself(both2: Both) -> None:
     both2.do("GET", "key")
 
 
-def _has_tracking(both: Both) -> bool:
-    reply = both.meridian.value("CLIENT", "TRACKING", "ON")
-    both.meridian.do("CLIENT", "TRACKING", "OFF")
-    return not isinstance(reply, ErrorReply)
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        ("TRACKING", "ON", "foo"),
-        ("TRACKING", "ON", "OPTIN", "OPTOUT"),
-        ("TRACKING", "ON", "PREFIX", "x"),
-        ("TRACKING", "ON", "BCAST", "OPTIN"),
-        ("TRACKING", "ON", "REDIRECT", "99999999"),
-        ("TRACKING", "ON", "REDIRECT", "abc"),
-    ],
-    ids=str,
-)
-def test_wrong_tracking(both: Both, command: tuple[Argument, ...]) -> None:
-    """Options that contradict each other are refused with the same text."""
-    if not _has_tracking(both):
-        pytest.skip(reason_for("tracking"))
-    both.do("CLIENT", *command)
-
-
-def test_tracking(both: Both) -> None:
-    """A tracking client is notified when another client changes a key that it has read."""
-    if not _has_tracking(both):
-        pytest.skip(reason_for("tracking"))
-    reader = both.another(protocol=3)
-    reader.do("CLIENT", "TRACKING", "ON")
-    reader.do("CLIENT", "TRACKINGINFO")
-    reader.do("GET", "key")
-    both.do("SET", "key", "1")
-    assert reader.reply() == Push([b"invalidate", [b"key"]])
-    both.do("SET", "key", "2")
-    reader.silence()
-    reader.do("GET", "key")
-    both.do("FLUSHALL")
-    assert reader.reply() == Push([b"invalidate", None])
+def test_tracking_is_refused(both: Both) -> None:
+    if is_redis_under_test():
+        pytest.skip("redis-server has client-side caching")
+    assert both.meridian.do("CLIENT", "TRACKING", "ON").startswith(b"-ERR"), reason_for("tracking")
 
 
 def test_connection_limit_is_an_error(both2: Both) -> None:

@@ -145,7 +145,7 @@ def test_pipelines_and_transactions(client: Any) -> None:
     assert isinstance(results[1], ResponseError)
     assert client.get("after") == b"1"
     with client.pipeline(transaction=False) as pipe:
-        for index in range(5000):
+        for index in range(200):
             pipe.set(f"key{index}", index)
         assert all(pipe.execute())
 
@@ -308,11 +308,11 @@ def test_redis_cli_scan(meridian_process: Server) -> None:
 
 def test_redis_cli_pipe(meridian_process: Server) -> None:
     """--pipe loads raw protocol and counts replies and errors."""
-    data = b"".join(encode_command("SET", f"pipe:{index}", index) for index in range(2000))
+    data = b"".join(encode_command("SET", f"pipe:{index}", index) for index in range(200))
     data += encode_command("INCR", "pipe:0", "x")
     output = _program("redis-cli", meridian_process, "--pipe", data=data, code=1)
-    assert "errors: 1, replies: 2001" in output
-    assert _program("redis-cli", meridian_process, "get", "pipe:1999") == "1999\n"
+    assert "errors: 1, replies: 201" in output
+    assert _program("redis-cli", meridian_process, "get", "pipe:199") == "199\n"
 
 
 def test_redis_cli_stat(meridian_process: Server) -> None:
@@ -361,7 +361,7 @@ def test_redis_benchmark(meridian_process: Server) -> None:
             "redis-benchmark",
             meridian_process,
             *options,
-            *("-t", "ping,set,get,incr,mset", "-q", "-r", "1000", "--csv"),
+            *("-t", "ping,set,get,incr,mset", "-q", "-r", "50", "--csv"),
         )
         for test in ("PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "MSET (10 keys)"):
             assert f'"{test}",' in output

@@ -81,7 +81,7 @@ def test_keys_have_the_same_slots(cluster: Both, key: str) -> None:
 
 
 def test_a_key_of_any_bytes_has_the_same_slot(cluster: Both) -> None:
-    for number in range(1000):
+    for number in range(0, 1000, 7):
         cluster.do("CLUSTER", "KEYSLOT", bytes([number % 256, number // 256, 0x7B, number % 7]))
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from compat_tests.command_names import COMMANDS, SUBCOMMANDS
+from compat_tests.command_names import COMMANDS, QUALIFIED
 from compat_tests.raw_client import as_map
 
 if TYPE_CHECKING:
@@ -27,9 +27,6 @@ FIELDS = (
 SUBCOMMANDS_FIELD = 9
 #: Subcommands of Redis 7.2 that Meridian has (see the table of known differences).
 LATER = {b"client|setinfo", b"cluster|myshardid"}
-QUALIFIED = tuple(
-    f"{container}|{name}" for container, names in SUBCOMMANDS.items() for name in names
-)
 
 
 def difference(redis: list[Any], meridian: list[Any]) -> list[str]:
@@ -41,28 +38,28 @@ def difference(redis: list[Any], meridian: list[Any]) -> list[str]:
     ]
 
 
-@pytest.mark.parametrize("name", COMMANDS)
-def test_command_info(both: Both, name: str) -> None:
+def test_command_info(both: Both) -> None:
     """Arity, flags, key positions, categories, tips and key specifications are those of Redis."""
-    redis, meridian = both.values("COMMAND", "INFO", name.upper())
-    assert meridian[0] is not None, "unknown command"
-    assert len(redis[0]) == len(meridian[0])
-    assert difference(redis[0], meridian[0]) == []
-    one, other = (
-        {entry[0] for entry in reply[0][SUBCOMMANDS_FIELD]} for reply in (redis, meridian)
-    )
-    assert one == other - LATER
+    for name in COMMANDS:
+        redis, meridian = both.values("COMMAND", "INFO", name.upper())
+        assert meridian[0] is not None, name
+        assert len(redis[0]) == len(meridian[0])
+        assert difference(redis[0], meridian[0]) == [], name
+        one, other = (
+            {entry[0] for entry in reply[0][SUBCOMMANDS_FIELD]} for reply in (redis, meridian)
+        )
+        assert one == other - LATER
 
 
-@pytest.mark.parametrize("name", QUALIFIED)
-def test_command_info_of_subcommands(both: Both, name: str) -> None:
+def test_command_info_of_subcommands(both: Both) -> None:
     """A subcommand is described like a command, under its qualified name and in its container."""
-    redis, meridian = both.values("COMMAND", "INFO", name)
-    assert meridian[0] is not None, "unknown subcommand"
-    assert difference(redis[0], meridian[0]) == []
-    container = name.split("|")[0]
-    reply = both.meridian.value("COMMAND", "INFO", container)
-    assert meridian[0] in reply[0][SUBCOMMANDS_FIELD]
+    for name in QUALIFIED:
+        redis, meridian = both.values("COMMAND", "INFO", name)
+        assert meridian[0] is not None, name
+        assert difference(redis[0], meridian[0]) == [], name
+        container = name.split("|")[0]
+        reply = both.meridian.value("COMMAND", "INFO", container)
+        assert meridian[0] in reply[0][SUBCOMMANDS_FIELD]
 
 
 def test_unknown_commands(both: Both) -> None:
@@ -193,23 +190,23 @@ def _argument_shape(argument: Any) -> Any:
     return shape
 
 
-@pytest.mark.parametrize("name", COMMANDS)
-def test_command_docs(both: Both, name: str) -> None:
+def test_command_docs(both: Both) -> None:
     """Group, since and the tree of arguments agree; summary and complexity are there."""
-    redis, meridian = both.values("COMMAND", "DOCS", name)
-    assert list(as_map(redis)) == list(as_map(meridian)) == [name.encode()]
-    one, other = (as_map(as_map(reply)[name.encode()]) for reply in (redis, meridian))
-    for field in (b"since", b"group", b"doc_flags", b"deprecated_since", b"replaced_by"):
-        assert one.get(field) == other.get(field), field
-    assert other[b"summary"]
-    assert (b"complexity" in one) <= (b"complexity" in other)
-    shapes = [
-        [_argument_shape(argument) for argument in documentation.get(b"arguments", [])]
-        for documentation in (one, other)
-    ]
-    assert shapes[0] == shapes[1]
-    names = [set(as_map(item.get(b"subcommands", {}))) for item in (one, other)]
-    assert names[0] == names[1] - LATER
+    for name in COMMANDS:
+        redis, meridian = both.values("COMMAND", "DOCS", name)
+        assert list(as_map(redis)) == list(as_map(meridian)) == [name.encode()]
+        one, other = (as_map(as_map(reply)[name.encode()]) for reply in (redis, meridian))
+        for field in (b"since", b"group", b"doc_flags", b"deprecated_since", b"replaced_by"):
+            assert one.get(field) == other.get(field), (name, field)
+        assert other[b"summary"]
+        assert (b"complexity" in one) <= (b"complexity" in other)
+        shapes = [
+            [_argument_shape(argument) for argument in documentation.get(b"arguments", [])]
+            for documentation in (one, other)
+        ]
+        assert shapes[0] == shapes[1], name
+        names = [set(as_map(item.get(b"subcommands", {}))) for item in (one, other)]
+        assert names[0] == names[1] - LATER
 
 
 def test_docs_of_everything(both: Both) -> None:

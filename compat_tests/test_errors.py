@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import itertools
+from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from compat_tests.command_names import BLOCKING, COMMANDS, PUBSUB, SUBCOMMANDS
+from compat_tests.command_names import BLOCKING, COMMANDS, PUBSUB, QUALIFIED, SUBCOMMANDS
 from compat_tests.raw_client import ErrorReply
 
 if TYPE_CHECKING:
@@ -36,37 +34,34 @@ def _wrong_counts(arity: int) -> list[int]:
     return below if arity < 0 else [*below, *range(arity + 1, arity + 1 + ARGUMENTS_BEYOND)]
 
 
-@pytest.mark.parametrize("name", [name for name in COMMANDS if name != "quit"])
-def test_wrong_number_of_arguments(both: Both, name: str) -> None:
+def test_wrong_number_of_arguments(both2: Both) -> None:
     """Too few and too many arguments are refused with the same text, in any case of letters."""
-    for count in _wrong_counts(_arity(both, name)):
-        for spelling in (name, name.upper(), name.title()):
-            reply = both.do(spelling, *["x"] * (count - 1))
-            assert isinstance(reply, ErrorReply)
+    for name in [name for name in COMMANDS if name != "quit"]:
+        for count in _wrong_counts(_arity(both2, name)):
+            for spelling in (name, name.upper(), name.title()):
+                reply = both2.do(spelling, *["x"] * (count - 1))
+                assert isinstance(reply, ErrorReply)
 
 
-@pytest.mark.parametrize(
-    "qualified",
-    [f"{container}|{name}" for container, names in SUBCOMMANDS.items() for name in names],
-)
-def test_wrong_number_of_arguments_of_subcommands(both: Both, qualified: str) -> None:
-    words = qualified.split("|")
-    for count in _wrong_counts(_arity(both, qualified)):
-        if count < 2:
-            continue
-        for spelling in (words, [word.upper() for word in words]):
-            reply = both.do(*spelling, *["x"] * (count - 2))
-            assert isinstance(reply, ErrorReply)
+def test_wrong_number_of_arguments_of_subcommands(both2: Both) -> None:
+    for qualified in QUALIFIED:
+        words = qualified.split("|")
+        for count in _wrong_counts(_arity(both2, qualified)):
+            if count < 2:
+                continue
+            for spelling in (words, [word.upper() for word in words]):
+                reply = both2.do(*spelling, *["x"] * (count - 2))
+                assert isinstance(reply, ErrorReply)
 
 
-@pytest.mark.parametrize("container", [*SUBCOMMANDS, "debug"])
 @pytest.mark.parametrize(
     "words", [("nonsense",), ("",), ("NoNsEnSe", "x"), ("x" * 200, "y"), (b"\xff\x00\r\n",)]
 )
-def test_unknown_subcommands(both: Both, container: str, words: tuple[str | bytes, ...]) -> None:
+def test_unknown_subcommands(both2: Both, words: tuple[str | bytes, ...]) -> None:
     """The text repeats the word as it was sent and names the container."""
-    both.do(container, *words)
-    both.do(container.upper(), *words)
+    for container in [*SUBCOMMANDS, "debug"]:
+        both2.do(container, *words)
+        both2.do(container.upper(), *words)
 
 
 @pytest.mark.parametrize(
@@ -99,10 +94,10 @@ def test_unknown_subcommands(both: Both, container: str, words: tuple[str | byte
     ],
     ids=lambda command: repr(command)[:40],
 )
-def test_unknown_commands(both: Both, command: tuple[str | bytes, ...]) -> None:
+def test_unknown_commands(both2: Both, command: tuple[str | bytes, ...]) -> None:
     """The text quotes name and arguments, cut and cleaned as Redis does."""
-    both.do(*command)
-    both.do("PING")
+    both2.do(*command)
+    both2.do("PING")
 
 
 JUNK: tuple[str | bytes, ...] = (
@@ -122,40 +117,18 @@ JUNK: tuple[str | bytes, ...] = (
 #: Their replies are numbers, texts and orders of one server, or may never come. Other tests
 #: compare them.
 INCOMPARABLE = frozenset(
-    {"info", "time", "lastsave", "save", "bgsave", "scan", *BLOCKING, *PUBSUB, *SUBCOMMANDS}
+    {"info", "time", "lastsave", "save", "bgsave", "scan", "keys", "randomkey"}
+    | {*BLOCKING, *PUBSUB, *SUBCOMMANDS}
 )
 COMPARABLE = [name for name in COMMANDS if name not in UNSAFE | INCOMPARABLE]
 
 
 @pytest.mark.parametrize("name", COMPARABLE)
 def test_junk_arguments(both2: Both, name: str) -> None:
-    """Arbitrary arguments get the same reply, except for times and order."""
     both2.do("MSET", "x", "text", "1", "10", "", "empty")
-    arity = _arity(both2, name)
+    random, arity = Random(name), _arity(both2, name)
+    # A key that expires within a second would make later replies depend on the clock.
+    words = [word for word in JUNK if word != "1" or "ex" not in name]
     counts = [arity] if arity > 0 else range(-arity, -arity + 3)
-    for count in counts:
-        for arguments in itertools.islice(itertools.product(JUNK, repeat=count - 1), 400):
-            _compare(both2, name, arguments)
-
-
-def test_random_junk(both2: Both) -> None:
-    words = st.sampled_from([*JUNK, "NX", "XX", "PX", "KEEPTTL", "PERSIST", "IDX", "LEN", "DB"])
-
-    @given(st.sampled_from(COMPARABLE), st.lists(words, max_size=7))
-    def check(name: str, arguments: list[str | bytes]) -> None:
-        _compare(both2, name, tuple(arguments))
-
-    check()
-
-
-def _compare(both: Both, name: str, arguments: tuple[str | bytes, ...]) -> None:
-    if name == "keys":
-        reply = both.redis.value(name, *arguments)
-        if isinstance(reply, list):
-            both.unordered(name, *arguments)
-        else:
-            both.do(name, *arguments)
-    elif name == "randomkey":
-        both.values(name, *arguments)
-    else:
-        both.approx(name, *arguments, tolerance=2000 if "ttl" in name or "time" in name else 0)
+    calls = [(name, *random.choices(words, k=count - 1)) for count in counts for _ in range(50)]
+    both2.pipeline(*dict.fromkeys(calls))

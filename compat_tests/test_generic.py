@@ -72,16 +72,16 @@ def test_rename(both: Both, command: str) -> None:
         ("foo",),
     ],
 )
-def test_copy(both: Both, tail: tuple[Argument, ...]) -> None:
+def test_copy(both2: Both, tail: tuple[Argument, ...]) -> None:
     """COPY copies value and lifetime, into another database too, onto a key only with REPLACE."""
-    both.do("SET", "a", "1", "PXAT", FAR_MS)
+    both2.do("SET", "a", "1", "PXAT", FAR_MS)
     for source, target in (("a", "b"), ("a", "b"), ("a", "a"), ("missing", "a"), ("missing", "x")):
-        both.do("COPY", source, target, *tail)
+        both2.do("COPY", source, target, *tail)
     for database in (0, 1, 2):
-        both.do("SELECT", database)
-        both.unordered("KEYS", "*")
-        both.do("MGET", "a", "b")
-        both.do("PEXPIRETIME", "b")
+        both2.do("SELECT", database)
+        both2.unordered("KEYS", "*")
+        both2.do("MGET", "a", "b")
+        both2.do("PEXPIRETIME", "b")
 
 
 def test_copies_are_independent(both: Both) -> None:
@@ -190,43 +190,43 @@ def test_object_encoding_after_changes(both: Both) -> None:
 
 
 @pytest.mark.parametrize("tail", [(), ("ASYNC",), ("SYNC",), ("async",), ("foo",), ("SYNC", "x")])
-def test_flush(both: Both, tail: tuple[str, ...]) -> None:
+def test_flush(both2: Both, tail: tuple[str, ...]) -> None:
     """FLUSHDB empties one database and FLUSHALL all, unless the option is unknown."""
     for command in ("FLUSHDB", "FLUSHALL"):
         for database in (0, 1):
-            both.do("SELECT", database)
-            both.do("MSET", "a", "1", "b", "2")
-        both.do(command, *tail)
+            both2.do("SELECT", database)
+            both2.do("MSET", "a", "1", "b", "2")
+        both2.do(command, *tail)
         for database in (0, 1):
-            both.do("SELECT", database)
-            both.do("DBSIZE")
-            both.do("GET", "a")
-            both.do("SET", "a", "again")
-            both.do("DBSIZE")
-            both.unordered("KEYS", "*")
+            both2.do("SELECT", database)
+            both2.do("DBSIZE")
+            both2.do("GET", "a")
+            both2.do("SET", "a", "again")
+            both2.do("DBSIZE")
+            both2.unordered("KEYS", "*")
 
 
-def test_databases_are_separate(both: Both) -> None:
+def test_databases_are_separate(both2: Both) -> None:
     """Each of 16 databases has its own keys; a wrong index is refused and changes nothing."""
     for database in range(16):
-        both.do("SELECT", database)
-        both.do("SET", "key", database)
-        both.do("SET", f"only{database}", "1")
+        both2.do("SELECT", database)
+        both2.do("SET", "key", database)
+        both2.do("SET", f"only{database}", "1")
     for wrong in (16, -1, "abc", "", "1.0", "01", " 1", 2**31, 2**63, 2**64):
-        both.do("SELECT", wrong)
-        both.do("GET", "key")
+        both2.do("SELECT", wrong)
+        both2.do("GET", "key")
     for database in range(16):
-        both.do("SELECT", database)
-        both.do("GET", "key")
-        both.do("DBSIZE")
-        both.unordered("KEYS", "*")
+        both2.do("SELECT", database)
+        both2.do("GET", "key")
+        both2.do("DBSIZE")
+        both2.unordered("KEYS", "*")
 
 
-def test_swapdb(both: Both) -> None:
+def test_swapdb(both2: Both) -> None:
     """SWAPDB exchanges two databases under all connections at once, lifetimes included."""
-    other = both.another()
+    other = both2.another()
     other.do("SELECT", 1)
-    both.do("SET", "a", "zero", "PXAT", FAR_MS)
+    both2.do("SET", "a", "zero", "PXAT", FAR_MS)
     other.do("SET", "b", "one")
     for arguments in (
         (0, 1),
@@ -240,16 +240,16 @@ def test_swapdb(both: Both) -> None:
         (0, 1, 2),
         (2**64, 0),
     ):
-        both.do("SWAPDB", *arguments)
-        for connection in (both, other):
+        both2.do("SWAPDB", *arguments)
+        for connection in (both2, other):
             connection.unordered("KEYS", "*")
             connection.do("MGET", "a", "b")
             connection.do("DBSIZE")
-    both.do("SELECT", 2)
-    both.do("PEXPIRETIME", "a")
-    both.do("FLUSHDB")
-    both.do("SWAPDB", 2, 0)
-    both.do("DBSIZE")
+    both2.do("SELECT", 2)
+    both2.do("PEXPIRETIME", "a")
+    both2.do("FLUSHDB")
+    both2.do("SWAPDB", 2, 0)
+    both2.do("DBSIZE")
 
 
 def test_keys_of_any_bytes(both: Both) -> None:

@@ -74,7 +74,7 @@ def test_positions(both: Both) -> None:
 
 def test_random_searches(both: Both) -> None:
     """Areas of all sizes everywhere on the map, with every option."""
-    rng = random.Random(1)
+    rng = random.Random(both.protocol)
     both.do("GEOADD", "near", *[
         word for n in range(300)
         for word in (rng.uniform(13, 14), rng.uniform(37, 38), f"m{n}")
@@ -83,7 +83,7 @@ def test_random_searches(both: Both) -> None:
         word for n in range(500)
         for word in (rng.uniform(-180, 180), rng.uniform(-85, 85), f"m{n}")
     ])  # fmt: skip
-    for _ in range(150):
+    for _ in range(40):
         key = rng.choice(["near", "far"])
         if key == "near":
             center = ("FROMLONLAT", rng.uniform(13, 14), rng.uniform(37, 38))

@@ -129,14 +129,14 @@ def test_patterns_do_not_explode(both2: Both) -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1, 10, 333])
-@pytest.mark.parametrize("options", [(), ("COUNT", 1), ("COUNT", 7), ("COUNT", 100_000)], ids=str)
-def test_scan_finds_every_key(both2: Both, count: int, options: tuple[Argument, ...]) -> None:
+def test_scan_finds_every_key(both2: Both, count: int) -> None:
     """An iteration over an unchanged database returns exactly its keys."""
-    expected = {f"key:{index}".encode() for index in range(count)}
-    if expected:
-        both2.do("MSET", *(part for key in expected for part in (key, "1")))
-    for client in (both2.redis, both2.meridian):
-        assert expected == set(scanned(client, *options))
+    for options in [(), ("COUNT", 1), ("COUNT", 7), ("COUNT", 100_000)]:
+        expected = {f"key:{index}".encode() for index in range(count)}
+        if expected:
+            both2.do("MSET", *(part for key in expected for part in (key, "1")))
+        for client in (both2.redis, both2.meridian):
+            assert expected == set(scanned(client, *options))
 
 
 def test_scan_with_match_and_type(both2: Both) -> None:

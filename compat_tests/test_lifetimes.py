@@ -28,18 +28,18 @@ def number_for(setter: str, seconds_from_now: int) -> int:
 @pytest.mark.parametrize("condition", CONDITIONS, ids=str)
 @pytest.mark.parametrize("before_s", [None, 1000, 100_000], ids=str)
 def test_conditions(
-    both: Both, setter: str, condition: tuple[str, ...], before_s: int | None
+    both2: Both, setter: str, condition: tuple[str, ...], before_s: int | None
 ) -> None:
     """NX, XX, GT and LT compare with the present lifetime; none counts as infinite."""
     for seconds in (10, 5000, 500_000, -1):
-        both.do("SET", "key", "value")
+        both2.do("SET", "key", "value")
         if before_s is not None:
-            both.do("EXPIRE", "key", before_s)
-        both.do(setter, "key", number_for(setter, seconds), *condition)
+            both2.do("EXPIRE", "key", before_s)
+        both2.do(setter, "key", number_for(setter, seconds), *condition)
         for getter in GETTERS:
-            both.approx(getter, "key", tolerance=2000 if getter.startswith("P") else 2)
-        both.do("EXISTS", "key")
-    both.do(setter, "missing", number_for(setter, 100), *condition)
+            both2.approx(getter, "key", tolerance=2000 if getter.startswith("P") else 2)
+        both2.do("EXISTS", "key")
+    both2.do(setter, "missing", number_for(setter, 100), *condition)
 
 
 @pytest.mark.parametrize(
@@ -91,13 +91,13 @@ def test_combined_conditions(both2: Both, setter: str, flags: tuple[str, ...]) -
         "9223370399119966000",
     ],
 )
-def test_numbers(both: Both, setter: str, number: Argument) -> None:
+def test_numbers(both2: Both, setter: str, number: Argument) -> None:
     """Past times delete the key. Times that are too large are refused."""
-    both.do("SET", "key", "value", "EX", "777")
-    both.do(setter, "key", number)
-    both.do("EXISTS", "key")
-    both.approx("PTTL", "key")
-    both.approx("PEXPIRETIME", "key")
+    both2.do("SET", "key", "value", "EX", "777")
+    both2.do(setter, "key", number)
+    both2.do("EXISTS", "key")
+    both2.approx("PTTL", "key")
+    both2.approx("PEXPIRETIME", "key")
 
 
 def test_absolute_times_are_exact(both: Both) -> None:

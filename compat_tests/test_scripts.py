@@ -301,23 +301,23 @@ def lines(text: str) -> list[str]:
     return text.strip().splitlines()
 
 
-@pytest.mark.parametrize("script", lines(VALUES))
-def test_values(both: Both, script: str) -> None:
+def test_values(both: Both) -> None:
     """What a script returns becomes the same reply, in both protocol versions."""
-    both.do("EVAL", script, "0")
+    for script in lines(VALUES):
+        both.do("EVAL", script, "0")
 
 
 @pytest.mark.parametrize("script", lines(ERRORS))
-def test_errors(both: Both, script: str) -> None:
+def test_errors(both2: Both, script: str) -> None:
     """An error names the script and the line."""
-    both.do("EVAL", script, "0")
-    both.do("EVAL", f"local x = 1\n\n{script}", "0")
+    both2.do("EVAL", script, "0")
+    both2.do("EVAL", f"local x = 1\n\n{script}", "0")
 
 
 @pytest.mark.parametrize("script", lines(JSON) + lines(BINARY))
-def test_libraries(both: Both, script: str) -> None:
+def test_libraries(both2: Both, script: str) -> None:
     """The libraries give the same bytes and the same errors."""
-    both.do("EVAL", script, "0")
+    both2.do("EVAL", script, "0")
 
 
 @pytest.mark.parametrize("script", NOT_LUA)

@@ -119,38 +119,38 @@ FLOAT_TEXTS = (
     ],
 )
 def test_set_options_in_every_combination(
-    both: Both, condition: tuple[str, ...], lifetime: tuple[Argument, ...]
+    both2: Both, condition: tuple[str, ...], lifetime: tuple[Argument, ...]
 ) -> None:
     """Conditions, lifetimes and GET combine, in any order, as in Redis."""
     for get, order, before in itertools.product(((), ("GET",)), (0, 1, 2), (None, "plain", "ttl")):
-        both.do("DEL", "key")
+        both2.do("DEL", "key")
         if before:
-            both.do("SET", "key", "old")
+            both2.do("SET", "key", "old")
         if before == "ttl":
-            both.do("PEXPIREAT", "key", FAR_MS + 5)
+            both2.do("PEXPIREAT", "key", FAR_MS + 5)
         parts = [condition, lifetime, get]
         rotated = parts[order:] + parts[:order]
-        both.do("SET", "key", "new", *itertools.chain(*rotated))
-        both.do("GET", "key")
-        both.approx("PTTL", "key")
+        both2.do("SET", "key", "new", *itertools.chain(*rotated))
+        both2.do("GET", "key")
+        both2.approx("PTTL", "key")
 
 
 @pytest.mark.parametrize("option", ["EX", "PX", "EXAT", "PXAT"])
-@pytest.mark.parametrize("number", [*INTEGER_TEXTS, "-100", str(2**53), str(MAXIMUM // 1000)])
-def test_set_lifetime_numbers(both: Both, option: str, number: Argument) -> None:
+def test_set_lifetime_numbers(both2: Both, option: str) -> None:
     """Each number of SET, GETEX, SETEX and PSETEX is accepted or refused with the same text."""
-    if (option, number) == ("PX", "1"):
-        number = "100000"  # a millisecond is over before the next command
-    both.do("SET", "key", "old")
-    both.do("SET", "key", "new", option, number)
-    both.do("GET", "key")
-    both.approx("PTTL", "key")
-    both.do("SET", "key", "old")
-    both.do("GETEX", "key", option, number)
-    both.approx("PTTL", "key")
-    if option in ("EX", "PX"):
-        both.do("SETEX" if option == "EX" else "PSETEX", "key", number, "value")
-        both.approx("PTTL", "key")
+    for number in [*INTEGER_TEXTS, "-100", str(2**53), str(MAXIMUM // 1000)]:
+        if (option, number) == ("PX", "1"):
+            number = "100000"  # a millisecond is over before the next command
+        both2.do("SET", "key", "old")
+        both2.do("SET", "key", "new", option, number)
+        both2.do("GET", "key")
+        both2.approx("PTTL", "key")
+        both2.do("SET", "key", "old")
+        both2.do("GETEX", "key", option, number)
+        both2.approx("PTTL", "key")
+        if option in ("EX", "PX"):
+            both2.do("SETEX" if option == "EX" else "PSETEX", "key", number, "value")
+            both2.approx("PTTL", "key")
 
 
 @pytest.mark.parametrize(
@@ -254,35 +254,35 @@ def test_getdel_getset_setnx(both: Both) -> None:
 
 @pytest.mark.parametrize("command", ["INCR", "DECR"])
 @pytest.mark.parametrize("value", INTEGER_TEXTS)
-def test_increment_of_any_value(both: Both, command: str, value: Argument) -> None:
+def test_increment_of_any_value(both2: Both, command: str, value: Argument) -> None:
     """A stored value is an integer or not by Redis' strict rule, and overflow is refused."""
-    both.do("SET", "key", value)
-    both.do(command, "key")
-    both.do("GET", "key")
-    both.do(command, "missing")
+    both2.do("SET", "key", value)
+    both2.do(command, "key")
+    both2.do("GET", "key")
+    both2.do(command, "missing")
 
 
 @pytest.mark.parametrize("command", ["INCRBY", "DECRBY"])
-@pytest.mark.parametrize("amount", INTEGER_TEXTS)
-def test_increment_by_any_amount(both: Both, command: str, amount: Argument) -> None:
+def test_increment_by_any_amount(both2: Both, command: str) -> None:
     """An amount is accepted or refused by the strict rule; sums beyond 64 bits are refused."""
-    for value in (None, "0", str(MAXIMUM), str(MINIMUM), "-1", "abc"):
-        both.do("DEL", "key")
-        if value is not None:
-            both.do("SET", "key", value)
-        both.do(command, "key", amount)
-        both.do("GET", "key")
+    for amount in INTEGER_TEXTS:
+        for value in (None, "0", str(MAXIMUM), str(MINIMUM), "-1", "abc"):
+            both2.do("DEL", "key")
+            if value is not None:
+                both2.do("SET", "key", value)
+            both2.do(command, "key", amount)
+            both2.do("GET", "key")
 
 
 @pytest.mark.parametrize("text", FLOAT_TEXTS)
-def test_increment_by_float_parses(both: Both, text: Argument) -> None:
+def test_increment_by_float_parses(both2: Both, text: Argument) -> None:
     """INCRBYFLOAT reads amounts and stored values by the rules of a C long double."""
-    both.do("DEL", "key")
-    both.do("INCRBYFLOAT", "key", text)
-    both.do("GET", "key")
-    both.do("SET", "key", text)
-    both.do("INCRBYFLOAT", "key", "1.25")
-    both.do("GET", "key")
+    both2.do("DEL", "key")
+    both2.do("INCRBYFLOAT", "key", text)
+    both2.do("GET", "key")
+    both2.do("SET", "key", text)
+    both2.do("INCRBYFLOAT", "key", "1.25")
+    both2.do("GET", "key")
 
 
 def test_increment_by_float_formats(both: Both) -> None:
@@ -392,7 +392,6 @@ _LCS_OPTIONS: tuple[tuple[Argument, ...], ...] = (
 )
 
 
-@pytest.mark.parametrize("options", _LCS_OPTIONS, ids=str)
 @pytest.mark.parametrize(
     ("first", "second"),
     [
@@ -411,15 +410,14 @@ _LCS_OPTIONS: tuple[tuple[Argument, ...], ...] = (
         (None, None),
     ],
 )
-def test_lcs(
-    both: Both, options: tuple[Argument, ...], first: Argument | None, second: Argument | None
-) -> None:
+def test_lcs(both: Both, first: Argument | None, second: Argument | None) -> None:
     """LCS finds the same subsequence and the same ranges, last match first."""
-    for key, value in (("a", first), ("b", second)):
-        if value is not None:
-            both.do("SET", key, value)
-    both.do("LCS", "a", "b", *options)
-    both.do("LCS", "a", "a", *options)
+    for options in _LCS_OPTIONS:
+        for key, value in (("a", first), ("b", second)):
+            if value is not None:
+                both.do("SET", key, value)
+        both.do("LCS", "a", "b", *options)
+        both.do("LCS", "a", "a", *options)
 
 
 def test_wrong_type(both: Both) -> None:

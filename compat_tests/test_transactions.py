@@ -200,26 +200,26 @@ TOUCHING = (
 
 
 @pytest.mark.parametrize("touching", TOUCHING, ids=str)
-@pytest.mark.parametrize("watched", [("key",), ("missing",), ("timed", "key"), ("unrelated",)])
 @pytest.mark.parametrize("same_connection", [False, True], ids=["other", "same"])
 def test_watch(
     both2: Both,
     touching: tuple[tuple[str, ...], ...],
-    watched: tuple[str, ...],
     same_connection: bool,
 ) -> None:
     """EXEC returns null if and only if any client has changed a watched key."""
-    both2.do("SET", "key", "10")
-    both2.do("SET", "timed", "20", "PXAT", FAR_MS)
-    both2.do("WATCH", *watched)
-    actor = both2 if same_connection else both2.another()
-    for command in touching:
-        actor.do(*command)
-    both2.do("SELECT", "0")
-    both2.do("MULTI")
-    both2.do("SET", "done", "yes")
-    both2.do("EXEC")
-    both2.do("EXISTS", "done")
+    for watched in [("key",), ("missing",), ("timed", "key"), ("unrelated",)]:
+        both2.do("FLUSHALL")
+        both2.do("SET", "key", "10")
+        both2.do("SET", "timed", "20", "PXAT", FAR_MS)
+        both2.do("WATCH", *watched)
+        actor = both2 if same_connection else both2.another()
+        for command in touching:
+            actor.do(*command)
+        both2.do("SELECT", "0")
+        both2.do("MULTI")
+        both2.do("SET", "done", "yes")
+        both2.do("EXEC")
+        both2.do("EXISTS", "done")
 
 
 def test_watched_key_that_expires(both2: Both) -> None:

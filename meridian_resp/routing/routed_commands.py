@@ -23,12 +23,14 @@ from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.values import NotInMemory
 from meridian_resp.keyspace.watches import look_up_versions
+from meridian_resp.protocol.replies import error
 from meridian_resp.routing.forward_execution import (
     FOR_PARTITIONS,
     NOT_READY,
     ProxySession,
     is_portable,
 )
+from meridian_resp.routing.forwarding import STOPPING
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
 from meridian_resp.routing.messages import ForwardedRequest, Kind
 from meridian_resp.routing.replicas import ONE
@@ -50,7 +52,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.connections import Connections
-    from meridian_resp.routing.forwarding import Forwarding
+    from meridian_resp.routing.forwarding import Forwarding, Request
     from meridian_resp.routing.gathering import Gathering
     from meridian_resp.routing.replicas import Partition, Replicas
     from meridian_resp.routing.routing import Routing
@@ -60,6 +62,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.session import Session
 
 _OPEN_BRACE: Final = ord("{")
+_NODE_GONE: Final = (b"-UNKNOWN", error(STOPPING))
 _EVAL_NAMES: Final = {"evalsha": b"EVAL", "evalsha_ro": b"EVAL_RO"}
 #: Commands without keys that must not overtake the client's forwarded requests.
 _ORDERED: Final = frozenset({"publish", "spublish", "wait", "waitaof"})
@@ -234,7 +237,20 @@ class RoutedCommands:
             return request
         self._forwarding.block(request, command.spec)
         session.is_blocked = True
-        return Later(partial(self._forwarding.wait_reply, request))
+        return Later(partial(self._wait_unblocked, context, request))
+
+    async def _wait_unblocked(self, context: Context, request: Request) -> bytes:
+        """Returns the reply of a blocking command, or disconnects the client if its node has gone.
+
+        Idle workers are always in such a command. They reconnect as after a crash of Redis, but
+        some, such as Celery's, exit after an error reply.
+        """
+        reply = await self._forwarding.wait_reply(request)
+        if reply.startswith(_NODE_GONE):
+            context.enter(request.session)  # so that its earlier replies are still sent
+            context.server.close_session(request.session)
+            return b""
+        return reply
 
     def _read_copy(
         self, command: _Command, context: Context, arguments: list[bytes], slot: int

@@ -66,3 +66,15 @@ async def test_subscribers_and_workers_are_served_by_the_next_leader(
     assert await worker.replies(1) == ["job"]
     channels = [message[-2].rpartition(":")[2] for message in await subscriber.replies(5)]
     assert channels == ["rpush", A, "lpush", "lpop", "expired"]
+
+
+async def test_a_blocked_client_is_disconnected_when_the_leader_dies(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    worker = servers.connect(4)
+    worker.send(f"BRPOP {A} 0", f"SET {B} 1")
+    await worker.take()
+    servers.kill(1)
+    assert await worker.take() == []
+    assert worker.socket.is_closed
+    assert await servers.ask(4, f"GET {B}") is None

@@ -1,0 +1,123 @@
+"""The jobs of the applications on a cluster of three nodes, one of which dies in their middle.
+
+The applications use plain clients and one node. Another node leads the slot of the tag {app}, and
+is killed. There is only one test, so that the cluster is started once.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from compat_tests.applications import (
+    test_caches,
+    test_locks,
+    test_models_and_messages,
+    test_node,
+    test_queues,
+    test_rate_limiters,
+)
+from compat_tests.both import wait_until
+from compat_tests.raw_client import RawClient
+from compat_tests.servers import Server, is_redis_under_test, meridian_address, meridian_server
+
+pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.slow, pytest.mark.timeout(180)]
+
+DEADLINE_S = 60
+JOBS: list[Callable[..., None]] = [
+    test_caches.test_flask_session,
+    test_models_and_messages.test_redis_om,
+    test_queues.test_apscheduler,
+    test_queues.test_dramatiq,
+    test_queues.test_huey,
+    test_queues.test_celery,
+    partial(test_rate_limiters.test_limits, strategy="MovingWindowRateLimiter"),
+    test_locks.test_pottery,
+    test_locks.test_python_redis_lock,
+    test_locks.test_redlock_py,
+    test_node.test_applications,
+]
+
+
+def ask(node: Server, *command: Any) -> Any:
+    with closing(RawClient(node.address, timeout_s=DEADLINE_S)) as client:
+        return client.value(*command)
+
+
+def leader_port(node: Server) -> int:
+    slot = ask(node, "CLUSTER", "KEYSLOT", "{app}")
+    return next(row[2][1] for row in ask(node, "CLUSTER", "SLOTS") if row[0] <= slot <= row[1])
+
+
+def wait_served(node: Server, replicas: int) -> None:
+    """Waits until each partition has a leader, and this many replicas answer."""
+    command = "CONSISTENCY", replicas, "KEYS", "none"
+    wait_until(lambda: ask(node, "EXISTS", "none") == 0, DEADLINE_S, "the cluster")
+    wait_until(lambda: ask(node, *command) == [], DEADLINE_S, "the cluster")
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[list[Server]]:
+    if is_redis_under_test() or meridian_address() is not None:
+        pytest.skip("it must start nodes of Meridian")
+    started: list[Server] = []
+    try:
+        for name in "abc":
+            (tmp_path / name).mkdir()
+            started.append(meridian_server(tmp_path / name, "--cluster-enabled", "yes"))
+            started[-1].spawn()
+        for node in started:
+            node.wait_ready()
+        for node in started[1:]:
+            gossip_port = node.command[node.command.index("--gossip-port") + 1]
+            ask(started[0], "CLUSTER", "MEET", "127.0.0.1", node.address.port, gossip_port)
+        for node in started:
+            wait_served(node, 3)
+        yield started
+    finally:
+        for node in started:
+            node.kill()
+
+
+def run_long_script(leader: Server, other: Server) -> None:
+    """A script that runs for several election timeouts must not cause an election."""
+    ask(leader, "CONFIG", "SET", "busy-reply-threshold", 2500)
+    with closing(RawClient(leader.address, timeout_s=DEADLINE_S)) as client:
+        client.send_bytes(b"SET {app}before 1\r\nEVAL 'while true do end' 1 {app}\r\n")
+        wait_until(lambda: ask(leader, "PING") != b"PONG", DEADLINE_S, "BUSY")
+        assert leader_port(other) == leader.address.port
+        assert ask(leader, "SCRIPT", "KILL") == b"OK"
+        assert client.read_reply() == b"+OK\r\n"
+        assert b"Script killed" in client.read_reply()
+
+
+def test_applications_continue_after_their_leader_has_died(nodes: list[Server]) -> None:
+    port = leader_port(nodes[0])
+    leader, entry, _ = sorted(nodes, key=lambda node: node.address.port != port)
+    run_long_script(leader, entry)
+    url = f"redis://{entry.address}/0"
+
+    def run(jobs: list[Callable[..., None]]) -> None:
+        """Each job runs the others at its point of failover. The last one kills the node."""
+        if not jobs:
+            leader.kill()
+            wait_served(entry, 2)
+            return
+        given = {"client": client, "url": url, "failover": partial(run, jobs[1:])}
+        wanted = inspect.signature(jobs[0]).parameters
+        try:
+            jobs[0](**{name: value for name, value in given.items() if name in wanted})
+        except pytest.skip.Exception:
+            run(jobs[1:])  # it is not installed, which its own test reports
+
+    with redis.Redis.from_url(url) as client:
+        run(JOBS)
+        assert leader.process is None
+        assert client.get("{app}before") == b"1"
