@@ -23,7 +23,8 @@ class PartitionReport(Value, frozen=True):
 
 
 class NodeReport(Value, frozen=True):
-    """How many partitions a node has a copy of, and the partitions that it leads."""
+    """How many partitions a node has a copy of, those that it leads, and its recent load."""
 
     copies: Number = 0
     partitions: tuple[PartitionReport, ...] = ()
+    commands_per_s: Number = 0

@@ -207,7 +207,12 @@ async def _serve(
         node = Node(engine, io, keyspace, settings, table, random.Random())
         await _serve_clients(node, settings, supervisor)
         return
-    data = SlotData(keyspace, engine, lambda: node.serving.replicas if node.serving else None)
+    data = SlotData(
+        keyspace,
+        engine,
+        lambda: node.serving.replicas if node.serving else None,
+        lambda: (node.rates.per_second() or (0,))[0],
+    )
     data.require_one_database()
     cluster = await open_node(cluster_options(settings), io, data)
     parts = ClusterParts(cluster, cluster.peers, _boot_id())

@@ -47,6 +47,8 @@ PEER_BYTES_MAX: Final = 16 << 20
 #: The least charge of a request, which limits the number of requests of a client.
 _REQUEST_BYTES: Final = 1024
 _ANSWERED: Final = Status.ANSWERED
+#: The leader counts the errors of commands, and the node of the client these.
+_LATE_ERRORS: Final = (b"-NOQUORUM", b"-UNKNOWN", b"-CLUSTERDOWN")
 STOPPING: Final = "CLUSTERDOWN This node is stopping; nothing was done"
 
 
@@ -120,6 +122,7 @@ class Forwarding:
     Args:
         mark_dirty: called with a session that has got a reply.
         request_tick: asks for a tick, at the end of which requests are sent.
+        late_errors: gets the errors to count.
 
     Attributes:
         must_retry: parked requests may be able to go on.
@@ -133,7 +136,9 @@ class Forwarding:
         monotonic: Callable[[], float],
         mark_dirty: Callable[[Session], None],
         request_tick: Callable[[], None],
+        late_errors: list[tuple[Session, str]],
     ) -> None:
+        self._late_errors = late_errors
         self._routing = routing
         self._routes = routing.by_slot
         self._settings = settings
@@ -333,6 +338,8 @@ class Forwarding:
         if session.is_waiting and not session.forwarded and session in self._waiting:
             self._waiting.remove(session)
             session.is_waiting = False
+        if reply.startswith(_LATE_ERRORS):
+            self._late_errors.append((session, reply[1:].decode("latin-1")))
         session.replies.settle(request, reply)
         if not session.is_gone:
             self._mark_dirty(session)

@@ -70,6 +70,8 @@ class Held(Protocol):
 class Replying(Protocol):
     """The part of the server that sends replies (`server.output.Output`)."""
 
+    late_errors: list[tuple[Session, str]]
+
     def mark_dirty(self, session: Session) -> None: ...
 
     def close_after_output(self, session: Session, reason: str) -> None: ...
@@ -118,7 +120,9 @@ class _HeldReplies:
 
     def fail(self, text: str, *, is_leadership_lost: bool) -> None:
         session = self._session
-        session.replies.fail_held(self._place, error(text))
+        reply = error(text)
+        session.replies.fail_held(self._place, reply)
+        self._output.late_errors += [(session, text)] * self._place.parts.count(reply)
         if self._is_in_multi and not session.is_gone:
             # The client would not expect QUEUED after an error for MULTI or a queued command.
             self._output.close_after_output(session, "no quorum before its transaction")

@@ -27,10 +27,15 @@ def other_databases_hold_keys(databases: str) -> str:
 
 class SlotData:
     def __init__(
-        self, keyspace: Keyspace, engine: Engine, replicas: Callable[[], Replicas | None]
+        self,
+        keyspace: Keyspace,
+        engine: Engine,
+        replicas: Callable[[], Replicas | None],
+        commands_per_s: Callable[[], float],
     ) -> None:
         """`replicas` is a function because they are created after the control plane."""
         self._replicas = replicas
+        self._commands_per_s = commands_per_s
         self._keyspace = keyspace
         self._engine = engine
 
@@ -68,4 +73,6 @@ class SlotData:
             size = engine.snapshots.size_bytes(log.slots) + round(keys * unflushed_per_key)
             in_sync = tuple(map(NodeId, led.in_sync))
             partitions.append(PartitionReport(number, keys, size, in_sync, sent[number]))
-        return NodeReport(len(engine.groups.logs), tuple(partitions))
+        return NodeReport(
+            len(engine.groups.logs), tuple(partitions), round(self._commands_per_s())
+        )

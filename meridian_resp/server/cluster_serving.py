@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.routing.connections import Peer
     from meridian_resp.routing.forward_execution import ForwardExecution
+    from meridian_resp.server.late_replies import LateReplies
     from meridian_resp.server.output import Output
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context
@@ -99,6 +100,7 @@ class DataPlane:
             monotonic=monotonic,
             mark_dirty=output.mark_dirty,
             request_tick=output.request_tick,
+            late_errors=output.late_errors,
         )
         self.gathering = Gathering(replicas, self.routing, self.forwarding, random)
         self.commands = RoutedCommands(
@@ -119,6 +121,7 @@ class ClusterServing:
         plane: DataPlane,
         execution: ForwardExecution,
         output: Output,
+        late_replies: LateReplies,
         pubsub: PubSub,
         settings: Settings,
         *,
@@ -130,6 +133,7 @@ class ClusterServing:
         self.routing, self.forwarding = plane.routing, plane.forwarding
         self.gathering = plane.gathering
         self.execution = execution
+        self.late_replies = late_replies
         self.health = ReplicationHealth(self.replicas, self.routing, self.connections)
         self._publishing = Publishing(parts.port, self.replicas, pubsub)
         self._output = output
@@ -175,7 +179,9 @@ class ClusterServing:
             self._take(own, own.take_message([]))
         self.refresh()
         if self.execution.has_work:
+            began_s = self._monotonic()
             self.execution.run()
+            self.late_replies.count_forwarded(self._monotonic() - began_s)
         return others
 
     def _take(self, peer: Peer, message: TickMessage) -> None:
@@ -208,6 +214,7 @@ class ClusterServing:
         self._excuse_pause(now)
         if execution.running:
             execution.collect(self._output.dirty)
+        self.late_replies.choose_client()
         writes = replicas.take_writes()
         if self._pubsub.outgoing:
             self._publishing.take_tick(writes)

@@ -23,6 +23,10 @@ if TYPE_CHECKING:
 
 
 def collect_statistics(node: Node) -> ServerStatistics:
+    return _with_replication(_with_disk(_counters(node), node.settings.dir), node)
+
+
+def _counters(node: Node) -> ServerStatistics:
     now_s = node.io.wall_ms() / 1000
     level = node.settings.consistency_default.value
     counters = node.keyspace.counters
@@ -31,8 +35,7 @@ def collect_statistics(node: Node) -> ServerStatistics:
     resident, peak = _memory_bytes()
     commands_per_s, input_per_s, output_per_s = node.rates.per_second() or (None, 0.0, 0.0)
     commands = node.runnables.by_full_name.values()
-    disk_free, disk_size = _disk_bytes(node.settings.dir)
-    statistics = ServerStatistics(
+    return ServerStatistics(
         version=__version__,
         redis_version=REDIS_VERSION,
         run_id=node.run_id,
@@ -81,11 +84,8 @@ def collect_statistics(node: Node) -> ServerStatistics:
         errors_by_code=dict(node.dispatcher.errors_by_code),
         read_failures=node.dispatcher.read_failures,
         last_read_failure=node.dispatcher.last_read_failure,
-        disk_free_bytes=disk_free,
-        disk_size_bytes=disk_size,
         slow_commands=node.slow_log.total,
     )
-    return _with_replication(statistics, node)
 
 
 def _with_replication(statistics: ServerStatistics, node: Node) -> ServerStatistics:
@@ -127,13 +127,12 @@ def _of_command(command: Runnable, default_level: str) -> CommandStatistics:
     )
 
 
-def _disk_bytes(directory: str) -> tuple[int, int]:
-    """Returns (free, all) bytes of a directory's file system; 0 if unknown."""
+def _with_disk(statistics: ServerStatistics, directory: str) -> ServerStatistics:
     try:
         usage = shutil.disk_usage(directory)
     except OSError:
-        return 0, 0
-    return usage.free, usage.total
+        return statistics
+    return evolve(statistics, disk_free_bytes=usage.free, disk_size_bytes=usage.total)
 
 
 def _memory_bytes() -> tuple[int, int]:

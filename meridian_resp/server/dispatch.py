@@ -21,6 +21,7 @@ from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.values import NotInMemory
 from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
+from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
 from meridian_resp.server.conditions import Conditions, has_writes, needs_memory
 from meridian_resp.session.latency import LatencyMonitor
@@ -35,7 +36,7 @@ from meridian_resp.session.outcomes import (
 )
 from meridian_resp.session.registry import CommandSpec, Flag
 from meridian_resp.session.replies import PushedMessage
-from meridian_resp.session.runnable import Runnable, Runnables
+from meridian_resp.session.runnable import FORWARDED, Runnable, Runnables
 from meridian_resp.session.session import ReplyMode, Session
 from meridian_resp.session.slow_log import SlowLog
 from storage import StorageError
@@ -495,7 +496,8 @@ class Dispatcher:
         if level is None:
             level = session.consistency
         if level:
-            runnable.calls_at_level[level] = runnable.calls_at_level.get(level, 0) + 1
+            label = FORWARDED if session.__class__ is ProxySession else level
+            runnable.calls_at_level[label] = runnable.calls_at_level.get(label, 0) + 1
         if (level or self._conditions.default_level) == "LINEARIZABLE":
             self.must_sync.add(session)
         if Flag.SCRIPT not in runnable.spec.flags:

@@ -37,33 +37,8 @@ async def serve_http(
         OSError: an address can't be listened on.
     """
     settings = node.settings
-    # The gossip port does not follow a change of `port` at run time.
-    others = {"gossip": gossip_port(settings)} if settings.cluster_enabled else {}
-
-    def ports() -> dict[str, int]:
-        return {"client": settings.port, "http": settings.http_port} | others
-
-    def cluster() -> ClusterReport | None:
-        if node.cluster is None or node.serving is None:
-            return None
-        return report_of(
-            node.cluster,
-            node.serving.forwarding.statistics(),
-            events=node.cluster_events,
-            throttle_mb=settings.transfer_throughput_mb,
-        )
-
     activity = Activity()
-    sources = HttpSources(
-        server=node.statistics,
-        storage=node.storage_statistics,
-        health=partial(health, node),
-        ports=ports,
-        cluster=cluster,
-        readiness=Readiness(node).reasons,
-        activity=activity.document,
-        slow_commands=partial(slow_commands, node),
-    )
+    sources = _sources(node, activity)
     hosts = settings.http_bind or settings.bind or ("127.0.0.1",)
     async with trio.open_nursery() as nursery:
         for host in hosts:
@@ -89,6 +64,36 @@ async def serve_http(
         while True:
             await trio.sleep(INTERVAL_S)
             activity.sample(trio.current_time() - began_s, node.statistics().commands)
+
+
+def _sources(node: Node, activity: Activity) -> HttpSources:
+    settings = node.settings
+    # The gossip port does not follow a change of `port` at run time.
+    others = {"gossip": gossip_port(settings)} if settings.cluster_enabled else {}
+
+    def ports() -> dict[str, int]:
+        return {"client": settings.port, "http": settings.http_port} | others
+
+    def cluster() -> ClusterReport | None:
+        if node.cluster is None or node.serving is None:
+            return None
+        return report_of(
+            node.cluster,
+            node.serving.forwarding.statistics(),
+            events=node.cluster_events,
+            throttle_mb=settings.transfer_throughput_mb,
+        )
+
+    return HttpSources(
+        server=node.statistics,
+        storage=node.storage_statistics,
+        health=partial(health, node),
+        ports=ports,
+        cluster=cluster,
+        readiness=Readiness(node).reasons,
+        activity=activity.document,
+        slow_commands=partial(slow_commands, node),
+    )
 
 
 def slow_commands(node: Node) -> list[JsonObject]:

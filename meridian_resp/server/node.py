@@ -36,6 +36,7 @@ from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.dispatch import Dispatcher
 from meridian_resp.server.expiry import Expiry
 from meridian_resp.server.io import Io
+from meridian_resp.server.late_replies import LateReplies
 from meridian_resp.server.listeners import Listeners
 from meridian_resp.server.long_commands import LongCommands
 from meridian_resp.server.output import Output
@@ -110,7 +111,7 @@ class Node:
         self.run_id = f"{rng.getrandbits(160):040x}"
         self.started_at_s = io.wall_ms() / 1000
         self.limits = RequestLimits(bulk_bytes_max=settings.proto_max_bulk_len_bytes)
-        self.runnables = Runnables(table)
+        self.runnables = Runnables(table, is_in_cluster=cluster is not None)
         self.conditions = Conditions(self.runnables.plain, keyspace)
         self.slow_log = SlowLog(settings.slowlog_log_slower_than_us, settings.slowlog_max_len)
         self.latency = LatencyMonitor(settings.latency_monitor_threshold_ms)
@@ -170,6 +171,7 @@ class Node:
                 plane,
                 ForwardExecution(self.context, plane.replicas, self.turns, forget=self._forget),
                 output,
+                LateReplies(self.runnables, self.dispatcher, output),
                 self.pubsub,
                 self.settings,
                 monotonic=io.monotonic,

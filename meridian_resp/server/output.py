@@ -37,6 +37,8 @@ class Output:
         self.dirty: list[Session] = []
         #: Sessions to be closed at the end of this tick.
         self.closing: list[Session] = []
+        #: Errors that have replaced pending replies, and are not counted yet.
+        self.late_errors: list[tuple[Session, str]] = []
         #: A tick is needed although no socket is ready.
         self.is_tick_wanted = False
         #: Replies that wait until the log is fsynced up to an offset, ordered by offset.

@@ -288,6 +288,8 @@ class Reactor:
             self._sync_wanted.ring()
         if dispatcher.touched:
             dispatcher.end_tick(self._io.monotonic() - self._turns.started_s)
+        if self._cluster is not None:
+            self._cluster.late_replies.end_tick(self._io.monotonic())
         if output.closing:
             self._close_now()
         self._keyspace.trim()

@@ -3,7 +3,8 @@
 Counting must cost almost nothing. A call increments one integer, and the first call in a tick adds
 the command to a list. At the end of the tick, the duration of the tick is added to the histogram
 of each command in the list. Commands with the flag LONG are timed individually instead, and so are
-all commands while SLOWLOG or LATENCY need shorter times.
+all commands while SLOWLOG or LATENCY need shorter times. On a cluster node, a duration ends only
+with the wait of the reply (server/late_replies.py).
 """
 
 from __future__ import annotations
@@ -23,6 +24,11 @@ DURATION_BOUNDS_S: Final = (
     0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 )  # fmt: skip
 
+#: Counted in place of a consistency level for requests of the clients of other nodes.
+FORWARDED: Final = "forwarded"
+#: A command, a number of calls, and the seconds that each has taken so far.
+Duration = tuple["Runnable", int, float]
+
 #: Commands that always run on the gated path.
 _NEVER_PLAIN: Final = frozenset(
     {"quit", "reset", "consistency", "exec", "multi", "monitor", "select", "auth", "hello"}
@@ -35,10 +41,11 @@ class Runnable:
     __slots__ = (
         "calls", "calls_at_level", "duration_buckets", "duration_sum_s", "errors", "handler",
         "is_write", "least", "most", "name", "rejected", "spec", "tick_calls",
-        "usec",
+        "unfinished", "usec",
     )  # fmt: skip
 
-    def __init__(self, spec: CommandSpec) -> None:
+    def __init__(self, spec: CommandSpec, unfinished: list[Duration] | None = None) -> None:
+        self.unfinished = unfinished
         self.spec = spec
         self.name = spec.full_name
         self.handler: Handler = spec.handler
@@ -63,8 +70,10 @@ class Runnable:
         """Adds one call that was timed individually."""
         self.calls += 1
         self.usec += took_s * 1e6
-        self.duration_sum_s += took_s
-        self.duration_buckets[bisect_left(DURATION_BOUNDS_S, took_s)] += 1
+        if self.unfinished is None:
+            self.observe(1, took_s)
+        else:
+            self.unfinished.append((self, 1, took_s))
 
     def end_tick(self, duration_s: float, share_s: float) -> None:
         """Adds the calls of a tick: each waited `duration_s`, and took `share_s` of it."""
@@ -72,6 +81,13 @@ class Runnable:
         self.tick_calls = 0
         self.calls += calls
         self.usec += calls * share_s * 1e6
+        if self.unfinished is None:
+            self.observe(calls, duration_s)
+        else:
+            self.unfinished.append((self, calls, duration_s))
+
+    def observe(self, calls: int, duration_s: float) -> None:
+        """Adds calls to the histogram."""
         self.duration_sum_s += calls * duration_s
         self.duration_buckets[bisect_left(DURATION_BOUNDS_S, duration_s)] += calls
 
@@ -79,7 +95,9 @@ class Runnable:
 class Runnables:
     """All runnable commands, and lookup tables for them."""
 
-    def __init__(self, table: CommandTable) -> None:
+    def __init__(self, table: CommandTable, *, is_in_cluster: bool = False) -> None:
+        #: On a cluster node, the calls of this tick, which are not in the histograms yet.
+        self.unfinished: list[Duration] | None = [] if is_in_cluster else None
         self.by_full_name: dict[str, Runnable] = {}
         #: Commands of the plain path, in lower and upper case.
         self.plain: dict[bytes, Runnable] = {}
@@ -94,7 +112,7 @@ class Runnables:
                 self.plain[name.encode("latin-1").upper()] = runnable
 
     def _add(self, spec: CommandSpec) -> Runnable:
-        runnable = self.by_full_name[spec.full_name] = Runnable(spec)
+        runnable = self.by_full_name[spec.full_name] = Runnable(spec, self.unfinished)
         return runnable
 
     def of(self, spec: CommandSpec) -> Runnable:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Iterator
 from contextlib import closing
@@ -79,6 +80,7 @@ def test_page_follows_a_cluster_through_a_move_and_failures(
     state = page.locator("#state h2")
     options = ["--rebalance-settle", "0", "--transfer-throughput-mb", "1"]
     with monitored_cluster(tmp_path, *options) as (first, second, third):
+        assert json.loads(first.get("/status"))["ports"]["gossip"] == first.gossip_port
         page.goto(f"http://{first.http}/")
         expect(state).to_have_text("Healthy")
         expect(page.locator(".cells .good")).to_have_count(128)

@@ -36,6 +36,14 @@ groups:
           summary: "{{ $value }} partitions of {{ $labels.job }} have no leader"
           runbook: docs/troubleshooting.md#meridianpartitionsunavailable
 
+      - alert: MeridianQuorumErrors
+        expr: sum by (job) (rate(meridian_error_replies_total{code=~"NOQUORUM|UNKNOWN"}[1m])) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Clients of {{ $labels.job }} get NOQUORUM or UNKNOWN"
+          runbook: docs/troubleshooting.md#meridianquorumerrors
+
       - alert: MeridianMapFrozen
         expr: sum by (job) (meridian_metadata_is_leader) == 0
         for: 2m

@@ -172,6 +172,7 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
             "phi_level": None if reading is None else plain(reading.level),
             **_facts(view, member),
             "is_member": member is not None,
+            "commands_per_s": reports[node].commands_per_s if node in reports else None,
             "copies": reports[node].copies if node in reports else None,
         }
         if member is not None and loads is not None:

@@ -186,7 +186,7 @@ function nodes(cluster) {
   };
   const details = (node) => [node.endpoint.replace(/\d+$/, node.client_port), node.name && node.node.slice(0, 8), node.rack];
   return [
-    heading("Nodes", "Phi rises while a node sends no heartbeats; below 1 is normal."),
+    heading("Nodes", "Load includes forwarded requests. Phi rises while a node sends no heartbeats; below 1 is normal."),
     table(sorted, {
       Node: (node) => [
         el("b", node.name || node.node.slice(0, 8)),
@@ -194,9 +194,9 @@ function nodes(cluster) {
         el("small", details(node).filter(Boolean).join(" · ")),
       ],
       State: nodeBadge,
+      "Load, ops/s": share("commands_per_s"),
       "Partitions led": share("leads"),
       "Copies held": share("copies"),
-      "Keys led": share("keys"),
       Phi: (node) => (node.phi > 99 ? "> 99" : count(node.phi)),
     }),
   ];
@@ -258,16 +258,16 @@ function moves(cluster) {
 function showActivity({ at_s: times, total, commands }) {
   const key = (tone, name, values) => el(`span.key.${tone}`, ` ${name} ${duration(values.at(-1))} `);
   show("throughput", [
-    heading("Operations per second", "on this node, now ", el("span.key.busy", count(total.per_s.at(-1)))),
+    heading("Operations per second", "of this node's clients, now ", el("span.key.busy", count(total.per_s.at(-1)))),
     chart(times, { busy: total.per_s }, count),
   ]);
   show("latency", [
-    heading("Latency", "on this node, now", key("busy", "p50", total.p50_s), key("warning", "p99", total.p99_s)),
+    heading("Latency", "now", key("busy", "p50", total.p50_s), key("warning", "p99", total.p99_s)),
     chart(times, { busy: total.p50_s, warning: total.p99_s }, duration),
   ]);
   const trend = (tone, values) => lines(times, { [tone]: values }, Math.max(...values));
   show("commands", [
-    heading("Commands", "The most frequent ones on this node in the last five minutes."),
+    heading("Commands", "The most frequent ones of this node's clients in the last five minutes."),
     table(commands, {
       Command: (command) => el("b", command.name.replace("|", " ").toUpperCase()),
       "Ops/s now": (command) => count(command.per_s.at(-1)),

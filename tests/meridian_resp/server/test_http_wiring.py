@@ -5,23 +5,16 @@ from __future__ import annotations
 import errno
 import json
 import socket
-from typing import cast
 
 import pytest
 import trio
 
-from cluster.membership.heartbeats import PhiReading
-from cluster.membership.phi import Level
 from compat_tests.ports import free_port
 from meridian_resp.config.sources import Origin, Provenance
-from meridian_resp.routing.forwarding import ForwardingStatistics
-from meridian_resp.server.cluster_serving import ClusterServing
 from meridian_resp.server.http_wiring import serve_http
 from storage.errors import CorruptionError
-from tests.cluster.metadata.maps import first_map, node_id
 from tests.harness.failing_files import FailWhile
 from tests.harness.simulated_server import LiveClient, serving
-from tests.harness.told_cluster import FORWARDING, told_cluster
 
 
 async def get(port: int, path: str) -> tuple[int, bytes]:
@@ -55,40 +48,6 @@ async def test_pages_show_the_node() -> None:
             code, body = await get(port, "/healthz")
             assert code == 503
             assert b"writes are refused" in body
-            nursery.cancel_scope.cancel()
-
-
-class Forwarding:
-    """Has forwarded some requests."""
-
-    def statistics(self) -> ForwardingStatistics:
-        return FORWARDING
-
-
-class Serving:
-    """What the pages read of a server in a cluster."""
-
-    forwarding = Forwarding()
-
-
-async def test_a_node_of_a_cluster_shows_it_on_both_pages() -> None:
-    """Phi among the metrics, the map's epoch in the status, and the port for other nodes."""
-    port = free_port()
-    async with serving(http_port=port, cluster_enabled=True, gossip_port=0) as server:
-        cluster = told_cluster(first_map(3))
-        cluster.readings = {node_id(1): PhiReading(0.5, Level.ALIVE, 1.0)}
-        server.node.cluster = cluster
-        server.node.serving = cast(ClusterServing, Serving())
-        async with trio.open_nursery() as nursery:
-            await nursery.start(serve_http, server.node)
-            server.node.settings.change([(b"port", b"9")])  # the gossip port stays
-            _, body = await get(port, "/metrics")
-            assert f'meridian_phi{{node="{node_id(1)}"}} 0.5'.encode() in body
-            _, body = await get(port, "/status")
-            document = json.loads(body)
-            assert document["cluster"]["epoch"] == 1
-            assert document["cluster"]["forwarding"]["answered"] == FORWARDING.answered
-            assert document["ports"] == {"client": 9, "http": port, "gossip": 17401}
             nursery.cancel_scope.cancel()
 
 

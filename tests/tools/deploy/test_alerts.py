@@ -114,9 +114,9 @@ def follow_runbook(alert: str, asked: MonitoredNode, *faulty: MonitoredNode) -> 
             assert program in ("journalctl", "df"), line
 
 
-def attempt(node: MonitoredNode, *command: str | int) -> Load:
+def attempt(node: MonitoredNode, *command: str | int, times: int = 3) -> Load:
     def load() -> None:
-        for _ in range(3):
+        for _ in range(times):
             with suppress(ErrorReply):
                 node.call(*command)
 
@@ -245,9 +245,12 @@ def test_node_that_hangs(cluster: Nodes) -> None:
     # The rule needs a high phi for a minute, so also after the node is declared dead.
     wait_until(lambda: 'status="dead"} 1' in others[0].get("/metrics"), 45, "dead", pause_s=0.4)
     expect(others, "NodeUnresponsive", "ReplicasMissing")
+    write_to_all = attempt(others[0], "CONSISTENCY", "ALL", "SET", "key", "value", times=1)
+    expect(others, "QuorumErrors", load=write_to_all)
+    follow_runbook("QuorumErrors", others[0])
     follow_runbook("ReplicasMissing", others[0])
     follow_runbook("NodeUnresponsive", others[0], hanging)
-    expect(cluster)
+    expect(cluster, load=write_to_all)
     assert stale_replicas() > before
 
 
