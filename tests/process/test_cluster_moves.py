@@ -55,9 +55,14 @@ def wait_settled(nodes: Sequence[ClusterProcess], keys: int) -> None:
             and {len(state["voters"]) for state in states} == {3}
             and {name for state in states for name in state["voters"]} == names
             and sum([state["keys"] for state in states]) == keys
+            and not json.loads(nodes[0].ask("MERIDIAN CLUSTER-STATUS"))["moves"]["queued"]
         )
 
-    wait_until(is_settled, 90, "all moves have ended")
+    try:
+        print(f"{wait_until(is_settled, 90, 'all moves have ended'):.1f} s")
+    finally:
+        for node in nodes:
+            print(node.number, *[line for line in node.log if "was copied" not in line][-12:])
 
 
 @contextmanager
@@ -100,7 +105,6 @@ def test_a_single_node_grows_to_a_cluster_and_leaves_it(tmp_path: Path) -> None:
     keys = KEYS + COUNTERS
     with cluster_of(tmp_path, 4, options=OPTIONS) as nodes:
         first, second, third, fourth = nodes
-        assert first.ask("CLUSTER ADDSLOTSRANGE 0 16383") == b"+OK"
         wait_until(lambda: first.ask("EXISTS key:0") == b":1", 30, "the keys are served")
         with counting(first):
             join(second, first)

@@ -18,6 +18,7 @@ from tools.bench import (
     growth,
     idle,
     mixed,
+    moves,
     page,
     patterns,
     plot,
@@ -88,6 +89,7 @@ def parser() -> argparse.ArgumentParser:
     measurements = top.add_subparsers(required=True, metavar="MEASUREMENT")
     add_run(measurements.add_parser("run", help="a typical load on a server that already runs"))
     add_cluster(measurements.add_parser("cluster", help="each consistency level, beside etcd"))
+    add_moves(measurements.add_parser("moves", help="nodes join, leave and return under load"))
     add_compare(measurements.add_parser("compare", help="Meridian and redis-server, in turn"))
     add_idle(measurements.add_parser("idle", help="memory and CPU of idle connections"))
     add_mixed(
@@ -142,6 +144,19 @@ def add_cluster(command: argparse.ArgumentParser) -> None:
     add_option(command)
     add_formats(command)
     command.set_defaults(run=run_cluster)
+
+
+def add_moves(command: argparse.ArgumentParser) -> None:
+    add = command.add_argument
+    add("--nodes", type=positive, default=5, help="nodes at the start (default 5)")
+    add("--events", nargs="+", choices=moves.EVENTS, default=moves.EVENTS, help="(default: all)")
+    add("--megabytes", type=positive, default=1024, help="size of all values (default 1,024)")
+    add("--value-bytes", type=positive, default=1000, help="size of a value (default 1,000)")
+    add("--rate", type=positive, default=500, help="GETs per second (default 500)")
+    add("--seconds", type=duration, default=10, help="length of the quiet run (default 10)")
+    add_option(command)
+    add_formats(command)
+    command.set_defaults(run=run_moves)
 
 
 def add_page(command: argparse.ArgumentParser) -> None:
@@ -336,6 +351,22 @@ def run_cluster(options: argparse.Namespace) -> str:
     )
     result = cluster.measure(settings)
     return report.json_of(result) if options.json else cluster.as_text(result)
+
+
+def run_moves(options: argparse.Namespace) -> str:
+    if options.nodes < 3:
+        raise BenchmarkError("at least 3 nodes are needed")
+    settings = moves.Settings(
+        nodes=options.nodes,
+        events=tuple(options.events),
+        megabytes=options.megabytes,
+        value_bytes=options.value_bytes,
+        rate=options.rate,
+        quiet_seconds=options.seconds,
+        meridian_options=server_options(options.option),
+    )
+    result = moves.measure(settings)
+    return report.json_of(result) if options.json else moves.as_text(result)
 
 
 def run_compare(options: argparse.Namespace) -> str:
