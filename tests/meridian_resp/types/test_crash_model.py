@@ -99,7 +99,8 @@ class History:
                 self.replies[index] = one.replies_in(received[index])
             if None not in self.replies:
                 break
-            self.work_in_background()
+            if tick < 100:  # dropping the cache again and again would prevent any end
+                self.work_in_background()
         assert None not in self.replies, f"no reply: {requests}"
         self.states = outcomes(self.states, requests, self.replies)
         assert self.states, f"impossible replies to {requests}: {self.replies}"
