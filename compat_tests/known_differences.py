@@ -309,8 +309,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "loads the whole collection, some seconds for a million elements. Other clients are "
         "served meanwhile, unless a script uses a key that it has not declared. Fields of hashes "
         "and members of sets have another order afterwards",
-        "Each element is a record on disk. A collection must fit into memory. In a cluster, "
-        "`cluster-forward-timeout` must allow for the time.",
+        "Each element is a record on disk. A collection must fit into memory.",
     ),
     KnownDifference(
         "renamed-collections",

@@ -153,6 +153,7 @@ class ForwardExecution:
         #: Lanes without a running request.
         self._held: dict[_LaneKey, _Lane] = {}
         self._is_held_due = False
+        self._report_at = 0.0
         self._proxy = self._new_proxy()
 
     def _new_proxy(self) -> ProxySession:
@@ -338,6 +339,16 @@ class ForwardExecution:
             proxy.needs = []
         else:
             proxy.peer.replies.append(answer)
+
+    def report_running(self, now: float) -> None:
+        """Keeps the senders from giving up requests that take long, such as loads."""
+        if now < self._report_at or self._context.keyspace.is_paused:
+            return
+        self._report_at = now + self._context.settings.cluster_forward_timeout_ms / 1000 / 4
+        for proxy, key in self.running.items():
+            if not proxy.is_blocked:
+                for request in (proxy.request, *[one for one, _ in self._lanes[key].requests]):
+                    proxy.peer.replies.append(ForwardedReply(request.number, b"", Status.RUNNING))
 
     def collect(self, sessions: Iterable[Session]) -> None:
         """Takes the replies of the long requests that have ended in this tick."""

@@ -47,6 +47,7 @@ PEER_BYTES_MAX: Final = 16 << 20
 #: The least charge of a request, which limits the number of requests of a client.
 _REQUEST_BYTES: Final = 1024
 _ANSWERED: Final = Status.ANSWERED
+_RUNNING: Final = Status.RUNNING
 #: The leader counts the errors of commands, and the node of the client these.
 _LATE_ERRORS: Final = (b"-NOQUORUM", b"-UNKNOWN", b"-CLUSTERDOWN")
 STOPPING: Final = "CLUSTERDOWN This node is stopping; nothing was done"
@@ -294,6 +295,10 @@ class Forwarding:
         for answer in replies:
             request = in_flight.get(answer.number)
             if request is None or request.route is None or request.route.peer is not peer:
+                continue
+            if answer.status is _RUNNING:
+                if request.blocking is None:
+                    request.since = self._monotonic()
                 continue
             del in_flight[answer.number]
             peer.request_bytes -= request.size

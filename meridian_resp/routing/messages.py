@@ -41,6 +41,8 @@ class Status(enum.IntEnum):
     """Nothing was done, and this node will never serve the slot in this group and term."""
     LEADERSHIP_LOST = 2
     """It was executed, but may not be committed. The reply is the error for the client."""
+    RUNNING = 3
+    """Not the reply yet: it needs long work, or follows such a request. Its timeout restarts."""
 
 
 class ForwardedRequest(msgspec.Struct, array_like=True, gc=False):

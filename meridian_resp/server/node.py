@@ -63,8 +63,6 @@ from storage.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
-_SLICES_PER_KEEP_ALIVE: Final = 50
-
 _TENTH_S: Final = 0.1
 
 T = TypeVar("T")
@@ -465,8 +463,8 @@ class Node:
 
     def finish_now(self, steps: Iterable[None]) -> None:
         """See `ServerPort.finish_now`."""
-        for count, _ in enumerate(steps, 1):
-            if self.serving is not None and not count % _SLICES_PER_KEEP_ALIVE:
+        for _ in steps:
+            if self.serving is not None:
                 self.serving.keep_alive()
 
     def execute_queued(self, session: Session) -> bytes:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Union
 
 import attrs
 
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.replies import Reply
 
@@ -87,12 +88,7 @@ Outcome = Union[Reply, Slices, Later, WaitForKeys]
 
 def run_to_end(outcome: Slices) -> Reply:
     """Runs all slices immediately; returns the reply."""
-    while True:
-        try:
-            next(outcome.steps)
-        except StopIteration as stop:
-            reply: Reply = stop.value
-            return reply
+    return finish(outcome.steps)
 
 
 def with_timeout(spec: CommandSpec, arguments: list[bytes], seconds: float) -> list[bytes]:

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 import trio
 from trio.abc import Clock
+from trio.testing import MockClock
 
 from storage.keys import SYSTEM_PREFIX, owner_of
 from tests.harness import collection_model as model
@@ -81,6 +82,23 @@ async def test_a_rename_continues_at_the_next_leader(
     for _ in range(2):
         await compact(servers, 1)
     assert stored_elements(servers[1]) == 100
+
+
+async def test_a_forwarded_command_may_take_longer_than_the_timeout(
+    autojump_clock: MockClock,
+) -> None:
+    async with joined(4, cluster_forward_timeout_ms=200) as servers:
+        await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES * 8)}")
+        client, started = servers.connect(4), trio.current_time()
+        client.send(f"RENAME {OLD} {NEW}", f"LLEN {NEW}")
+        while servers[1].node.keyspace.databases[0].get(OLD.encode()):
+            servers.held = {(2, 1), (3, 1)}
+            await trio.sleep(0.05)
+            servers.heal()
+            await trio.lowlevel.checkpoint()
+            await trio.lowlevel.checkpoint()
+        assert await client.replies(2) == ["OK", 800]
+        assert trio.current_time() - started > 0.4
 
 
 async def test_a_pop_of_a_client_that_leaves_during_the_load_takes_nothing(
