@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from storage.key_order import KeyOrder
-from storage.keys import owner_of
+from storage.keys import KeyRange, owner_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -132,6 +132,13 @@ class Memtable:
             if shard:
                 for key in self._order(number).between(start, end, with_elements=with_elements):
                     yield key, shard[key]
+
+    def has_slots(self, slots: KeyRange) -> bool:
+        """Returns whether there are records in a range of slots. Sorts no elements."""
+        if any(self.scan(slots.start, slots.end, with_elements=False)):
+            return True
+        owners = (owner for order in self._orders.values() for owner in order.owners())
+        return any(slots.start <= owner < slots.end for owner in owners)
 
     def sort_step(self, number: int, owner: bytes = b"") -> bool:
         """Prepares a later scan of a shard; see `KeyOrder.sort_step`."""

@@ -352,9 +352,7 @@ class Snapshots:
     def _is_in_memory(self, keys: Sequence[KeyRange]) -> bool:
         """Returns whether a memtable has records in key ranges."""
         return any(
-            next(memtable.scan(part.start, part.end), None) is not None
-            for memtable in self._store.memtables()
-            for part in keys
+            memtable.has_slots(part) for memtable in self._store.memtables() for part in keys
         )
 
     def _has_records(self, job: CompactionJob, keys: Sequence[KeyRange]) -> bool:
