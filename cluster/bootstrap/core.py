@@ -203,7 +203,7 @@ class Bootstrap:
             return "ERR the cluster is being formed, try again"
         match request:
             case AssignSlots(slots=slots):
-                if busy := (slots - (slots - claim.slots)).ranges:
+                if busy := (slots & claim.slots).ranges:
                     return f"ERR Slot {busy[0][0]} is already busy"
                 return replace(claim, slots=claim.slots | slots)
             case DelSlots(slots):

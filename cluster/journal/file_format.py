@@ -1,16 +1,10 @@
-"""The bytes of the journal, written and read; see docs/formats/cluster-journal.md.
+"""The bytes of the journal; see docs/formats/cluster-journal.md.
 
-file   := header mark record*
-header := magic 8 | format u32 | number u64 | owner 16 | crc u32
-mark   := durable length of the file, see storage/wal/durable_mark.py
-record := crc u32 | length u32 | kind u8 | payload | padding to 4
+The header has a mark with the durable length of the file. An invalid record after the mark is a
+torn write and is dropped. Before the mark it is corruption, and an error: a node that loses its
+vote could vote twice.
 
-`owner` is the id of the node whose records these are. Every checksum of a record begins with that
-of the header, so a record never passes for one of another file.
-
-Records are read until one does not check. Behind the mark that is the end of a write that a crash
-cut off, and it is forgotten. Before the mark it is damage, and must not pass silently: a node that
-forgets its vote votes twice.
+The checksum of a record is seeded with that of the header, so it is invalid in any other file.
 """
 
 from __future__ import annotations
@@ -44,45 +38,37 @@ _TEMPORARY_NAME = re.compile(r"journal_[0-9]{10}\.log\.tmp")
 
 
 def file_name(number: int) -> str:
-    """Return the name of the journal of this number."""
     return f"journal_{number:010}.log"
 
 
 def temporary_name(number: int) -> str:
-    """Return the name under which that journal is written until it is complete."""
     return file_name(number) + ".tmp"
 
 
 def file_number(name: str) -> int | None:
-    """Return the number of a journal, None if the name is not one of a complete journal."""
+    """Returns None for temporary files and other names."""
     found = _NAME.fullmatch(name)
     return int(found[1]) if found else None
 
 
 def is_temporary(name: str) -> bool:
-    """Say whether the name is that of a journal which was never completed."""
     return _TEMPORARY_NAME.fullmatch(name) is not None
 
 
 @frozen
 class FileHeader:
-    """The first bytes of a file.
-
-    Attributes:
-        number: as in the file's name.
-        owner: id of the node whose records these are.
-    """
+    """`number` is also in the file name. `owner` is the node that wrote the records."""
 
     number: int
     owner: NodeId
 
     def encode(self, durable: int) -> bytes:
-        """Return the header with the mark of how much of the file is durable, 64 bytes."""
+        """Returns the header, with `durable` bytes in its mark."""
         head = self._encode()
         return head + encode_mark(durable, checksum(head))
 
     def seed(self) -> int:
-        """Return the value that the checksums of the mark and of records start from."""
+        """Returns the initial value for the checksums of the mark and the records."""
         return checksum(self._encode())
 
     def _encode(self) -> bytes:
@@ -93,14 +79,7 @@ class FileHeader:
 
 @frozen
 class FileContent:
-    """What a file of the journal holds.
-
-    Attributes:
-        header: its header.
-        records: in order.
-        end: position after the last sound record.
-        torn_bytes: how many bytes stand behind it; they were never durable.
-    """
+    """`end` is the offset after the last valid record; `torn_bytes` follow it."""
 
     header: FileHeader
     records: tuple[Record, ...]
@@ -109,12 +88,7 @@ class FileContent:
 
 
 def decode_header(data: bytes, name: str) -> tuple[FileHeader, int]:
-    """Return a file's header, and how much of the file is durable.
-
-    Raises:
-        CorruptionError: no header, or a damaged one.
-        FormatVersionError: written by another version.
-    """
+    """Returns header and durable length. Raises CorruptionError or FormatVersionError."""
     head = data[:HEADER_BYTES]
     if len(head) < HEADER_BYTES or head[:8] != MAGIC:
         raise CorruptionError(name, 0, "no header of a journal")
@@ -125,12 +99,11 @@ def decode_header(data: bytes, name: str) -> tuple[FileHeader, int]:
         raise FormatVersionError(name, version, FORMAT)
     durable = decode_mark(head[MARK_AT:], checksum(head[:MARK_AT]))
     if durable is None:
-        raise CorruptionError(name, MARK_AT, "the mark of what is durable does not check")
+        raise CorruptionError(name, MARK_AT, "the mark of the durable length is damaged")
     return FileHeader(number, NodeId(id_from_bytes(owner))), durable
 
 
 def encode_records(records: Iterable[Record], seed: int) -> bytes:
-    """Return the bytes of records; `seed` is that of the file, see `FileHeader.seed`."""
     parts: list[bytes] = []
     for record in records:
         length = 1 + len(record.payload)
@@ -140,16 +113,7 @@ def encode_records(records: Iterable[Record], seed: int) -> bytes:
 
 
 def read_file(data: bytes, name: str) -> FileContent:
-    """Return the content of a file.
-
-    Args:
-        data: the whole file.
-        name: for error messages.
-
-    Raises:
-        CorruptionError: damage to durable bytes, or a kind of record that is not known.
-        FormatVersionError: written by another version.
-    """
+    """Parses a whole file. Raises CorruptionError or FormatVersionError, with `name`."""
     header, durable = decode_header(data, name)
     seed = header.seed()
     records: list[Record] = []
@@ -162,7 +126,7 @@ def read_file(data: bytes, name: str) -> FileContent:
         records.append(_record(data, position, length, name))
         position = end
     if position < durable:
-        raise CorruptionError(name, position, "a record that was durable does not check any more")
+        raise CorruptionError(name, position, "a durable record is damaged")
     return FileContent(header, tuple(records), position, len(data) - position)
 
 

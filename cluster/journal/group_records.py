@@ -19,11 +19,7 @@ _decoder = msgspec.msgpack.Decoder(list[JournalRecord])
 
 
 class GroupRecords:
-    """The newest record of each group.
-
-    Raises:
-        CorruptionError: the journal has a record that is none.
-    """
+    """The newest record of each group. Raises CorruptionError if one is unreadable."""
 
     def __init__(self, recovered: Sequence[Record]) -> None:
         self.by_group: dict[int, JournalRecord] = {}
@@ -37,11 +33,10 @@ class GroupRecords:
                 self.by_group.update({one.group: one for one in found})
 
     def add(self, records: Sequence[JournalRecord]) -> Record:
-        """Return what must be saved for these records."""
+        """Returns the journal record to save."""
         self.by_group.update({one.group: one for one in records})
         return Record(RecordKind.GROUPS, _encoder.encode(records))
 
     def records(self) -> list[Record]:
-        """Return the records that are still needed."""
         groups = list(self.by_group.values())
         return [Record(RecordKind.GROUPS, _encoder.encode(groups))] if groups else []

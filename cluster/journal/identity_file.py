@@ -82,7 +82,7 @@ def new_identity(rng: Random) -> Identity:
     return Identity(NodeId(new_id(rng)), first_generation(rng))
 
 
-def next_life(former: Identity, rng: Random) -> Identity:
+def next_generation(former: Identity, rng: Random) -> Identity:
     """Returns the identity for the next start. Call `write_identity` before using it."""
     return Identity(former.node, former.generation.next(rng))
 
@@ -101,15 +101,3 @@ def write_identity(files: FileSystem, identity: Identity) -> None:
         file.close()
     files.rename(TEMPORARY_NAME, FILE_NAME)
     files.sync_dir()
-
-
-def load_identity(files: FileSystem, rng: Random) -> Identity:
-    """Advances the directory to its next generation, or its first, and makes that durable.
-
-    Raises:
-        CorruptionError, FormatVersionError, OSError: the file cannot be read or replaced.
-    """
-    former = read_identity(files)
-    identity = new_identity(rng) if former is None else next_life(former, rng)
-    write_identity(files, identity)
-    return identity

@@ -1,25 +1,13 @@
-"""The journal: what this node must not forget, in one append-only file.
+"""The append-only file with the durable state of the control plane.
 
-Records are appended and synced; then they count, and the file is marked with what is durable. The
-next sync, or closing, makes the mark durable as well. A rewrite replaces all of them by one atomic
-step: the new file is written under a temporary name, synced, renamed to the next number, the
-directory synced, and only then the former file removed. So the named file with the highest number
-is the journal, whatever the moment of a crash.
+A rewrite creates the file with the next number: write under a temporary name, fsync, rename. So
+the node's file with the highest number is always complete. Files of other node ids are ignored.
 
-A journal belongs to one node id, and files of other ids are none of it. So a node that begins
-anew under another id writes the journal of that id beside the former one, and it is the change of
-the id that makes the one or the other count (`state_directory`).
+After a failed write or fsync, a later fsync of the same file proves nothing. The journal then
+drops the unsynced records, which the caller appends again, and the next `sync` writes a new file.
+`open` also writes a new file, because what it has read may be in the page cache only.
 
-After a failed write or sync nobody knows what the disk holds, and a later sync that succeeds
-proves nothing. The file is then left as it is: everything since the last good sync is forgotten
-here (whoever appended it appends it again), and the next `sync` writes a fresh file with the
-durable records and what was appended since. Until that has succeeded the former file stays. For
-the same reason `open` writes a new file: what it read may only be in the page cache, left there by
-a process that was killed or whose last sync failed, and nobody could say so any more.
-
-Methods block; one call at a time, from whatever thread. Bytes: docs/formats/cluster-journal.md.
-Rejected: a place in the storage engine's log (it is cut off by flushes, which the metadata log is
-not), and an SQLite table (one more meaning of durable to trust).
+All methods block, and only one may run at a time. See docs/formats/cluster-journal.md.
 """
 
 from __future__ import annotations
@@ -47,20 +35,18 @@ from storage.files import File, FileSystem
 from storage.wal.durable_mark import encode_mark
 
 DIRECTORY_NAME = "cluster"
-#: The owner of a journal that stands alone.
-NOBODY: Final = NodeId("00000000-0000-0000-0000-000000000000")
+_NO_OWNER: Final = NodeId("00000000-0000-0000-0000-000000000000")
 
 
 class Journal:
-    """The open journal of one directory.
+    """Created by `open` or `create`.
 
     Attributes:
-        torn_bytes: how many bytes of a write that never became durable were dropped by `open`.
-        is_in_doubt: a write or sync failed, and no later one has succeeded yet.
+        torn_bytes: size of the incomplete write that `open` has dropped.
+        is_in_doubt: a write or fsync has failed, so the next `sync` writes a new file.
     """
 
     def __init__(self, files: FileSystem, owner: NodeId) -> None:
-        """Make one that has no file yet; use `Journal.open` or `Journal.create`."""
         self.torn_bytes = 0
         self.is_in_doubt = True
         self._files = files
@@ -74,14 +60,8 @@ class Journal:
         self._is_closed = False
 
     @classmethod
-    def open(cls, files: FileSystem, owner: NodeId = NOBODY) -> tuple[Journal, list[Record]]:
-        """Return the journal of a node and its records; a new one is made if there is none.
-
-        Raises:
-            CorruptionError: bytes that were durable are damaged.
-            FormatVersionError: written by a newer version.
-            OSError: the disk refuses.
-        """
+    def open(cls, files: FileSystem, owner: NodeId = _NO_OWNER) -> tuple[Journal, list[Record]]:
+        """Opens or creates the journal. Raises CorruptionError, FormatVersionError or OSError."""
         journal = cls(files, owner)
         records: list[Record] = []
         content = newest_content(files, owner)
@@ -94,11 +74,7 @@ class Journal:
 
     @classmethod
     def create(cls, files: FileSystem, owner: NodeId, records: Sequence[Record]) -> Journal:
-        """Make the first journal of a node that begins to be, beside those of other ids.
-
-        Raises:
-            OSError: the disk refuses.
-        """
+        """Creates a journal with these records, and leaves existing files in place."""
         journal = cls(files, owner)
         journal._number = max(_complete(files.names()), default=0)
         journal._begin(records)
@@ -106,20 +82,15 @@ class Journal:
 
     @property
     def name(self) -> str:
-        """The name of the file in use."""
         return file_name(self._number)
 
     @property
     def size_bytes(self) -> int:
-        """How many bytes of the file in use are durable."""
+        """The durable length of the current file."""
         return self._durable
 
     def append(self, records: Sequence[Record]) -> None:
-        """Add records behind those that are there; they count once `sync` has returned.
-
-        Raises:
-            OSError: neither these nor others since the last sync count; append them again.
-        """
+        """Appends records. After an OSError, all records since the last `sync` are dropped."""
         assert not self._is_closed, "closed"
         file = self._file
         if file is not None and not self.is_in_doubt:
@@ -131,11 +102,11 @@ class Journal:
         self._unsynced += records
 
     def sync(self) -> None:
-        """Make everything appended so far durable.
+        """Makes all appended records durable.
 
         Raises:
-            OSError: what was appended since the last sync does not count; append it again.
-            CorruptionError: a fresh file is needed, and the former one cannot be read.
+            OSError: the records since the last `sync` are dropped.
+            CorruptionError: a new file is needed, and the current one is damaged.
         """
         file = self._file
         if file is None or self.is_in_doubt:
@@ -152,15 +123,13 @@ class Journal:
         self._durable = file.position
         self._unsynced.clear()
         self._is_mark_synced = False
-        with suppress(OSError):  # The former mark is in force.
+        with suppress(OSError):  # the previous mark stays valid
             file.write_at(MARK_AT, encode_mark(self._durable, self._seed))
 
     def rewrite(self, records: Sequence[Record]) -> None:
-        """Replace everything by these records, durably and by one step.
+        """Atomically replaces all records.
 
-        Raises:
-            OSError: after a crash either the former records or these are found; as long as this
-                process lives the former ones count.
+        After an OSError the old records stay valid, but a crash may leave either version.
         """
         try:
             self._begin(records)
@@ -170,10 +139,7 @@ class Journal:
         self.remove_others()
 
     def remove_others(self) -> None:
-        """Remove what this journal has made useless, as far as the disk lets us.
-
-        It is only space: what is left is removed by the next rewrite or start.
-        """
+        """Deletes obsolete files. After an error, the next rewrite tries again."""
         try:
             names = self._files.names()
             useless = [name for name in names if is_temporary(name)]
@@ -184,7 +150,7 @@ class Journal:
             return
 
     def close(self) -> None:
-        """Make the mark durable and close the file; closing twice is allowed."""
+        """Makes the mark durable and closes the file. May be called twice."""
         if self._file is not None and not self._is_closed:
             if not (self._is_mark_synced or self.is_in_doubt):
                 with suppress(OSError):
@@ -193,9 +159,8 @@ class Journal:
         self._is_closed = True
 
     def _begin(self, records: Sequence[Record]) -> None:
-        """Go on in a new file that holds these records."""
         assert not self._is_closed, "closed"
-        # A former attempt may have got this name before it failed; this one replaces it.
+        # This replaces any file that a failed attempt has left under the same number.
         number = self._number + 1
         header = FileHeader(number, self._owner)
         seed = header.seed()
@@ -214,22 +179,15 @@ class Journal:
         self._unsynced.clear()
 
     def _durable_records(self) -> tuple[Record, ...]:
-        """Read back what certainly is on disk."""
         content = _read(self._files, self._number, self._durable)
         if content.end != self._durable:
-            text = "a record that was durable does not check any more"
+            text = "a durable record is damaged"
             raise CorruptionError(display_name(self.name), content.end, text)
         return content.records
 
 
 def newest_content(files: FileSystem, owner: NodeId | None) -> FileContent | None:
-    """Return what the journal of a node holds (None: whosever it is); None if there is none.
-
-    Raises:
-        CorruptionError: bytes that were durable are damaged.
-        FormatVersionError: written by a newer version.
-        OSError: the disk refuses.
-    """
+    """Reads the newest journal of a node, or of any node if `owner` is None."""
     for number in reversed(_complete(files.names())):
         content = _read(files, number)
         if owner is None or content.header.owner == owner:
@@ -238,12 +196,11 @@ def newest_content(files: FileSystem, owner: NodeId | None) -> FileContent | Non
 
 
 def display_name(name: str) -> str:
-    """Return how a file of this directory is called in messages, from the data directory on."""
+    """Returns the path relative to the data directory, for messages."""
     return f"{DIRECTORY_NAME}/{name}"
 
 
 def _create(files: FileSystem, number: int, data: bytes) -> File:
-    """Write a complete journal and give it its name; return it open at its end."""
     temporary = temporary_name(number)
     file = files.create(temporary)
     try:
@@ -258,7 +215,6 @@ def _create(files: FileSystem, number: int, data: bytes) -> File:
 
 
 def _read(files: FileSystem, number: int, length: int | None = None) -> FileContent:
-    """Read the journal of this number, or its first `length` bytes."""
     name = file_name(number)
     content = read_file(files.read(name)[:length], display_name(name))
     if content.header.number != number:
@@ -268,5 +224,4 @@ def _read(files: FileSystem, number: int, length: int | None = None) -> FileCont
 
 
 def _complete(names: Sequence[str]) -> list[int]:
-    """Return the numbers of the journals that got their names, rising."""
     return sorted(number for name in names if (number := file_number(name)) is not None)

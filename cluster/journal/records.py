@@ -1,8 +1,7 @@
-"""The records of the journal. These kinds are on disk; see docs/formats/cluster-journal.md.
+"""The records of the journal; see docs/formats/cluster-journal.md.
 
-The journal knows nothing of what it keeps: each payload belongs to the core named beside its kind,
-which encodes it, recovers from it, and says which records are still needed when the journal is
-written anew.
+Each kind belongs to one core, which encodes it, restores its state from it, and provides the
+current records when the journal is compacted.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from attrs import frozen
 
 
 class RecordKind(enum.IntEnum):
-    """What a record says; do not change the numbers."""
+    """The numbers are on disk."""
 
     CLAIMS = 1
     BOOTSTRAP_PREPARED = 2
@@ -32,7 +31,5 @@ class RecordKind(enum.IntEnum):
 
 @frozen
 class Record:
-    """One record; later ones add to earlier ones, in order."""
-
     kind: RecordKind
     payload: bytes

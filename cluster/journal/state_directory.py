@@ -1,15 +1,10 @@
-"""The directory `cluster` in the data directory: who this node is and what it must not forget.
+"""Opens the directory `cluster`, which has the identity file and the journal of a node.
 
-Two files belong together, and one without the other is not a new node but half of an old one: a
-journal without its identity holds votes of nobody, an identity without its journal has forgotten
-them. So a start with one half missing is refused. The order of the first start makes that
-judgement sound: the journal is created before the identity, and an empty journal is no half.
+A start fails if only one of the two exists, because the node would have lost its votes or its id.
+The first start creates an empty journal before the identity, so a crash in between is harmless.
 
-A node whose life is over (it was reset or removed) begins again as another one: the journal of the
-new id is written beside that of the former, and the one rename that changes the id decides which
-of the two counts. So nothing that the former node promised is ever said under another id, and
-nothing is forgotten under the same. A node whose cluster was recovered keeps its id; there the new
-journal counts as soon as it is complete.
+A node that gets a new id first writes the journal for that id. Renaming the identity file then
+switches both atomically.
 """
 
 from __future__ import annotations
@@ -24,7 +19,7 @@ from cluster.journal.identity_file import (
     DISPLAY_NAME,
     Identity,
     new_identity,
-    next_life,
+    next_generation,
     read_identity,
     write_identity,
 )
@@ -37,13 +32,7 @@ from storage.os_files import OsFileSystem
 
 @frozen
 class OpenedState:
-    """What a start finds.
-
-    Attributes:
-        identity: this life, durable.
-        journal: open for the records to come.
-        records: what the former lives must not have forgotten.
-    """
+    """A durable identity, the open journal, and the records in it."""
 
     identity: Identity
     journal: Journal
@@ -51,23 +40,19 @@ class OpenedState:
 
 
 def cluster_files(data_directory: str) -> FileSystem:
-    """Return the directory of the cluster's state, made durably if it is not there.
-
-    Raises:
-        OSError: it cannot be made.
-    """
+    """Returns the directory, and creates it durably if necessary. Raises OSError."""
     files = OsFileSystem(os.path.join(data_directory, DIRECTORY_NAME))
     OsFileSystem(data_directory).sync_dir()
     return files
 
 
 def open_state(files: FileSystem, rng: Random) -> OpenedState:
-    """Open the journal, then begin the next life of this directory; blocks.
+    """Opens the journal and starts the next generation; blocks.
 
     Raises:
-        CorruptionError: damage, or one half is missing.
-        FormatVersionError: written by a newer version.
-        OSError: the disk refuses.
+        CorruptionError: a file is damaged or missing.
+        FormatVersionError: another version wrote the files.
+        OSError: the disk failed.
     """
     former = read_identity(files)
     if former is None:
@@ -75,7 +60,7 @@ def open_state(files: FileSystem, rng: Random) -> OpenedState:
         identity = new_identity(rng)
     else:
         _require_journal(files, former)
-        identity = next_life(former, rng)
+        identity = next_generation(former, rng)
     journal, records = Journal.open(files, identity.node)
     if former is not None:
         records.append(_started(former))
@@ -88,15 +73,12 @@ def open_state(files: FileSystem, rng: Random) -> OpenedState:
 def renew_state(
     files: FileSystem, records: Sequence[Record], rng: Random, *, is_same_node: bool = False
 ) -> OpenedState:
-    """Begin again with these records and no others; blocks.
+    """Replaces the journal by `records`, under a new id unless `is_same_node`; blocks.
 
-    `is_same_node`: under the same id, as after a restart. Otherwise the former node is no more.
-
-    Raises:
-        OSError: nobody knows yet who will be found after a crash: try again, say nothing.
+    After an OSError a crash may leave either state, so the node must retry and send nothing.
     """
     former = read_identity(files) if is_same_node else None
-    identity = new_identity(rng) if former is None else next_life(former, rng)
+    identity = new_identity(rng) if former is None else next_generation(former, rng)
     if former is not None:
         records = (*records, _started(former))
     journal = Journal.create(files, identity.node, records)
@@ -110,7 +92,7 @@ def renew_state(
 
 
 def _started(former: Identity) -> Record:
-    """Return the record of a start, which must be durable before the next one takes its place."""
+    """Returns the record of a nonce; it must be durable before the identity file changes."""
     return Record(RecordKind.STARTED, former.generation.nonce.to_bytes(8, "big"))
 
 

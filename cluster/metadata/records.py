@@ -1,18 +1,6 @@
-"""What the metadata log keeps in the journal: its records, and what they add up to.
+"""The journal records of the metadata log; see docs/protocols/metadata-log.md.
 
-| kind | payload |
-|---|---|
-| MAP | the newest map held; empty: none any more |
-| RAFT_SNAPSHOT | `SavedSnapshot`: replaces the whole log |
-| RAFT_ENTRIES | `SavedEntries`: they replace the entry of their first index and all behind it |
-| RAFT_HARD_STATE | `SavedState` |
-| RAFT_DROPPED | `SavedState`: this node takes no part any more, and remembers its vote |
-
-The commit index of a hard state says up to where the log is known to be committed, so a map that
-was shown before a restart is shown again after it.
-
-`recover` adds the records of a journal up, and `compacted` returns a shortest journal that adds up
-to the same.
+`recover` replays records into a state, and `compacted` turns a state into the fewest records.
 """
 
 from __future__ import annotations
@@ -38,7 +26,7 @@ _T = TypeVar("_T")
 
 
 class MetadataRecordError(ClusterError):
-    """A record of the journal is whole, but not one that this program can read."""
+    """A record has a valid checksum, but this version cannot use its content."""
 
     def __init__(self, kind: RecordKind, reason: str) -> None:
         super().__init__(kind, reason)
@@ -50,7 +38,7 @@ class MetadataRecordError(ClusterError):
 
 
 class SavedSnapshot(Value, frozen=True):
-    """A snapshot, and the map that it stands for."""
+    """Replaces the whole log."""
 
     cluster: ClusterId
     snapshot: Snapshot
@@ -58,26 +46,20 @@ class SavedSnapshot(Value, frozen=True):
 
 
 class SavedEntries(Value, frozen=True):
-    """Entries without a gap."""
+    """Consecutive entries, which replace the log from their first index on."""
 
     cluster: ClusterId
     entries: tuple[Entry, ...]
 
 
 class SavedState(Value, frozen=True):
-    """Term, vote and commit index in the log of a cluster."""
-
     cluster: ClusterId
     state: HardState
 
 
 @frozen
 class DurableGroup:
-    """What is durable of this node's part in the log of a cluster.
-
-    `map` belongs to the snapshot; None for a member that waits for its first snapshot. `entries`
-    follow the snapshot.
-    """
+    """A node's Raft state. `map` belongs to the snapshot, and is None before the first one."""
 
     cluster: ClusterId
     snapshot: Snapshot = Snapshot()
@@ -86,7 +68,6 @@ class DurableGroup:
     entries: tuple[Entry, ...] = ()
 
     def stable_log(self) -> StableLog:
-        """Return the log as the core of Raft reads it."""
         log = StableLog(self.snapshot)
         log.append(self.entries)
         return log
@@ -94,51 +75,36 @@ class DurableGroup:
 
 @frozen
 class RecoveredMetadata:
-    """What a journal says of the metadata log.
-
-    `past_votes` holds the last term and vote in clusters of the past, oldest first.
-    """
+    """`past_votes` has the last term and vote in former clusters, oldest first."""
 
     map: ClusterMap | None = None
     group: DurableGroup | None = None
     past_votes: tuple[tuple[ClusterId, HardState], ...] = ()
 
-    def past_vote(self, cluster: ClusterId) -> HardState:
-        """Return the term and vote with which this node begins in a cluster."""
-        return dict(self.past_votes).get(cluster, HardState())
 
-
-def map_record(held: ClusterMap | None) -> Record:
-    """Return the record of the newest map held."""
-    return Record(RecordKind.MAP, encode(held) if held else b"")
+def map_record(current: ClusterMap | None) -> Record:
+    return Record(RecordKind.MAP, encode(current) if current else b"")
 
 
 def hard_state_record(cluster: ClusterId, state: HardState) -> Record:
-    """Return the record of a term, a vote and a commit index."""
     return Record(RecordKind.RAFT_HARD_STATE, encode(SavedState(cluster, state)))
 
 
 def entries_record(cluster: ClusterId, entries: Sequence[Entry]) -> Record:
-    """Return the record of new entries."""
     return Record(RecordKind.RAFT_ENTRIES, encode(SavedEntries(cluster, tuple(entries))))
 
 
-def snapshot_record(cluster: ClusterId, snapshot: Snapshot, held: ClusterMap) -> Record:
-    """Return the record of a snapshot that takes the place of the whole log."""
-    return Record(RecordKind.RAFT_SNAPSHOT, encode(SavedSnapshot(cluster, snapshot, held)))
+def snapshot_record(cluster: ClusterId, snapshot: Snapshot, current: ClusterMap) -> Record:
+    return Record(RecordKind.RAFT_SNAPSHOT, encode(SavedSnapshot(cluster, snapshot, current)))
 
 
 def dropped_record(cluster: ClusterId, state: HardState) -> Record:
-    """Return the record of leaving the log of a cluster."""
+    """Returns the record that ends a log and keeps its term and vote."""
     return Record(RecordKind.RAFT_DROPPED, encode(SavedState(cluster, state)))
 
 
 def recover(records: Iterable[Record]) -> RecoveredMetadata:
-    """Return what a journal says; records of other cores are skipped.
-
-    Raises:
-        MetadataRecordError: a record cannot be read, or holds what no member can apply.
-    """
+    """Replays a journal, skipping records of other cores. Raises MetadataRecordError."""
     fold = RecordFold()
     for record in records:
         fold.add(record)
@@ -149,11 +115,11 @@ def recover(records: Iterable[Record]) -> RecoveredMetadata:
 
 
 def _check_log(group: DurableGroup) -> None:
-    """Refuse a log that this program would fail to apply, again after each start."""
+    """Refuses a log that would crash the node when it is applied."""
     snapshot, entries = group.snapshot, group.entries
     flaw = flaw_of_entries(entries, snapshot.index, snapshot.term)
     if flaw or group.hard_state.commit > snapshot.index + len(entries):
-        reason = f"the metadata log does not fit together ({flaw or 'commit index'})"
+        reason = f"the metadata log is inconsistent ({flaw or 'commit index'})"
         raise MetadataRecordError(RecordKind.RAFT_ENTRIES, reason)
     for entry in entries:
         if not is_readable(entry):
@@ -166,7 +132,6 @@ def _check_log(group: DurableGroup) -> None:
 
 
 def compacted(recovered: RecoveredMetadata) -> list[Record]:
-    """Return the fewest records that say the same."""
     records = [dropped_record(cluster, state) for cluster, state in recovered.past_votes]
     if recovered.map is not None:
         records.append(map_record(recovered.map))
@@ -181,7 +146,7 @@ def compacted(recovered: RecoveredMetadata) -> list[Record]:
 
 
 class RecordFold:
-    """Adds records up, one after the other."""
+    """Replays records one by one. `add` raises MetadataRecordError."""
 
     def __init__(self, start: RecoveredMetadata | None = None) -> None:
         start = start or RecoveredMetadata()
@@ -191,11 +156,6 @@ class RecordFold:
         self._past = dict(start.past_votes)
 
     def add(self, record: Record) -> None:
-        """Take in the next record.
-
-        Raises:
-            MetadataRecordError: it cannot be read.
-        """
         match record.kind:
             case RecordKind.MAP:
                 self._map = _checked(record, ClusterMap) if record.payload else None
@@ -217,7 +177,6 @@ class RecordFold:
                 pass
 
     def result(self) -> RecoveredMetadata:
-        """Return what the records so far add up to."""
         group, log = self._group, self._log
         if group is not None:
             entries = log.entries(log.first_index, log.last_index + 1, 1 << 62)
@@ -234,7 +193,7 @@ class RecordFold:
         log.append(saved.entries)
 
     def _begin(self, cluster: ClusterId) -> DurableGroup:
-        """Return the group of this cluster; one of another cluster is over."""
+        """Returns the group of this cluster, and ends that of any other."""
         group = self._group
         if group is None or group.cluster != cluster:
             if group is not None:
@@ -245,19 +204,18 @@ class RecordFold:
         return group
 
     def _remember(self, cluster: ClusterId, state: HardState) -> None:
-        """Keep the last vote in a cluster; the newest cluster stands last."""
         self._past.pop(cluster, None)
         self._past[cluster] = state
 
 
 def _checked(record: Record, kind: type[_T]) -> _T:
-    """Return the content of a record; a map in it must be one that commands can make."""
+    """Decodes a record and validates any map in it."""
     try:
         value = decode(record.payload, kind)
     except EncodingError as failure:
         raise MetadataRecordError(record.kind, str(failure)) from failure
-    held = value.map if isinstance(value, SavedSnapshot) else value
-    flaw = next(held.flaws(), None) if isinstance(held, ClusterMap) else None
+    current = value.map if isinstance(value, SavedSnapshot) else value
+    flaw = next(current.flaws(), None) if isinstance(current, ClusterMap) else None
     if flaw is not None:
         raise MetadataRecordError(record.kind, flaw)
     return value

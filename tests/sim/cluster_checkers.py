@@ -1,8 +1,4 @@
-"""What must hold in every history of a cluster, whatever went wrong; each promise is one class.
-
-A checker is told what happened and raises `Violation` at once, so that the trace ends where the
-promise was broken. `at_end` asks what must hold after everything has healed.
-"""
+"""Invariants of a simulated cluster. A checker raises `Violation` at the first bad event."""
 
 from __future__ import annotations
 
@@ -19,12 +15,12 @@ from cluster.raft import Entry
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    pass
 
 
 @frozen
 class Seen:
-    """What one live node shows at the end."""
+    """The state of a running node at the end of a history."""
 
     node: NodeId
     map: ClusterMap | None
@@ -33,13 +29,10 @@ class Seen:
 
 
 class OneMapPerEpoch:
-    """Never two maps with the same epoch of the same cluster."""
-
     def __init__(self) -> None:
         self._digests: dict[tuple[ClusterId, int], bytes] = {}
 
     def map_changed(self, node: NodeId, cluster_map: ClusterMap) -> None:
-        """A node routes by this map from now on."""
         key = (cluster_map.cluster, cluster_map.epoch)
         digest = cluster_map.digest()
         if key not in self._digests:
@@ -49,18 +42,14 @@ class OneMapPerEpoch:
 
     @property
     def epochs(self) -> int:
-        """How many maps there were."""
         return len(self._digests)
 
 
 class MapsNeverGoBack:
-    """A node's map only grows, over restarts too, unless it left the cluster."""
-
     def __init__(self) -> None:
         self._held: dict[NodeId, tuple[ClusterId, int]] = {}
 
     def map_changed(self, node: NodeId, cluster_map: ClusterMap | None) -> None:
-        """A node routes by this map, or by none."""
         if cluster_map is None:
             self._held.pop(node, None)
             return
@@ -72,32 +61,30 @@ class MapsNeverGoBack:
 
 
 class OneLeaderPerTerm:
-    """Never two leaders of the metadata log in one term (Raft, Election Safety)."""
+    """Raft's Election Safety."""
 
     def __init__(self) -> None:
         self._leaders: dict[tuple[ClusterId, int], NodeId] = {}
 
     def leads(self, node: NodeId, cluster: ClusterId, term: int) -> None:
-        """A node takes itself for the leader."""
         leader = self._leaders.setdefault((cluster, term), node)
         if leader != node:
             raise Violation(f"{leader} and {node} both lead in term {term}")
 
     @property
     def terms(self) -> int:
-        """How many leaders there were."""
         return len(self._leaders)
 
 
 class LogsMatch:
-    """Entries with one index and term are equal, and so are those before them (Log Matching)."""
+    """Raft's Log Matching."""
 
     def __init__(self) -> None:
         self._entries: dict[tuple[ClusterId, int, int], tuple[bytes, int | None]] = {}
         self._terms: dict[tuple[NodeId, ClusterId], dict[int, int]] = {}
 
     def saved(self, node: NodeId, cluster: ClusterId, entries: Sequence[Entry]) -> None:
-        """A voter or learner wrote entries; they replace those of its log from the first on."""
+        """Records entries, which replace the node's log from their first index on."""
         terms = self._terms.setdefault((node, cluster), {})
         for index in [index for index in terms if index >= entries[0].index]:
             del terms[index]
@@ -115,21 +102,18 @@ class LogsMatch:
 
     @property
     def entries(self) -> int:
-        """How many different entries were written."""
         return len(self._entries)
 
 
 def read_entries(record: Record) -> tuple[ClusterId, tuple[Entry, ...]]:
-    """Return what a record of entries holds (cluster.metadata.records)."""
     saved = decode(record.payload, SavedEntries)
     return saved.cluster, saved.entries
 
 
-class EverybodyAgrees:
-    """After healing all live nodes are in one cluster, hold its newest map, and see each other."""
+class Convergence:
+    """After the faults, all nodes have the same map and consider each other alive."""
 
     def at_end(self, seen: Iterable[Seen]) -> None:
-        """All live nodes at the end of the peace."""
         members = [one for one in seen if not one.is_removed]
         unformed = [one.node for one in members if one.map is None]
         if unformed:
@@ -144,4 +128,4 @@ class EverybodyAgrees:
             for other in members:
                 status = one.members.get(other.node)
                 if status != "alive":
-                    raise Violation(f"{one.node} holds {other.node} for {status}")
+                    raise Violation(f"{one.node} considers {other.node} {status}")

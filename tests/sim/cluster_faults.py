@@ -1,13 +1,12 @@
-"""Stories of faults in small text files: how many nodes, how bad the network, what happens when.
+"""Parses the fault profiles in tests/sim/faults.
 
-    # comments tell the story
-    nodes 5..7                      how many machines; a range is drawn from
-    duration 90                     seconds of trouble
-    settle 60                       seconds of peace afterwards, in which everything must heal
+    nodes 5..7                      number of machines, drawn from this range
+    duration 90                     seconds with faults
+    settle 60                       seconds without faults, in which the cluster must converge
     network loss 0.02 duplication 0.01 delay 0.001..0.05
     clocks 0.02                     each clock runs up to this share fast or slow
     disk 0.001..0.05                how long a sync takes
-    start bootstrap | meet | claims how the cluster is born
+    start bootstrap | meet | claims how the cluster forms
     nemesis kill every 10..30 for 2..20
     workload join every 20..40
 
@@ -36,8 +35,6 @@ Range = tuple[float, float]
 
 @frozen
 class Recurring:
-    """Something that happens again and again."""
-
     name: str
     every_s: Range
     lasts_s: Range = (0.0, 0.0)
@@ -45,8 +42,6 @@ class Recurring:
 
 @frozen
 class Faults:
-    """A parsed story."""
-
     nodes: Range = (5, 5)
     duration_s: float = 60.0
     settle_s: float = 60.0
@@ -57,38 +52,29 @@ class Faults:
     recurring: tuple[Recurring, ...] = ()
 
     def draw_nodes(self, rng: Random) -> int:
-        """Draw how many machines there are."""
         return rng.randint(int(self.nodes[0]), int(self.nodes[1]))
 
 
 class FaultsError(Exception):
-    """A line of a fault file makes no sense."""
-
     def __init__(self, name: str, number: int, line: str) -> None:
         super().__init__(name, number, line)
         self.name, self.number, self.line = name, number, line
 
     def __str__(self) -> str:
-        return f"{self.name}:{self.number}: can't be understood: {self.line!r}"
+        return f"{self.name}:{self.number}: invalid line: {self.line!r}"
 
 
 def load(name: str) -> Faults:
-    """Read the story of that name."""
     path = DIRECTORY / f"{name}.txt"
     return parse(path.read_text(), path.name)
 
 
 def names() -> list[str]:
-    """All stories there are."""
     return sorted(path.stem for path in DIRECTORY.glob("*.txt"))
 
 
 def parse(text: str, name: str = "faults") -> Faults:
-    """Return the story told by a text.
-
-    Raises:
-        FaultsError: a line does not fit the grammar.
-    """
+    """Raises FaultsError for an invalid line."""
     found: dict[str, object] = {}
     recurring: list[Recurring] = []
     for number, line in enumerate(text.splitlines(), 1):

@@ -1,4 +1,4 @@
-"""What goes wrong, as a story of faults says; everything is undone at the end."""
+"""Injects the faults of a profile, from `begin` until `end` repairs everything."""
 
 from __future__ import annotations
 
@@ -10,15 +10,13 @@ from tests.sim.cluster_world import SimulatedMachine, World
 
 
 class Nemeses:
-    """Strikes and heals until `end`."""
-
     def __init__(self, world: World, faults: Faults) -> None:
         self._world = world
         self._network = world.network
         self._random = world.random
         self._faults = faults
         self._is_over = False
-        self._strikes: dict[str, Callable[[float], None]] = {
+        self._injectors: dict[str, Callable[[float], None]] = {
             "kill": partial(self._kill, "kept"),
             "power": partial(self._kill, ""),
             "pause": self._pause,
@@ -28,13 +26,11 @@ class Nemeses:
         }
 
     def begin(self) -> None:
-        """Strike from now on."""
         for recurring in self._faults.recurring:
-            if recurring.name in self._strikes:
+            if recurring.name in self._injectors:
                 self._arm(recurring)
 
     def end(self) -> None:
-        """Strike no more and mend everything."""
         self._is_over = True
         self._network.heal()
         for machine in self._world.machines.values():
@@ -43,13 +39,13 @@ class Nemeses:
 
     def _arm(self, recurring: Recurring) -> None:
         self._network.after(
-            self._random.uniform(*recurring.every_s), partial(self._strike, recurring)
+            self._random.uniform(*recurring.every_s), partial(self._inject_fault, recurring)
         )
 
-    def _strike(self, recurring: Recurring) -> None:
+    def _inject_fault(self, recurring: Recurring) -> None:
         if self._is_over:
             return
-        self._strikes[recurring.name](self._random.uniform(*recurring.lasts_s))
+        self._injectors[recurring.name](self._random.uniform(*recurring.lasts_s))
         self._arm(recurring)
 
     def _kill(self, mode: str, seconds: float) -> None:

@@ -1,11 +1,7 @@
-"""The world of whole control planes: one event heap, datagrams and links that fail, a trace.
+"""A simulated network with a hashed trace, so that two runs of a seed can be compared.
 
-Datagrams are lost, doubled and delayed, each by itself, so they overtake each other. A link keeps
-its order; when the way is cut or the other end is gone, what is under way is lost and the sender
-hears of it some time later, as with TCP. A clogged way delivers everything, much later.
-
-All chance comes from one seeded generator and everything that happens is hashed, so that two runs
-of a seed can be compared by one digest.
+Datagrams are lost, duplicated and reordered. A link keeps its order. When it breaks, messages in
+flight are lost and the sender learns of it later, as with TCP. A clogged route is only slow.
 """
 
 from __future__ import annotations
@@ -22,8 +18,6 @@ from tests.sim.virtual_time import Action, VirtualTime
 
 @define
 class NetworkOptions:
-    """How bad the network is; times in seconds, shares from 0 to 1."""
-
     loss: float = 0.02
     duplication: float = 0.01
     delay_s: tuple[float, float] = (0.0005, 0.02)
@@ -33,7 +27,7 @@ class NetworkOptions:
 
 @define(eq=False)
 class Port:
-    """One machine's place in the network. `is_up`: a process listens there."""
+    """The address of a machine. `is_up`: a process listens there."""
 
     endpoint: Endpoint
     number: int
@@ -43,8 +37,6 @@ class Port:
 
 
 class Network(VirtualTime):
-    """Time, ways and their faults."""
-
     def __init__(self, seed: int, options: NetworkOptions) -> None:
         super().__init__()
         self.random = Random(seed)
@@ -57,29 +49,23 @@ class Network(VirtualTime):
         self._link_free_at: dict[tuple[int, int], float] = {}
 
     def note(self, what: str, payload: bytes = b"") -> None:
-        """Add to the trace of this run."""
         self._digest.update(f"{self.now:.9f} {what} ".encode())
         self._digest.update(payload)
         if self.print_line is not None:
             self.print_line(f"{self.now:10.4f} {what}")
 
     def digest(self) -> str:
-        """Everything that has happened so far, in one number."""
         return self._digest.hexdigest()
 
-    # Ways.
-
     def add(self, endpoint: Endpoint) -> Port:
-        """Put a machine into the network."""
         port = self.ports[endpoint] = Port(endpoint, len(self.ports))
         return port
 
     def is_cut(self, source: int, target: int) -> bool:
-        """Whether what one sends does not reach the other."""
         return (source, target) in self.blocked
 
     def divide(self, side: set[int], *, is_one_way: bool = False) -> None:
-        """Cut off some machines from the others; one way: they are not heard, but hear."""
+        """Cuts these machines off. With `is_one_way` they still receive."""
         rest = {port.number for port in self.ports.values()} - side
         for inner in side:
             for outer in rest:
@@ -88,14 +74,12 @@ class Network(VirtualTime):
                     self.blocked.add((outer, inner))
 
     def heal(self) -> None:
-        """Undo all divisions and cloggings."""
         self.blocked.clear()
         self.clogged.clear()
 
     def send_datagram(
         self, source: Port, target: Endpoint, payload: bytes, deliver: Action
     ) -> None:
-        """Carry a datagram, or lose it, or double it."""
         source.sent_bytes += len(payload)
         self.note(f"datagram {source.number}>{target}", payload)
         copies = 1
@@ -115,7 +99,6 @@ class Network(VirtualTime):
         deliver: Action,
         fail: Action,
     ) -> None:
-        """Carry a message over the link to `target`, in order, or break the link."""
         source.sent_bytes += len(payload)
         self.note(f"message {source.number}>{target}", payload)
         port = self.ports.get(target)
@@ -144,7 +127,6 @@ class Network(VirtualTime):
         return source.is_up and target.is_up and not is_cut
 
     def _break(self, source: Port, target: Endpoint, fail: Action) -> None:
-        """Tell the sender once that its link is gone."""
         if target in source.failing:
             return
         source.failing.add(target)

@@ -1,10 +1,9 @@
-"""Histories of a whole cluster under faults, from a seed and a story of faults.
+"""Simulates whole control planes under a profile of faults, then checks that they converge.
 
-    python -m tests.sim.cluster_simulation --seeds 1000            every story in turn
+    python -m tests.sim.cluster_simulation --seeds 1000
     python -m tests.sim.cluster_simulation --faults mixed --seed 7 --trace
 
-A history is trouble for as long as the story says, then peace. During both the checkers look on;
-at the end everybody has to agree. A violation prints the line that replays it.
+A violation prints the command that replays it.
 """
 
 from __future__ import annotations
@@ -22,29 +21,23 @@ from cluster.metadata.commands import AssignSlots, SetConfigEpoch
 from cluster.options import ControlOptions
 from cluster.requests import Meet, Reset
 from cluster.slots import SLOT_COUNT, SlotSet
-from tests.sim.cluster_checkers import EverybodyAgrees, Violation
+from tests.sim.cluster_checkers import Convergence, Violation
 from tests.sim.cluster_faults import Faults, load, names
 from tests.sim.cluster_nemeses import Nemeses
 from tests.sim.cluster_network import Network
 from tests.sim.cluster_workloads import Workloads
 from tests.sim.cluster_world import SimulatedMachine, World
 
-#: Small limits, so that snapshots, rewrites and replacements of voters happen in a short history.
+#: Small, so that the journal is compacted in a short history.
 _JOURNAL_REWRITE_BYTES = 20_000
-#: For so long no map may have changed before the end is judged, and how long that may take.
+#: The final check waits until no map has changed for `_CALM_S`.
 _CALM_S = 10.0
 _CALM_MAX_S = 600.0
 
 
 @frozen
 class Outcome:
-    """What a history came to.
-
-    Attributes:
-        digest: everything that happened, in one number.
-        epochs, terms: how many maps and how many leaders there were.
-        formed_s: when the last of the first machines had a map; None if never.
-    """
+    """`digest` hashes the trace. `formed_s` is when all initial machines had a map."""
 
     seed: int
     faults: str
@@ -56,8 +49,6 @@ class Outcome:
 
 
 class Simulation:
-    """One history."""
-
     def __init__(self, seed: int, name: str) -> None:
         self.seed, self.name = seed, name
         self.faults: Faults = load(name)
@@ -68,16 +59,9 @@ class Simulation:
         self._first: list[SimulatedMachine] = []
 
     def options(self) -> ControlOptions:
-        """Options of every node of a history."""
         return ControlOptions(journal_rewrite_bytes=_JOURNAL_REWRITE_BYTES)
 
     def run(self) -> Outcome:
-        """Play it.
-
-        Raises:
-            Violation: a promise was broken.
-            AssertionError: an invariant inside a core was.
-        """
         faults, network, world = self.faults, self.network, self.world
         count = faults.draw_nodes(self._rng)
         for _ in range(count):
@@ -95,7 +79,7 @@ class Simulation:
         network.run_until(faults.duration_s + faults.settle_s)
         self._reset_smaller_clusters()
         self._wait_calm()
-        EverybodyAgrees().at_end(world.seen())
+        Convergence().at_end(world.seen())
         return Outcome(
             self.seed,
             self.name,
@@ -117,14 +101,12 @@ class Simulation:
                 self.network.run_until(self.network.now + _CALM_S)
 
     def _wait_calm(self) -> None:
-        """Let moves of partitions that are under way come to their end."""
         epochs, end = -1, self.network.now + _CALM_MAX_S
         while epochs != self.world.one_map.epochs and self.network.now < end:
             epochs = self.world.one_map.epochs
             self.network.run_until(self.network.now + _CALM_S)
 
     def _introduce(self) -> None:
-        """Let the first machines know of each other, as the story says."""
         if self.faults.start == "claims":
             share = SLOT_COUNT // len(self._first)
             for number, machine in enumerate(self._first):
@@ -136,15 +118,12 @@ class Simulation:
                 self.world.ask(machine, SetConfigEpoch(machine.state.own_id, number + 1))
         first = self._first[0]
         for number, machine in enumerate(self._first[1:]):
-            # In either direction: who is asked and who asks must not matter.
+            # CLUSTER MEET must work in both directions.
             pair = (first, machine) if number % 2 else (machine, first)
             self.network.after(0.2, partial(self._introduce_again, *pair))
 
     def _introduce_again(self, one: SimulatedMachine, other: SimulatedMachine) -> None:
-        """A person repeats CLUSTER MEET until both have a cluster.
-
-        Who was killed before it had one has forgotten whom it met.
-        """
+        """Repeats CLUSTER MEET, because an unformed node loses its contacts in a crash."""
         if (one.map is None or other.map is None) and one.process is not None:
             self.world.ask(one, Meet((other.port.endpoint,)))
         if self.network.now < self.faults.duration_s + self.faults.settle_s / 2:
@@ -158,32 +137,26 @@ class Simulation:
         self.network.after(0.1, self._watch_bootstrap)
 
 
-def run_seed(seed: int, name: str) -> Outcome:
-    """Play one history."""
-    return Simulation(seed, name).run()
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Play histories; the exit code is 1 after a violation."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.sim.cluster_simulation",
-        description="Play seeded histories of a cluster under faults.",
+        description="Play seeded hiprofiles of a cluster under faults.",
         epilog="example: python -m tests.sim.cluster_simulation --faults mixed --seed 7 --trace",
     )
-    parser.add_argument("--faults", choices=names(), action="append", help="stories; default all")
+    parser.add_argument("--faults", choices=names(), action="append", help="profiles; default all")
     parser.add_argument("--seed", type=int, help="play this seed only")
     parser.add_argument("--seeds", type=int, default=20, help="how many seeds (default 20)")
     parser.add_argument("--first", type=int, default=1, help="the first seed (default 1)")
     parser.add_argument("--trace", action="store_true", help="print everything that happens")
     given = parser.parse_args(arguments)
-    stories = given.faults or names()
+    profiles = given.faults or names()
     seeds = (
         [given.seed] if given.seed is not None else range(given.first, given.first + given.seeds)
     )
     failures = 0
     started = time.perf_counter()
     for seed in seeds:
-        name = stories[seed % len(stories)]
+        name = profiles[seed % len(profiles)]
         simulation = Simulation(seed, name)
         if given.trace:
             simulation.network.print_line = lambda line: print(line)
@@ -206,7 +179,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             f"{outcome.terms:3} leaders, formed after {formed}, {outcome.digest[:12]}\n"
         )
     took = time.perf_counter() - started
-    sys.stdout.write(f"{len(list(seeds))} histories, {failures} violations, {took:.0f} s\n")
+    sys.stdout.write(f"{len(list(seeds))} hiprofiles, {failures} violations, {took:.0f} s\n")
     return 1 if failures else 0
 
 

@@ -1,4 +1,4 @@
-"""What people ask of a cluster while things go wrong, as a story of faults says."""
+"""Sends the operator's requests of a profile, from `begin` until `end`."""
 
 from __future__ import annotations
 
@@ -19,8 +19,6 @@ _MACHINES_MAX = 14
 
 
 class Workloads:
-    """Asks until `end`."""
-
     def __init__(
         self, world: World, faults: Faults, options: Callable[[], ControlOptions]
     ) -> None:
@@ -41,13 +39,11 @@ class Workloads:
         }
 
     def begin(self) -> None:
-        """Ask from now on."""
         for recurring in self._faults.recurring:
             if recurring.name in self._works:
                 self._arm(recurring)
 
     def end(self) -> None:
-        """Ask no more."""
         self._is_over = True
 
     def _arm(self, recurring: Recurring) -> None:
@@ -62,7 +58,6 @@ class Workloads:
         self._arm(recurring)
 
     def _member(self) -> tuple[SimulatedMachine, ClusterMap] | None:
-        """A running node with a map, to ask."""
         formed = [m for m in self._world.running() if m.map is not None]
         if not formed:
             return None

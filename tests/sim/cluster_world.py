@@ -69,6 +69,8 @@ class Process:
     is_saving: bool = False
     wake_at: float | None = None
     is_over: bool = False
+    #: How often its timer has fired.
+    deadlines: int = 0
 
 
 @define(eq=False)
@@ -110,8 +112,6 @@ class World:
         self.is_stop_expected = False
         #: False if the test forges messages.
         self.is_honest = True
-
-    # Machines.
 
     def add(
         self,
@@ -201,8 +201,6 @@ class World:
             machine.answers.pop(answered.request_id)(answered.answer)
         self._begin(machine, state)
 
-    # What is asked, and what is seen.
-
     def ask(
         self,
         machine: SimulatedMachine,
@@ -222,8 +220,6 @@ class World:
             members = {m.node: m.status.name.lower() for m in plane.state.swim.members()}
             result.append(Seen(plane.state.own_id, plane.state.map, members, machine.has_left))
         return result
-
-    # The shell of each process.
 
     def _feed(
         self, machine: SimulatedMachine, process: Process | None, event: events.Input
@@ -253,6 +249,7 @@ class World:
         if process.is_over or self.network.now < machine.paused_until:
             return
         process.wake_at = None
+        process.deadlines += 1
         process.plane.on_deadline(self.local(machine))
         self._act(machine)
 
@@ -273,7 +270,7 @@ class World:
         if deadline is None:
             return
         when = max((deadline - 1000.0) / machine.clock_rate, self.network.now)
-        if process.wake_at is None or when < process.wake_at:
+        if process.wake_at is None or when != process.wake_at:
             process.wake_at = when
             self.network.at(when + 1e-9, partial(self._wake, machine, process, when))
 
@@ -369,8 +366,6 @@ class World:
 
         self.network.after(delay_s / 2, write)
         self.network.after(delay_s, sync)
-
-    # Checks while it runs.
 
     def _map_changed(self, process: Process, cluster_map: ClusterMap | None) -> None:
         shown = "none" if cluster_map is None else f"{cluster_map.cluster[:4]}:{cluster_map.epoch}"

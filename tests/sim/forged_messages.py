@@ -1,12 +1,8 @@
-"""Random messages of every type that no correct node would send to this cluster.
+"""Generates well-typed messages that no correct node would send to a cluster.
 
-Each one has the right types, and is wrong in at least one way: it comes from a node outside the
-cluster, from another process than the one that has the member's id, or from a member, but of
-another cluster, an old term or epoch, or with numbers that do not exist. What is *not* forged is a
-member's claim to lead a new term: a Raft log believes its members.
-
-Fields are drawn by their names from what the cluster really uses, so that most messages come past
-the first checks.
+A message comes from a stranger or an impostor, or has a wrong cluster, term, epoch or index. Its
+fields are close to the real values, so that it passes the first checks. A real member's claim to a
+new term is not forged, since Raft trusts its members.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
     python -m tests.sim.hostile_simulation --messages 200000 --seed 7
 
-While the messages arrive, the nodes go on with their own work. In the end all must run, hold one
-map that names the real members and no others, and change it; and so again after a restart.
+Afterwards, and after a restart, all nodes must agree on a map with exactly the real members, and
+be able to change it.
 """
 
 from __future__ import annotations
@@ -36,17 +36,13 @@ _CALM_S = 60.0
 
 @frozen
 class Outcome:
-    """How many messages of which type each node got, and what became of them."""
-
     sent: Counter[str]
     refused: Counter[str]
 
 
 class HostileWorld(CalmWorld):
-    """A cluster without faults of its own."""
-
     def __init__(self, count: int, seed: int, *, other: ClusterMap | None = None) -> None:
-        """Form a cluster; with the map of another one, leave the nodes without a cluster."""
+        """Forms a cluster. With `other`, the nodes stay unformed and forgeries use that map."""
         super().__init__(count, seed)
         self._other = other
         self.world.is_honest = False
@@ -59,14 +55,12 @@ class HostileWorld(CalmWorld):
             self.run(5.0)
 
     def attack(self, count: int) -> None:
-        """Send each node so many messages."""
         for first in range(0, count, _BURST):
             for machine in self.machines:
                 self._send(machine, min(_BURST, count - first))
             self.run(_BURST * _PAUSE_S)
 
     def _send(self, machine: SimulatedMachine, count: int) -> None:
-        """Send a node some messages that arrive together."""
         process = machine.process
         if process is None:
             raise Violation(f"{machine.name} has stopped: {machine.stopped_for}")
@@ -103,7 +97,6 @@ class HostileWorld(CalmWorld):
         return type(forged.message).__name__, event
 
     def check(self) -> None:
-        """Check that the cluster is what it was, and works."""
         real = {machine.node for machine in self.machines}
         self.run(_CALM_S)
         for machine in self.machines:
@@ -123,7 +116,6 @@ class HostileWorld(CalmWorld):
         self.run_until(self.is_agreed)
 
     def _all_alive(self, real: set[NodeId | None]) -> bool:
-        """Whether each node holds all real members for alive, where they really are."""
         ends = {machine.node: machine.port.endpoint for machine in self.machines}
         for machine in self.machines:
             assert machine.process is not None
@@ -135,7 +127,6 @@ class HostileWorld(CalmWorld):
         return True
 
     def restart(self) -> None:
-        """Kill all processes and start them again from their disks."""
         for machine in self.machines:
             assert machine.process is not None
             for reason, count in machine.process.plane.statistics().counts.items():
@@ -146,7 +137,6 @@ class HostileWorld(CalmWorld):
 
 
 def play(seed: int, *, nodes: int, messages: int) -> Outcome:
-    """Attack a cluster, and check it before and after a restart."""
     world = HostileWorld(nodes, seed)
     world.attack(messages)
     world.check()
@@ -156,7 +146,6 @@ def play(seed: int, *, nodes: int, messages: int) -> Outcome:
 
 
 def play_unformed(seed: int, *, nodes: int, messages: int) -> None:
-    """Attack nodes that have no cluster yet, then let them form one."""
     former = CalmWorld(1, seed)
     former.must(former.machines[0], Form())
     world = HostileWorld(nodes, seed, other=map_of(former.machines[0]))
@@ -167,7 +156,6 @@ def play_unformed(seed: int, *, nodes: int, messages: int) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Play one history; the exit code is 1 after a violation."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.sim.hostile_simulation",
         description="Send forged messages to each control plane of a cluster.",

@@ -58,8 +58,6 @@ class MetadataSimulation:
         self._check_convergence()
         world.checkers.check_once()
 
-    # Work.
-
     def _work(self) -> None:
         world = self.world
         running = [node for node in world.running() if node.log and node.log.map]
@@ -91,8 +89,6 @@ class MetadataSimulation:
         self.world.rewrite(self.random.choice(list(self.world.nodes.values())))
         self.world.after(self.random.uniform(0.2, 2.0), self._rewrite)
 
-    # Faults.
-
     def _inject_fault(self) -> None:
         if not self.has_faults:
             return
@@ -123,8 +119,6 @@ class MetadataSimulation:
     def _bootstrap_again(self, node: SimulatedNode) -> None:
         if node.node in self.initial.voters and node.log and node.log.map is None:
             self.world.call(node, MetadataLog.start, self.initial)
-
-    # The end.
 
     def _heal(self) -> None:
         self.has_faults = False

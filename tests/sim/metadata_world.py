@@ -92,8 +92,6 @@ class MetadataWorld(VirtualTime):
         self.trace: Callable[[str], None] | None = None
         self._request_id = 0
 
-    # Nodes.
-
     def add(self, number: int) -> SimulatedNode:
         node = SimulatedNode(node_id(number))
         self.nodes[node.node] = node
@@ -167,8 +165,6 @@ class MetadataWorld(VirtualTime):
         maps = [node.log.map for node in self.running() if node.log and node.log.map]
         return max(maps, key=lambda current: current.epoch, default=None)
 
-    # Membership, as the world plays it.
-
     def gossip(self) -> None:
         """Repeatedly shows each node all members, and the epoch of a random node."""
         running = self.running()
@@ -201,8 +197,6 @@ class MetadataWorld(VirtualTime):
             MemberStatus.ALIVE if node.log is not None else MemberStatus.DEAD,
             node.changed_at,
         )
-
-    # What a shell does with outputs.
 
     def _act(self, node: SimulatedNode) -> None:
         log = node.log
@@ -258,8 +252,6 @@ class MetadataWorld(VirtualTime):
         node.wake_at = None
         node.log.on_deadline(self.now)
         self._act(node)
-
-    # Network.
 
     def _send(self, source: NodeId, output: SendMessage) -> None:
         delay = self.random.uniform(0.0005, self.network.delay_max_s)

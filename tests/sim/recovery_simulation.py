@@ -1,11 +1,9 @@
-"""Histories in which nodes of a cluster are lost for good, and the recovery itself meets faults.
+"""Simulates the permanent loss of nodes, with further faults during the recovery.
 
     python -m tests.sim.recovery_simulation --seeds 200
 
-Some nodes are lost, often most voters. An operator accepts the loss at any node that is left and
-tries again until it is done, while nodes crash, messages get lost and the network is cut. In the
-end the nodes that are left must be one cluster with all their keys, and those that were given up
-must serve nothing when they come back.
+An operator repeats the recovery at random nodes until it succeeds. The remaining nodes must then
+be one cluster with their partitions, and lost nodes that return must serve nothing.
 """
 
 from __future__ import annotations
@@ -31,8 +29,6 @@ _KEYS_PER_NODE = 20
 
 
 class RecoverySimulation:
-    """One history."""
-
     def __init__(self, seed: int) -> None:
         self.network = Network(seed, NetworkOptions())
         self.rng = rng = self.network.random
@@ -42,36 +38,28 @@ class RecoverySimulation:
         self.world = World(self.network, (0.001, rng.choice((0.005, 0.3))))
         self.machines = [self.world.add(ControlOptions()) for _ in range(rng.randint(3, 6))]
         self.lost: list[SimulatedMachine] = []
-        self.given_up: list[NodeId] = []
+        self.lost_ids: list[NodeId] = []
         self.is_calm = False
         self.attempts = 0
 
     @property
-    def left(self) -> list[SimulatedMachine]:
-        """The machines that were not lost."""
+    def remaining(self) -> list[SimulatedMachine]:
         return [machine for machine in self.machines if machine not in self.lost]
 
     def run(self) -> None:
-        """Play it.
-
-        Raises:
-            Violation: a promise was broken.
-        """
         self._form()
         for machine in self.rng.sample(self.machines, self.rng.randint(1, len(self.machines) - 1)):
             self._lose(machine)
-        self.network.after(self.rng.uniform(1, 20), self._strike)
+        self.network.after(self.rng.uniform(1, 20), self._inject_fault)
         self._recover()
         self.is_calm = True
         self.network.heal()
-        for machine in self.left:
+        for machine in self.remaining:
             self._restart(machine)
-        self._wait("the nodes that are left agree", self._is_recovered, 200.0)
+        self._wait("the nodes that are remaining agree", self._is_recovered, 200.0)
         self._check_keys()
         self._return_the_lost()
         self._replace_the_lost()
-
-    # The parts of the story.
 
     def _form(self) -> None:
         first = self.machines[0]
@@ -87,42 +75,40 @@ class RecoverySimulation:
     def _lose(self, machine: SimulatedMachine) -> None:
         assert machine.node is not None
         self.lost.append(machine)
-        self.given_up.append(machine.node)
+        self.lost_ids.append(machine.node)
         self.world.crash(machine, "kept")
 
     def _recover(self) -> None:
-        """Ask nodes that are left, until one of them goes on without the lost ones."""
         self._run(self.rng.uniform(0, 40))
-        while not any(self._has_given_up(machine) for machine in self.left):
+        while not any(self._has_removed_the_lost(machine) for machine in self.remaining):
             self.attempts += 1
             if self.attempts > 200:
                 raise Violation("the loss is never accepted")
-            running = [machine for machine in self.left if machine.process is not None]
+            running = [machine for machine in self.remaining if machine.process is not None]
             if running:
                 self._accept_at(self.rng.choice(running))
             self._run(self.rng.uniform(0.1, 3))
 
     def _accept_at(self, asked: SimulatedMachine) -> None:
-        shown = self._ask(asked, r.ShowLoss(tuple(self.given_up)))
+        shown = self._ask(asked, r.ShowLoss(tuple(self.lost_ids)))
         if not isinstance(shown, r.Done) or asked.process is None:
             return
-        accepted = self._ask(asked, AcceptLoss(tuple(self.given_up), shown.epoch))
-        is_last = len(self.left) == 1
+        accepted = self._ask(asked, AcceptLoss(tuple(self.lost_ids), shown.epoch))
+        is_last = len(self.remaining) == 1
         if isinstance(accepted, r.Done) and not is_last and self.rng.random() < 0.3:
             # It is lost too, perhaps before any other node has heard of the new cluster.
             self._lose(asked)
             self._run(40.0)
 
     def _return_the_lost(self) -> None:
-        """Start the former disks again: each node learns that it was given up."""
         for machine in self.lost:
             self.world.start(machine)
 
-        def are_sent_away() -> bool:
+        def have_left() -> bool:
             nodes = {machine.node for machine in self.lost}
-            return not nodes & set(self.given_up) and all(m.map is None for m in self.lost)
+            return not nodes & set(self.lost_ids) and all(m.map is None for m in self.lost)
 
-        self._wait("nodes that were given up serve nothing", are_sent_away, 120.0)
+        self._wait("nodes that were given up serve nothing", have_left, 120.0)
 
     def _replace_the_lost(self) -> None:
         for machine in self.lost:
@@ -130,36 +116,34 @@ class RecoverySimulation:
             machine.disk = CrashableFileSystem()
             machine.data.keys.clear()
             self.world.start(machine)
-            self._introduce(self.left[0], machine)
+            self._introduce(self.remaining[0], machine)
         self._wait("new nodes are members", lambda: self._is_agreed(self.machines), 200.0)
 
-    # Faults.
-
-    def _strike(self) -> None:
+    def _inject_fault(self) -> None:
         if self.is_calm:
             return
-        running = [machine for machine in self.left if machine.process is not None]
+        running = [machine for machine in self.remaining if machine.process is not None]
         if running and self.rng.random() < 0.6:
             machine = self.rng.choice(running)
             self.world.crash(machine, self.rng.choice(("kept", "dropped", "torn")))
             self.network.after(self.rng.uniform(0.1, 10), partial(self._restart, machine))
         else:
-            self.network.divide({self.rng.choice(self.left).port.number})
+            self.network.divide({self.rng.choice(self.remaining).port.number})
             self.network.after(self.rng.uniform(0.1, 10), self.network.heal)
-        self.network.after(self.rng.choice((1.0, 30.0)) * self.rng.random(), self._strike)
+        self.network.after(self.rng.choice((1.0, 30.0)) * self.rng.random(), self._inject_fault)
 
     def _restart(self, machine: SimulatedMachine) -> None:
         if machine.process is None and machine not in self.lost:
             self.world.start(machine)
 
-    # Looking and waiting.
-
-    def _has_given_up(self, machine: SimulatedMachine) -> bool:
+    def _has_removed_the_lost(self, machine: SimulatedMachine) -> bool:
         held = machine.map
-        return held is not None and not set(self.given_up) & held.members.keys()
+        return held is not None and not set(self.lost_ids) & held.members.keys()
 
     def _is_recovered(self) -> bool:
-        return self._is_agreed(self.left) and all(map(self._has_given_up, self.left))
+        return self._is_agreed(self.remaining) and all(
+            map(self._has_removed_the_lost, self.remaining)
+        )
 
     def _is_agreed(self, machines: list[SimulatedMachine]) -> bool:
         maps = [machine.map for machine in machines]
@@ -170,7 +154,7 @@ class RecoverySimulation:
         )
 
     def _check_keys(self) -> None:
-        for machine in self.left:
+        for machine in self.remaining:
             assert machine.map is not None
             view = SlotView(machine.map)
             if None in view.leaders:
@@ -180,14 +164,12 @@ class RecoverySimulation:
                     raise Violation(f"a partition with a copy on {machine.name} was replaced")
 
     def _introduce(self, first: SimulatedMachine, machine: SimulatedMachine) -> None:
-        """Repeat CLUSTER MEET until the machine has a map."""
         if machine.map is None:
             if machine.process is not None:
                 self.world.ask(machine, r.Meet((first.port.endpoint,)))
             self.network.after(5.0, partial(self._introduce, first, machine))
 
     def _ask(self, machine: SimulatedMachine, request: r.Request) -> r.Answer | None:
-        """Ask and wait for the answer as a client does; None if none comes."""
         answers: list[r.Answer] = []
         self.world.ask(machine, request, answers.append)
         end = self.network.now + 15.0
@@ -198,16 +180,15 @@ class RecoverySimulation:
     def _run(self, seconds: float) -> None:
         self.network.run_until(self.network.now + seconds)
 
-    def _wait(self, what: str, is_so: Callable[[], bool], within_s: float) -> None:
+    def _wait(self, what: str, condition: Callable[[], bool], within_s: float) -> None:
         end = self.network.now + within_s
-        while not is_so():
+        while not condition():
             if self.network.now >= end:
                 raise Violation(f"not within {within_s} s: {what}")
             self._run(0.2)
 
 
 def run_recovery(seed: int) -> RecoverySimulation:
-    """Play one history; a failure names its seed."""
     simulation = RecoverySimulation(seed)
     try:
         simulation.run()
@@ -219,7 +200,6 @@ def run_recovery(seed: int) -> RecoverySimulation:
 
 
 def main() -> int:
-    """Play histories; the exit code is 1 after a violation."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim.recovery_simulation")
     parser.add_argument("--seeds", type=int, default=20, help="how many seeds (default 20)")
     parser.add_argument("--first", type=int, default=1, help="the first seed (default 1)")

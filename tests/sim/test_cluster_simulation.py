@@ -1,4 +1,4 @@
-"""The simulator of whole clusters: seeds replay, stories are held, and the checkers bite."""
+"""The simulator of control planes, its fault profiles and its checkers."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import ClusterMap, InitialCluster, MapMember
 from cluster.raft import Entry
 from cluster.requests import Form
+from tests.harness.effort import effort
 from tests.sim import cluster_simulation
 from tests.sim.cluster_checkers import (
-    EverybodyAgrees,
+    Convergence,
     LogsMatch,
     MapsNeverGoBack,
     OneLeaderPerTerm,
@@ -25,43 +26,38 @@ from tests.sim.cluster_checkers import (
     Violation,
 )
 from tests.sim.cluster_faults import FaultsError, names, parse
-from tests.sim.cluster_simulation import Simulation, run_seed
+from tests.sim.cluster_simulation import Simulation
 
 NODE, OTHER = (NodeId(new_id(Random(seed))) for seed in range(2))
 CLUSTER = ClusterId(new_id(Random(7)))
 
 
 def a_map() -> ClusterMap:
-    """A map of one member."""
     member = MapMember(NODE, Endpoint("h", 7400))
     return initial_map(InitialCluster(CLUSTER, NODE, (NODE,), (member,)))
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(240)
+def shortened(seed: int, name: str, duration_s: float) -> Simulation:
+    simulation = Simulation(seed, name)
+    short = evolve(simulation.faults, nodes=(4, 4), duration_s=duration_s, settle_s=30.0)
+    simulation.faults = effort(short, simulation.faults)
+    return simulation
+
+
 def test_a_seed_replays_exactly() -> None:
-    """Two runs of a seed agree in everything that happened, to the last byte and moment."""
-    first, second = run_seed(5, "power"), run_seed(5, "power")
-    assert first == second
-    assert first.events > 10_000
+    first, again, other = (shortened(seed, "power", 15.0).run().digest for seed in (5, 5, 6))
+    assert first == again != other
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("name", names())
-def test_a_story_of_faults_is_held(name: str) -> None:
-    """`make simulate` plays more seeds."""
-    seed = 1
-    try:
-        outcome = run_seed(seed, name)
-    except AssertionError as failure:
-        raise AssertionError(f"seed {seed} of {name}: {failure}") from failure
+def test_no_profile_of_faults_violates_an_invariant(name: str) -> None:
+    outcome = shortened(1, name, 60.0).run()
     assert outcome.formed_s is not None
     assert outcome.epochs >= 1 and outcome.terms >= 1
 
 
 def test_several_clusters_end_as_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A partition at the beginning may lead to them; an operator resets the smaller ones."""
 
     def form_two(self: Simulation) -> None:
         first, second, *others = self._first
@@ -77,18 +73,9 @@ def test_several_clusters_end_as_one(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(clusters) == 1
 
 
-def test_another_seed_is_another_history(capsys: pytest.CaptureFixture[str]) -> None:
-    """The command plays what it is asked to, and says what it came to."""
-    assert cluster_simulation.main(["--faults", "calm", "--seeds", "2"]) == 0
-    lines = capsys.readouterr().out.splitlines()
-    assert len({line.split(",")[-1] for line in lines[:2]}) == 2
-    assert lines[2].startswith("2 histories, 0 violations")
-
-
-def test_a_violation_names_the_line_that_replays_it(
+def test_a_violation_prints_the_command_that_replays_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """And the exit code tells a program."""
 
     def broken(self: Simulation) -> None:
         raise Violation("two maps")
@@ -103,14 +90,12 @@ def test_a_violation_names_the_line_that_replays_it(
     ["nodes", "nodes 5..3", "nemesis flood every 1..2", "nemesis kill 3", "network loss",
      "start never", "workload join every 1..2 until 3", "nodes five"],
 )  # fmt: skip
-def test_a_line_that_makes_no_sense_is_named(line: str) -> None:
-    """With its number, so that nobody plays a story that was meant differently."""
-    with pytest.raises(FaultsError, match="story:2: can't be understood"):
-        parse(f"duration 3\n{line}", "story")
+def test_an_invalid_line_of_a_profile_is_named(line: str) -> None:
+    with pytest.raises(FaultsError, match="profile:2: invalid line"):
+        parse(f"duration 3\n{line}", "profile")
 
 
-def test_a_story_is_read_with_its_comments() -> None:
-    """Ranges and single numbers, and comments behind a line."""
+def test_profiles_may_have_ranges_and_comments() -> None:
     faults = parse(
         "nodes 5..7 # machines\nnetwork loss 0.1 delay 0.1\nnemesis kill every 1..2 for 3"
     )
@@ -120,7 +105,6 @@ def test_a_story_is_read_with_its_comments() -> None:
 
 
 def test_two_maps_of_one_epoch_are_noticed() -> None:
-    """Whoever holds them."""
     checker, first = OneMapPerEpoch(), a_map()
     checker.map_changed(NODE, first)
     checker.map_changed(OTHER, first)
@@ -129,7 +113,6 @@ def test_two_maps_of_one_epoch_are_noticed() -> None:
 
 
 def test_a_map_that_goes_back_is_noticed() -> None:
-    """Unless the node was without a cluster in between."""
     checker, first = MapsNeverGoBack(), a_map()
     checker.map_changed(NODE, replace(first, epoch=3))
     with pytest.raises(Violation, match="went back from epoch 3 to 2"):
@@ -139,7 +122,6 @@ def test_a_map_that_goes_back_is_noticed() -> None:
 
 
 def test_two_leaders_of_a_term_are_noticed() -> None:
-    """Other terms and other clusters are other elections."""
     checker = OneLeaderPerTerm()
     checker.leads(NODE, CLUSTER, 1)
     checker.leads(OTHER, CLUSTER, 2)
@@ -148,7 +130,6 @@ def test_two_leaders_of_a_term_are_noticed() -> None:
 
 
 def test_logs_that_do_not_match_are_noticed() -> None:
-    """Another entry of one index and term, or another one before it."""
     checker = LogsMatch()
     checker.saved(NODE, CLUSTER, [Entry(2, 1, b"a"), Entry(3, 2, b"b")])
     checker.saved(OTHER, CLUSTER, [Entry(2, 1, b"a"), Entry(3, 2, b"b")])
@@ -161,15 +142,14 @@ def test_logs_that_do_not_match_are_noticed() -> None:
 
 
 def test_disagreement_in_the_end_is_noticed() -> None:
-    """Other maps, no map, and members held for dead."""
     first = a_map()
     well = {NODE: "alive", OTHER: "alive"}
     good = [Seen(NODE, first, well, False), Seen(OTHER, first, well, False)]
-    EverybodyAgrees().at_end(good)
+    Convergence().at_end(good)
     for bad in (
         evolve(good[1], map=None),
         evolve(good[1], map=replace(first, epoch=2)),
         evolve(good[1], members={NODE: "dead", OTHER: "alive"}),
     ):
         with pytest.raises(Violation):
-            EverybodyAgrees().at_end([good[0], bad])
+            Convergence().at_end([good[0], bad])

@@ -1,4 +1,4 @@
-"""Plays every story of tests/scenarios/bootstrap."""
+"""Runs the files in tests/scenarios/bootstrap."""
 
 from __future__ import annotations
 
@@ -15,10 +15,8 @@ FILES = sorted((ROOT / "tests" / "scenarios" / "bootstrap").glob("*.txt"))
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_scenario(path: Path) -> None:
-    """The story goes as it is written down."""
     runner.check(path, runner.verbs_of(BootstrapScenario()))
 
 
 def test_there_are_scenarios() -> None:
-    """An empty folder must not pass for a tested protocol."""
     assert len(FILES) >= 20

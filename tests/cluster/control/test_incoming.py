@@ -1,4 +1,4 @@
-"""What arrives is sorted by whom it concerns; garbage and uninvited packets are counted."""
+"""Messages and gossip from processes that are not members."""
 
 from __future__ import annotations
 
@@ -19,17 +19,14 @@ START = 1
 
 
 def packet(*messages: Message, cluster: ClusterId | None = None) -> Packet:
-    """A packet of a stranger."""
     return Packet(cluster, STRANGER, 0, messages)
 
 
 def word() -> Alive:
-    """A stranger's word about itself."""
     return Alive(STRANGER, HOME, Generation(1, START), 0, None, NodeMetadata())
 
 
-def test_a_message_that_nobody_expects_here_is_counted() -> None:
-    """Messages about data never come this way."""
+def test_a_data_message_is_counted_and_dropped() -> None:
     process = CalmWorld(1).machines[0].process
     assert process is not None
     event = events.MessageReceived(STRANGER, HOME, GroupMessages(b""), START)
@@ -37,8 +34,7 @@ def test_a_message_that_nobody_expects_here_is_counted() -> None:
     assert process.plane.statistics().counts == {"messages_unexpected": 1}
 
 
-def test_a_datagram_that_is_no_packet_is_counted() -> None:
-    """Its sender knows the secret, so it is a node of another version."""
+def test_an_undecodable_datagram_is_counted_and_dropped() -> None:
     process = CalmWorld(1).machines[0].process
     assert process is not None
     event = events.DatagramReceived(HOME, b"garbage", STRANGER, START)
@@ -46,8 +42,7 @@ def test_a_datagram_that_is_no_packet_is_counted() -> None:
     assert process.plane.statistics().counts == {"messages_refused_packet": 1}
 
 
-def test_a_packet_is_taken_from_datagrams_and_from_links() -> None:
-    """Both make the sender known."""
+def test_gossip_is_accepted_from_datagrams_and_links() -> None:
     for is_stream in (False, True):
         process = CalmWorld(1).machines[0].process
         assert process is not None
@@ -59,8 +54,7 @@ def test_a_packet_is_taken_from_datagrams_and_from_links() -> None:
         assert STRANGER in {member.node for member in process.plane.state.swim.members()}
 
 
-def test_heartbeats_feed_the_detector_unless_they_are_of_another_cluster() -> None:
-    """A stranger of another cluster is nobody whose silence would mean anything."""
+def test_heartbeats_of_another_cluster_are_ignored() -> None:
     world = CalmWorld(3)
     world.meet()
     process = world.machines[0].process
@@ -81,8 +75,7 @@ def test_heartbeats_feed_the_detector_unless_they_are_of_another_cluster() -> No
     assert process.plane.heartbeats.readings(now + 6)[STRANGER].age_s == 0.0
 
 
-def test_who_has_left_hears_nobody_but_who_invites_it() -> None:
-    """Rumours to the node that was here before are no invitation; a join is one."""
+def test_a_reset_node_ignores_gossip_except_for_a_join() -> None:
     world = CalmWorld(1)
     machine = world.machines[0]
     world.must(machine, Reset())
@@ -98,8 +91,7 @@ def test_who_has_left_hears_nobody_but_who_invites_it() -> None:
     assert len(process.plane.state.swim.members()) == 2
 
 
-def test_a_node_that_was_away_learns_the_map_from_members_that_it_does_not_recognise() -> None:
-    """They have started twice since, so their starts do not follow those in its map."""
+def test_a_returning_node_catches_up_from_members_that_have_restarted_twice() -> None:
     world = CalmWorld(3)
     world.meet()
     away, *others = world.machines

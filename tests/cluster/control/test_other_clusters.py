@@ -1,4 +1,4 @@
-"""Formed clusters that meet stay apart, and say how to make one of them."""
+"""Formed clusters never merge."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from tests.cluster.control.calm_world import CalmWorld, map_of
 
 
 def two_clusters(*with_keys: int) -> CalmWorld:
-    """Two clusters of one node each; the nodes of these numbers hold a key."""
     world = CalmWorld(2)
     for number, machine in enumerate(world.machines):
         world.must(machine, r.Form())
@@ -41,8 +40,7 @@ def test_formed_clusters_refuse_to_meet(with_keys: tuple[int, ...], advice: str)
     assert [map_of(machine).cluster for machine in world.machines] == clusters
 
 
-def test_a_reset_node_is_taken_in() -> None:
-    """The refusal's advice works, and the node's seeds do not lead it back before that."""
+def test_a_reset_node_can_join_the_other_cluster() -> None:
     world = two_clusters(0)
     first, second = world.machines
     former = second.node
@@ -73,8 +71,7 @@ def test_seeds_in_another_cluster_lead_to_a_warning_on_both_sides() -> None:
     assert map_of(lost).cluster != map_of(world.machines[0]).cluster
 
 
-def test_contact_with_a_silent_node_is_left_to_membership() -> None:
-    """As in Redis, the answer does not wait for a node that may start later."""
+def test_meeting_a_node_that_starts_later_succeeds() -> None:
     world = CalmWorld(2)
     first, late = world.machines
     world.must(first, r.Form())

@@ -1,4 +1,4 @@
-"""Whole control planes: birth, growth, changes, removal, and what a restart remembers."""
+"""A simulated cluster forms, grows, changes its map and removes nodes."""
 
 from __future__ import annotations
 
@@ -13,18 +13,15 @@ from tests.sim.cluster_world import SimulatedMachine
 
 
 def node_of(machine: SimulatedMachine) -> NodeId:
-    """The id of a running machine."""
     assert machine.node is not None
     return machine.node
 
 
 def slots_led(asked: SimulatedMachine, by: SimulatedMachine) -> SlotSet:
-    """What one machine leads by the map of another."""
     return SlotView(map_of(asked)).ranges_of(node_of(by))
 
 
-def test_five_fresh_machines_form_one_cluster_with_even_slots() -> None:
-    """All slots are somebody's, and nobody leads more than 1.2 times the mean."""
+def test_five_nodes_form_one_cluster_with_balanced_slots() -> None:
     world = CalmWorld(5)
     world.meet()
     led = [len(slots_led(world.machines[0], machine)) for machine in world.machines]
@@ -32,8 +29,7 @@ def test_five_fresh_machines_form_one_cluster_with_even_slots() -> None:
     assert max(led) <= 1.2 * SLOT_COUNT / 5
 
 
-def test_a_machine_that_comes_later_becomes_a_member() -> None:
-    """The formed cluster takes in who makes contact."""
+def test_a_late_node_becomes_a_member() -> None:
     world = CalmWorld(3)
     world.meet()
     late = world.world.add(world.options)
@@ -41,8 +37,7 @@ def test_a_machine_that_comes_later_becomes_a_member() -> None:
     assert node_of(late) in map_of(world.machines[0]).members
 
 
-def test_one_node_forms_alone_when_it_is_told_to() -> None:
-    """And when all slots are claimed, as people do with a single Redis node."""
+def test_a_single_node_forms_on_request_or_by_claiming_all_slots() -> None:
     world = CalmWorld(2)
     told, claiming = world.machines
     world.must(told, r.Form())
@@ -52,8 +47,7 @@ def test_one_node_forms_alone_when_it_is_told_to() -> None:
     assert len(slots_led(claiming, claiming)) == SLOT_COUNT
 
 
-def test_claims_become_slots_of_those_who_claimed_them() -> None:
-    """As `redis-cli --cluster create` does it, before anybody has met."""
+def test_claimed_slots_and_epochs_enter_the_initial_map() -> None:
     world = CalmWorld(3)
     for number, machine in enumerate(world.machines):
         world.must(
@@ -69,21 +63,19 @@ def test_claims_become_slots_of_those_who_claimed_them() -> None:
 
 
 def test_a_restart_remembers_identity_cluster_and_map() -> None:
-    """It serves once no other member could be reached."""
     world = CalmWorld(3)
     world.meet()
     machine = world.machines[1]
-    node, held = node_of(machine), map_of(machine)
+    node, current = node_of(machine), map_of(machine)
     for other in world.machines:
         world.world.crash(other, "dropped")
     world.world.start(machine)
     assert node_of(machine) == node
     world.run(world.options.confirm_s + 0.1)
-    assert (map_of(machine).cluster, map_of(machine).epoch) == (held.cluster, held.epoch)
+    assert (map_of(machine).cluster, map_of(machine).epoch) == (current.cluster, current.epoch)
 
 
-def test_a_minority_keeps_its_map_and_can_not_change_it() -> None:
-    """The client gets an error that the change may have been made."""
+def test_a_minority_keeps_its_map_and_cannot_change_it() -> None:
     world = CalmWorld(5)
     world.meet()
     alone = world.machines[2]
@@ -98,8 +90,7 @@ def test_a_minority_keeps_its_map_and_can_not_change_it() -> None:
     world.run_until(lambda: map_of(alone).settings.get("color") in ("green", "blue"), 60.0)
 
 
-def test_a_removed_node_begins_anew_and_stays_away_until_it_is_asked() -> None:
-    """Its old id never returns; a person can bring the machine back as another node."""
+def test_a_removed_node_gets_a_new_id_and_ignores_its_seeds() -> None:
     world = CalmWorld(3, options=ControlOptions(seeds=(Endpoint("10.0.0.1", 7400),)))
     asked = world.machines[0]
     world.must(asked, AssignSlots(asked.state.own_id, SlotSet.span(0, SLOT_COUNT - 1)))
@@ -119,7 +110,6 @@ def test_a_removed_node_begins_anew_and_stays_away_until_it_is_asked() -> None:
 
 
 def test_a_reset_needs_a_node_without_keys() -> None:
-    """It begins anew, and the others take its places, if it was a member."""
     world = CalmWorld(3)
     fresh = world.world.add(world.options)
     old = node_of(fresh)
@@ -138,27 +128,24 @@ def test_a_reset_needs_a_node_without_keys() -> None:
     assert sum(len(slots_led(others[0], machine)) for machine in others) == SLOT_COUNT
 
 
-def test_seeds_are_enough_to_become_a_cluster() -> None:
-    """Nobody has to type anything when all nodes name the first ones."""
+def test_nodes_with_seeds_form_a_cluster() -> None:
     seeds = (Endpoint("10.0.0.1", 7400), Endpoint("10.0.0.2", 7400))
     world = CalmWorld(4, options=ControlOptions(seeds=seeds))
     world.run_until(world.is_agreed)
 
 
-def test_a_leave_is_told_to_the_others() -> None:
-    """They know at once that the node is gone, without suspecting it first."""
+def test_a_shutdown_is_announced() -> None:
     world = CalmWorld(3)
     world.meet()
     leaving, other = world.machines[2], world.machines[0]
     node = node_of(leaving)
     world.must(leaving, r.Leave())
     assert other.process is not None
-    held = [member for member in other.state.swim.members() if member.node == node]
-    assert [member.status.name for member in held] == ["LEFT"]
+    current = [member for member in other.state.swim.members() if member.node == node]
+    assert [member.status.name for member in current] == ["LEFT"]
 
 
-def test_the_voter_that_leads_can_die() -> None:
-    """Another one leads, and the map can be changed again."""
+def test_the_map_can_change_after_the_leader_has_crashed() -> None:
     world = CalmWorld(5)
     world.meet()
     leaders = [
@@ -195,3 +182,16 @@ def test_a_member_refuses_requests_for_unformed_nodes() -> None:
     assert "config epoch" in world.refused(machine, SetConfigEpoch(node_of(machine), 1))
     for request in (r.DelSlots(SlotSet.span(0, 9)), r.FlushSlots()):
         assert "keys would be lost" in world.refused(machine, request)
+
+
+def test_an_idle_node_has_few_timers_and_writes_nothing() -> None:
+    """Per second: a heartbeat, a probe, and on the leader two Raft heartbeats."""
+    world = CalmWorld(3)
+    world.meet()
+    world.run(20.0)
+    before = [(m.process.deadlines, m.process.journal.size_bytes) for m in world.machines]
+    world.run(20.0)
+    for machine, (deadlines, size) in zip(world.machines, before, strict=True):
+        per_second = (machine.process.deadlines - deadlines) / 20.0
+        assert per_second < (4.5 if machine.state.log.is_leader else 2.5)
+        assert machine.process.journal.size_bytes == size

@@ -1,4 +1,4 @@
-"""Going on without nodes that are lost for good, with and without a majority of voters."""
+"""Recovery from the permanent loss of nodes, with and without a majority of voters."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from tests.sim.cluster_world import SimulatedMachine
 
 
 def with_keys(count: int) -> CalmWorld:
-    """A cluster in which every node holds keys."""
     world = CalmWorld(count)
     world.meet()
     for machine in world.machines:
@@ -28,33 +27,31 @@ def with_keys(count: int) -> CalmWorld:
 
 
 def lose(world: CalmWorld, machines: list[SimulatedMachine]) -> tuple[NodeId, ...]:
-    """Crash machines; their ids."""
     nodes = []
     for machine in machines:
         assert machine.node is not None
         nodes.append(machine.node)
         world.world.crash(machine, "kept")
-    world.run(60.0)
+    world.run(15.0)
+    running = world.world.running()
+    world.run_until(lambda: all(len(m.state.live_members()) == len(running) for m in running), 90)
     return tuple(nodes)
 
 
 def accept(world: CalmWorld, asked: SimulatedMachine, nodes: tuple[NodeId, ...]) -> str:
-    """Show the loss and accept it; what was shown."""
     shown = world.must(asked, r.ShowLoss(nodes))
     world.must(asked, AcceptLoss(nodes, shown.epoch))
     return shown.text
 
 
 def replace_disk(world: CalmWorld, machine: SimulatedMachine) -> None:
-    """Start a machine with an empty disk."""
     machine.disk = CrashableFileSystem()
     machine.data.keys.clear()
     world.world.start(machine)
 
 
 @pytest.mark.parametrize(("count", "lost"), [(3, 1), (3, 2), (5, 2), (5, 3), (5, 4)])
-def test_what_is_left_works_again(count: int, lost: int) -> None:
-    """Every slot has an owner, the map can be changed, and replaced machines are taken in."""
+def test_the_remaining_nodes_serve_all_slots_and_accept_new_members(count: int, lost: int) -> None:
     world = with_keys(count)
     former = map_of(world.machines[0]).cluster
     kept, gone = world.machines[lost:], world.machines[:lost]
@@ -82,8 +79,7 @@ def test_what_is_left_works_again(count: int, lost: int) -> None:
 
 
 @pytest.mark.parametrize(("count", "lost"), [(3, 1), (5, 3)])
-def test_a_node_that_was_given_up_serves_nothing_when_it_comes_back(count: int, lost: int) -> None:
-    """Its keys stay on its disk, and it forms a cluster of them only when it is told to."""
+def test_a_lost_node_that_returns_serves_nothing(count: int, lost: int) -> None:
     world = with_keys(count)
     gone, asked = world.machines[:lost], world.machines[-1]
     nodes = lose(world, gone)
@@ -102,7 +98,7 @@ def test_a_node_that_was_given_up_serves_nothing_when_it_comes_back(count: int, 
     assert map_of(gone[0]).cluster != map_of(asked).cluster
 
 
-def test_only_nodes_that_are_dead_are_given_up() -> None:
+def test_only_dead_members_can_be_declared_lost() -> None:
     world = with_keys(3)
     asked, other, away = world.machines
     assert asked.node is not None and other.node is not None
@@ -117,7 +113,7 @@ def test_only_nodes_that_are_dead_are_given_up() -> None:
     assert node not in map_of(asked).members
 
 
-def test_what_is_lost_is_said_before() -> None:
+def test_the_loss_is_described_in_advance() -> None:
     world = with_keys(4)
     (node,) = lose(world, [world.machines[3]])
     text = world.must(world.machines[0], r.ShowLoss((node,))).text
@@ -126,8 +122,7 @@ def test_what_is_lost_is_said_before() -> None:
     assert "new cluster" not in text
 
 
-def test_without_a_majority_every_member_that_is_left_takes_part() -> None:
-    """Otherwise two halves could be recovered as if each were the whole."""
+def test_without_a_majority_all_remaining_members_must_answer() -> None:
     world = with_keys(5)
     nodes = lose(world, world.machines[:3])
     asked, silent = world.machines[3:]
@@ -139,8 +134,7 @@ def test_without_a_majority_every_member_that_is_left_takes_part() -> None:
     world.run_until(world.is_agreed)
 
 
-def test_a_log_that_may_elect_a_leader_is_waited_for() -> None:
-    """Its voters have just started again: they are a majority, and need a moment."""
+def test_recovery_waits_for_a_possible_election() -> None:
     world = with_keys(3)
     (node,) = lose(world, [world.machines[0]])
     for machine in world.machines[1:]:
@@ -152,7 +146,6 @@ def test_a_log_that_may_elect_a_leader_is_waited_for() -> None:
 
 
 def test_halves_that_were_both_recovered_stay_apart() -> None:
-    """The operator has named the other half as lost on both sides of a partition."""
     world = with_keys(4)
     halves = world.machines[:2], world.machines[2:]
     world.network.divide({machine.port.number for machine in halves[0]})
@@ -168,8 +161,7 @@ def test_halves_that_were_both_recovered_stay_apart() -> None:
     assert clusters[0] != clusters[1]
 
 
-def test_a_node_that_crashed_while_it_recovered_does_not_serve_beside_the_next() -> None:
-    """It had made the new cluster durable, no other node had heard of it, and it was given up."""
+def test_a_node_that_crashed_during_its_recovery_yields_to_the_next_recovery() -> None:
     world = with_keys(5)
     nodes = lose(world, world.machines[:3])
     first, second = world.machines[3:]
@@ -197,7 +189,6 @@ def test_a_node_that_crashed_while_it_recovered_does_not_serve_beside_the_next()
 
 
 def test_nodes_of_an_empty_cluster_can_all_be_reset() -> None:
-    """One after the other, though most voters are gone in the end; and nothing is left behind."""
     world = CalmWorld(5)
     world.meet()
     for machine in world.machines:
@@ -207,8 +198,7 @@ def test_nodes_of_an_empty_cluster_can_all_be_reset() -> None:
 
 
 @pytest.mark.parametrize("has_majority", [True, False])
-def test_a_node_that_was_given_up_learns_it_from_new_members(has_majority: bool) -> None:
-    """All machines that it knew have had new disks since."""
+def test_a_lost_node_learns_of_its_removal_from_unknown_members(has_majority: bool) -> None:
     world = with_keys(4)
     first, second, *others = world.machines
     gone = [first] if has_majority else [first, *others]
@@ -240,7 +230,6 @@ def test_a_node_that_was_given_up_learns_it_from_new_members(has_majority: bool)
 
 
 def test_machines_with_new_disks_wait_for_the_recovery() -> None:
-    """They are at the addresses of the lost nodes, and are taken in when the map can change."""
     world = with_keys(5)
     gone, asked = world.machines[:3], world.machines[3]
     nodes = lose(world, gone)
@@ -254,12 +243,13 @@ def test_machines_with_new_disks_wait_for_the_recovery() -> None:
 
 
 @pytest.mark.parametrize("is_asked", [True, False])
-def test_the_members_that_are_left_are_needed(
+def test_only_the_survey_keeps_two_nodes_from_recovering_separately(
     is_asked: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without their answers two nodes recover the same cluster, each as one of its own."""
     if not is_asked:
-        monkeypatch.setattr(Recovery, "_check_remaining", lambda self, survey, held, waits: None)
+        monkeypatch.setattr(
+            Recovery, "_check_remaining", lambda self, survey, current, waits: None
+        )
     world = with_keys(5)
     nodes = lose(world, world.machines[:3])
     left = world.machines[3:]

@@ -1,23 +1,21 @@
-"""Recoveries that meet faults themselves, from seeds."""
-
 from __future__ import annotations
 
 import pytest
 
 from cluster import recovery
+from tests.harness.effort import effort
 from tests.sim.recovery_simulation import run_recovery
 
 
-@pytest.mark.parametrize("first", range(0, 15, 5))
-def test_what_is_left_becomes_one_cluster_with_its_keys(first: int) -> None:
-    """Nodes crash, messages get lost, and the recovering node may be lost as well."""
-    for seed in range(first, first + 5):
-        run_recovery(seed)
+@pytest.mark.parametrize("seed", range(effort(4, 100)))
+def test_recovery_succeeds_despite_faults(seed: int) -> None:
+    run_recovery(seed)
 
 
-def test_checkers_bite(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the rules that end the former cluster, its nodes go on beside the new one."""
-    monkeypatch.setattr(recovery, "_is_superseded", lambda held, newer, own: False)
+def test_the_simulation_detects_a_lost_node_that_still_serves(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(recovery, "_is_superseded", lambda current, successor, own: False)
     with pytest.raises(AssertionError, match="nodes that were given up serve nothing"):
         for seed in (3, 2, 0):
             run_recovery(seed)

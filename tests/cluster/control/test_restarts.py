@@ -1,4 +1,4 @@
-"""A data directory that was set back to an older copy is recognised at every start."""
+"""A restarted node serves quickly, unless its data directory is an older copy."""
 
 from __future__ import annotations
 
@@ -10,13 +10,11 @@ from tests.sim.cluster_world import SimulatedMachine
 
 
 def restart(world: CalmWorld, machine: SimulatedMachine) -> None:
-    """Kill a process and start it again."""
     world.world.crash(machine, "kept")
     world.world.start(machine)
 
 
 def set_back(world: CalmWorld, machine: SimulatedMachine) -> None:
-    """Start a node from a copy of its disk that was made before its last life."""
     world.world.crash(machine, "kept")
     copy = machine.disk.crash_clone(machine.rng, "kept")
     world.world.start(machine)
@@ -27,7 +25,6 @@ def set_back(world: CalmWorld, machine: SimulatedMachine) -> None:
 
 
 def test_an_older_copy_is_refused_at_every_start() -> None:
-    """Each start counts the generation up; the starts that the copy has seen do not change."""
     world = formed(is_stop_expected=True)
     victim = world.machines[1]
     set_back(world, victim)
@@ -38,8 +35,7 @@ def test_an_older_copy_is_refused_at_every_start() -> None:
         world.world.start(victim)
 
 
-def test_it_is_refused_by_members_that_have_restarted_as_well() -> None:
-    """What they know is in their map, and so on their disks."""
+def test_an_older_copy_is_refused_after_all_nodes_have_restarted() -> None:
     world = formed(is_stop_expected=True)
     victim = world.machines[1]
     set_back(world, victim)
@@ -54,7 +50,6 @@ def test_it_is_refused_by_members_that_have_restarted_as_well() -> None:
 
 
 def test_an_accepted_copy_serves_and_votes_again() -> None:
-    """The log forgets what the node has acknowledged before it counts its votes again."""
     world = formed(is_stop_expected=True)
     victim, other = world.machines[1], world.machines[0]
     set_back(world, victim)
@@ -77,8 +72,7 @@ def test_an_accepted_copy_serves_and_votes_again() -> None:
     world.run_until(lambda: victim.map is not None)
 
 
-def test_to_accept_the_copy_of_a_node_that_runs_changes_nothing() -> None:
-    """It leaves the metadata log for a moment, and goes on serving."""
+def test_accepting_a_copy_does_not_stop_a_running_node() -> None:
     world = formed()
     victim = world.machines[1]
     assert victim.node is not None
@@ -88,7 +82,6 @@ def test_to_accept_the_copy_of_a_node_that_runs_changes_nothing() -> None:
 
 
 def test_a_restart_is_never_refused() -> None:
-    """One node, all at once, and again before anybody has heard of the last start."""
     world = formed()
     for mode in ("kept", "dropped"):
         for machine in world.machines:
@@ -107,12 +100,10 @@ def test_a_restart_is_never_refused() -> None:
 
 
 def follower_of(world: CalmWorld) -> SimulatedMachine:
-    """A machine whose restart leaves the metadata log its leader."""
     return next(m for m in world.machines if m.process and not m.state.log.is_leader)
 
 
-def test_a_restart_serves_as_soon_as_the_map_holds_it() -> None:
-    """That takes a few round trips; without any member it takes `confirm_s`."""
+def test_a_restarted_node_serves_when_the_map_has_its_start_or_after_a_timeout() -> None:
     world = formed()
     machine = follower_of(world)
     restart(world, machine)
@@ -131,7 +122,6 @@ def test_a_restart_serves_as_soon_as_the_map_holds_it() -> None:
 
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_an_older_copy_is_refused_though_the_last_start_was_short(is_leader: bool) -> None:
-    """A node that has served for a moment may have acknowledged a write."""
     world = formed(is_stop_expected=True)
     follower = follower_of(world)
     victim = (
@@ -153,8 +143,7 @@ def test_an_older_copy_is_refused_though_the_last_start_was_short(is_leader: boo
     assert "older copy" in victim.stopped_for
 
 
-def test_a_process_that_stood_still_goes_on_waiting() -> None:
-    """Its timers are due before it reads what the other members have answered."""
+def test_a_pause_of_the_process_does_not_use_up_its_timeouts() -> None:
     world = formed(is_stop_expected=True)
     victim = follower_of(world)
     set_back(world, victim)

@@ -1,4 +1,4 @@
-"""Requests to a node without a cluster."""
+"""Requests to a node that is in no cluster."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ from cluster.slots import SlotSet
 from tests.cluster.control.calm_world import CalmWorld
 
 
-def test_claims_are_kept_changed_and_given_up() -> None:
-    """As CLUSTER ADDSLOTS, DELSLOTS and FLUSHSLOTS say it."""
+def test_claims_can_be_changed_and_survive_a_restart() -> None:
     world = CalmWorld(1)
     machine = world.machines[0]
     world.must(machine, AssignSlots(machine.state.own_id, SlotSet.span(0, 9)))
@@ -27,15 +26,13 @@ def test_claims_are_kept_changed_and_given_up() -> None:
     assert len(machine.state.bootstrap.durable.claim.slots) == 0
 
 
-def test_what_needs_a_cluster_is_refused_with_what_to_do() -> None:
-    """The text names CLUSTER MEET."""
+def test_commands_of_the_map_are_refused_with_advice() -> None:
     world = CalmWorld(1)
     assert "CLUSTER MEET" in world.refused(world.machines[0], r.CommitPlan(1))
     assert "CLUSTER MEET" in world.refused(world.machines[0], SetSetting("a", "b"))
 
 
-def test_a_forgotten_contact_stays_away_for_a_minute() -> None:
-    """And is heard again after that, as in Redis."""
+def test_a_forgotten_node_is_ignored_for_a_minute() -> None:
     world = CalmWorld(1)
     asked = world.machines[0]
     stranger = world.world.add(world.options)

@@ -8,8 +8,7 @@ from cluster.replication.messages import CLEAN, JournalRecord
 from storage.errors import CorruptionError
 
 
-def test_the_newest_record_of_each_group_is_found_again() -> None:
-    """After a restart, and after the journal was written anew."""
+def test_the_newest_record_of_each_group_survives_restart_and_compaction() -> None:
     records = GroupRecords([])
     assert records.records() == []
     first = records.add([JournalRecord(1, 5, "a", "boot"), JournalRecord(2, 1, None, CLEAN)])
@@ -19,7 +18,6 @@ def test_the_newest_record_of_each_group_is_found_again() -> None:
     assert GroupRecords(records.records()).by_group == expected
 
 
-def test_a_record_of_something_else_stops_the_start() -> None:
-    """Forgotten votes could elect two leaders."""
+def test_an_unreadable_record_stops_the_start() -> None:
     with pytest.raises(CorruptionError, match="unreadable record of groups"):
         GroupRecords([Record(RecordKind.GROUPS, b"\x92\x01")])

@@ -12,9 +12,9 @@ from cluster.journal.identity_file import (
     Identity,
     decode_identity,
     encode_identity,
-    load_identity,
     read_identity,
 )
+from cluster.journal.state_directory import open_state
 from storage.codec import checksum
 from storage.errors import CorruptionError, FormatVersionError
 from tests.harness.crashable_files import MODES, CrashableFileSystem, SimulatedCrash
@@ -66,8 +66,8 @@ def test_a_newer_format_differs_from_damage(given: bytes, error: type[Exception]
 
 def test_a_restart_keeps_the_id_and_counts() -> None:
     files, rng = CrashableFileSystem(), Random(1)
-    first = load_identity(files, rng)
-    second = load_identity(files, rng)
+    first = open_state(files, rng).identity
+    second = open_state(files, rng).identity
     assert first.generation.number == 1
     assert second.node == first.node
     assert second.generation.number == 2 and second.generation.nonce != first.generation.nonce
@@ -76,21 +76,21 @@ def test_a_restart_keeps_the_id_and_counts() -> None:
 
 def test_clones_differ_by_their_nonces() -> None:
     files = CrashableFileSystem()
-    load_identity(files, Random(1))
+    open_state(files, Random(1))
     copies = [files.crash_clone(Random(1), "kept") for _ in range(2)]
-    one, other = (load_identity(copy, Random(seed)) for seed, copy in enumerate(copies))
+    one, other = (open_state(copy, Random(seed)).identity for seed, copy in enumerate(copies))
     assert (one.node, one.generation.number) == (other.node, other.generation.number)
     assert one.generation.nonce != other.generation.nonce
 
 
 def test_a_failed_write_does_not_advance_the_generation() -> None:
     files, rng = CrashableFileSystem(), Random(1)
-    load_identity(files, rng)
+    open_state(files, rng)
     files.on_call = fault = FailWhile(errno.EIO, lambda operation, name: operation == "sync")
     with pytest.raises(OSError, match="Input/output"):
-        load_identity(files, rng)
+        open_state(files, rng)
     fault.active = False
-    assert load_identity(files, rng).generation.number == 2
+    assert open_state(files, rng).identity.generation.number == 2
 
 
 def test_no_generation_is_used_twice() -> None:
@@ -100,11 +100,13 @@ def test_no_generation_is_used_twice() -> None:
         files.on_call = crash_at(number)
         try:
             for _ in range(5):
-                used.append(load_identity(files, rng))
+                used.append(open_state(files, rng).identity)
         except SimulatedCrash:
             files.on_call = None
         for mode in MODES:
-            found = load_identity(files.crash_clone(Random(number), mode), Random(number + 1))
+            found = open_state(
+                files.crash_clone(Random(number), mode), Random(number + 1)
+            ).identity
             boots = [
                 identity.generation.number for identity in used if identity.node == found.node
             ]

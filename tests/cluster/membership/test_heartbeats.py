@@ -1,5 +1,3 @@
-"""Heartbeats: who is sent one, who is watched, and what silence and pauses do to phi."""
-
 from __future__ import annotations
 
 from random import Random
@@ -18,13 +16,11 @@ OWN = NODES[0]
 
 
 def view(node: NodeId, status: MemberStatus = MemberStatus.ALIVE) -> MemberView:
-    """A member as membership shows it."""
     endpoint = Endpoint(f"10.0.0.{NODES.index(node) + 1}", 7400)
     return MemberView(node, endpoint, Generation(1, 7), 0, None, NodeMetadata(), status, 0.0)
 
 
 def started(*statuses: MemberStatus) -> Heartbeats:
-    """Heartbeats of the first node, which sees the others in these states."""
     made = Heartbeats(OWN, PhiOptions(), 0.0)
     others = [view(node, status) for node, status in zip(NODES[1:], statuses, strict=False)]
     made.set_members([view(OWN), *others], (), 0.0)
@@ -32,7 +28,6 @@ def started(*statuses: MemberStatus) -> Heartbeats:
 
 
 def run(heartbeats: Heartbeats, start: float, end: float, *heard: NodeId) -> int:
-    """Let time pass, with a heartbeat of these nodes each second; how many were sent."""
     sent, now, second = 0, start, start
     while now < end:
         now = min(heartbeats.send_at, end)
@@ -44,15 +39,13 @@ def run(heartbeats: Heartbeats, start: float, end: float, *heard: NodeId) -> int
     return sent
 
 
-def test_everybody_but_who_left_gets_one_each_second() -> None:
-    """Dead nodes are sent to as well: they may be back. Who left is not."""
+def test_heartbeats_go_to_all_nodes_that_have_not_left() -> None:
     heartbeats = started(MemberStatus.ALIVE, MemberStatus.DEAD, MemberStatus.LEFT)
     assert 20 <= run(heartbeats, 0.0, 10.0) <= 22
     assert set(heartbeats.readings(10.0)) == {NODES[1], NODES[2]}
 
 
 def test_silence_raises_phi_of_the_silent_node_only() -> None:
-    """Eight seconds without a heartbeat are death, while the other one goes on."""
     heartbeats = started(MemberStatus.ALIVE, MemberStatus.ALIVE)
     run(heartbeats, 0.0, 20.0, NODES[1], NODES[2])
     run(heartbeats, 20.0, 28.0, NODES[1])
@@ -62,16 +55,14 @@ def test_silence_raises_phi_of_the_silent_node_only() -> None:
     assert readings[NODES[2]].age_s >= 7.9
 
 
-def test_nobody_is_dead_right_after_a_pause_of_this_process() -> None:
-    """Who slept for a minute has heard from nobody, which proves nothing."""
+def test_no_peer_is_dead_right_after_a_pause_of_this_process() -> None:
     heartbeats = started(MemberStatus.ALIVE)
     run(heartbeats, 0.0, 20.0, NODES[1])
     heartbeats.start_round(80.0)
     assert heartbeats.readings(80.0)[NODES[1]].level is Level.SUSPECTED
 
 
-def test_who_is_forgotten_is_not_watched_and_begins_anew_when_back() -> None:
-    """An old silence is not held against a node that returns."""
+def test_a_returning_node_starts_without_suspicion() -> None:
     heartbeats = started(MemberStatus.ALIVE)
     heartbeats.set_members([view(OWN)], (), 50.0)
     assert heartbeats.readings(50.0) == {}

@@ -1,4 +1,4 @@
-"""Records of the metadata log: their bytes, and what a journal adds up to."""
+"""Recovery of the metadata log from journal records."""
 
 from __future__ import annotations
 
@@ -42,19 +42,16 @@ SNAPSHOT = snapshot_record(HERE, Snapshot(4, 2, MEMBERS), MAP)
 
 
 def group_of(*records: Record) -> DurableGroup:
-    """The group in a journal."""
     group = recover(records).group
     assert group is not None
     return group
 
 
 def indexes(group: DurableGroup) -> list[tuple[int, int]]:
-    """Where which term stands."""
     return [(entry.index, entry.term) for entry in group.entries]
 
 
-def test_entries_add_up_behind_a_snapshot() -> None:
-    """The log is the snapshot and every run of entries behind it."""
+def test_entries_follow_the_snapshot() -> None:
     group = group_of(
         SNAPSHOT,
         entries_record(HERE, ENTRIES[:2]),
@@ -68,17 +65,15 @@ def test_entries_add_up_behind_a_snapshot() -> None:
 
 
 def test_a_log_that_cannot_be_applied_is_refused_at_the_start() -> None:
-    """With words: the process would end each time that it comes to that entry."""
     newer = entries_record(HERE, [Entry(5, 2, b"\x09newer")])
     with pytest.raises(MetadataRecordError, match=r"this version cannot read entry 5 .*replace"):
         group_of(SNAPSHOT, newer)
     ahead = hard_state_record(HERE, HardState(3, None, 9))
-    with pytest.raises(MetadataRecordError, match=r"does not fit together .commit index"):
+    with pytest.raises(MetadataRecordError, match=r"is inconsistent .commit index"):
         group_of(SNAPSHOT, ahead)
 
 
-def test_entries_replace_all_behind_their_first() -> None:
-    """A new leader's entry takes the place of an old one's, and of what followed it."""
+def test_entries_replace_the_log_from_their_first_index() -> None:
     group = group_of(
         SNAPSHOT,
         entries_record(HERE, ENTRIES),
@@ -88,20 +83,17 @@ def test_entries_replace_all_behind_their_first() -> None:
 
 
 def test_a_snapshot_replaces_the_log() -> None:
-    """A snapshot that came from the leader is not the state of the entries before it."""
     later = snapshot_record(HERE, Snapshot(9, 4, MEMBERS), LATER)
     group = group_of(SNAPSHOT, entries_record(HERE, ENTRIES), later)
     assert (indexes(group), group.snapshot.index, group.map) == ([], 9, LATER)
 
 
 def test_the_newest_map_counts() -> None:
-    """Each map is whole; an empty one takes the last one back."""
     assert recover([map_record(MAP), map_record(LATER)]).map == LATER
     assert recover([map_record(MAP), map_record(None)]).map is None
 
 
 def test_a_vote_outlives_the_group() -> None:
-    """Who takes part again in the same cluster must not vote a second time in a term."""
     recovered = recover(
         [
             SNAPSHOT,
@@ -110,12 +102,10 @@ def test_a_vote_outlives_the_group() -> None:
         ]
     )
     assert recovered.group is None
-    assert recovered.past_vote(HERE) == HardState(7, A)
-    assert recovered.past_vote(THERE) == HardState()
+    assert dict(recovered.past_votes) == {HERE: HardState(7, A)}
 
 
-def test_a_group_of_another_cluster_begins_anew() -> None:
-    """Logs of two clusters never run into each other."""
+def test_the_log_of_another_cluster_starts_empty() -> None:
     group = group_of(
         SNAPSHOT, entries_record(HERE, ENTRIES), hard_state_record(THERE, HardState(1, None, 0))
     )
@@ -123,14 +113,12 @@ def test_a_group_of_another_cluster_begins_anew() -> None:
 
 
 def test_past_votes_are_bounded() -> None:
-    """Old clusters are forgotten, the oldest first."""
     clusters = [ClusterId(id_from_bytes(bytes([n]) * 16)) for n in range(1, PAST_VOTES_MAX + 3)]
     recovered = recover([dropped_record(cluster, HardState(2, A)) for cluster in clusters])
     assert [cluster for cluster, _ in recovered.past_votes] == clusters[2:]
 
 
-def test_records_of_others_are_skipped() -> None:
-    """Other cores share the journal."""
+def test_records_of_other_cores_are_skipped() -> None:
     assert recover([Record(RecordKind.CLAIMS, b"x")]) == RecoveredMetadata()
 
 
@@ -144,8 +132,7 @@ def test_records_of_others_are_skipped() -> None:
     ],
     ids=["no group", "waiting for a snapshot", "a whole group"],
 )
-def test_a_journal_written_anew_says_the_same(group: DurableGroup | None, has_map: bool) -> None:
-    """`compacted` is the inverse of `recover`."""
+def test_compaction_preserves_the_state(group: DurableGroup | None, has_map: bool) -> None:
     said = RecoveredMetadata(MAP if has_map else None, group, ((THERE, HardState(9, A)),))
     assert recover(compacted(said)) == said
 
@@ -159,7 +146,6 @@ def test_a_journal_written_anew_says_the_same(group: DurableGroup | None, has_ma
     ],
     ids=["garbage", "a hole in the log", "a damaged map"],
 )
-def test_what_cannot_be_read_is_named(records: list[Record], reason: str) -> None:
-    """A journal that was written by something else is not guessed at."""
+def test_unreadable_records_are_named_in_the_error(records: list[Record], reason: str) -> None:
     with pytest.raises(MetadataRecordError, match=reason):
         recover(records)
