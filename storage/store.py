@@ -248,6 +248,8 @@ class Store:
         if self._seal_wanted and self.log.spare is not None:
             self._try_seal()
             self._notify()
+            if self.log.writer is not None and self.log.writer.broken:
+                raise self._refused()
         # Any other record fits: the segment is not full.
         if self._seal_wanted or len(payload) > self._unchecked_bytes_max:
             self._check_size(len(payload))
@@ -366,7 +368,13 @@ class Store:
         try:
             self.seal()
         except OSError as error:
-            # The open segment takes more than its reserved bytes; another spare will come.
+            # The new header may be in its file, and would hide further records of the open
+            # segment. So appends wait for the next spare, which replaces that file.
+            writer = self.log.writer
+            assert writer is not None
+            if not writer.broken:
+                self.keeper_wakeup.ring()
+            writer.broken, self._append_error = True, error
             self.note_reserve_error(error)
 
     def rebuild_view(self) -> None:

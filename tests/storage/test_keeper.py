@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 
+import pytest
+import trio
+
 from storage.blocking import run_inline
+from storage.errors import WriteRefusedError
 from storage.keeper import Keeper
 from storage.options import StorageOptions
 from storage.records import WriteBatch, encode_string
@@ -51,3 +56,28 @@ async def test_wanted_seals_happen_without_a_commit() -> None:
     store.commit(batch)
     await keeper.step()
     assert len(store.seals) == 1
+
+
+@pytest.mark.parametrize("calls", [0, 1])
+async def test_a_segment_that_failed_to_start_hides_no_later_record(
+    calls: int, autojump_clock: trio.abc.Clock
+) -> None:
+    """The header may be in the file although its write has failed, depending on `calls`."""
+    files = CrashableFileSystem()
+    store, keeper = make(files)
+    batch = WriteBatch()
+    batch.put(b"\x01a", encode_string(1, b"value"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keeper.run)
+        await trio.sleep(5)
+        end = store.commit(batch)
+        files.calls, files.on_call = calls, FailWhile(errno.EIO, lambda call, _: call == "write")
+        with pytest.raises(WriteRefusedError):
+            store.seal_nowait()
+        with contextlib.suppress(WriteRefusedError):
+            end = store.commit(batch)
+        assert recover_log(files.process_clone(), LogState()).end_offset == end
+        files.on_call = None
+        await trio.sleep(5)
+        assert store.commit(batch) > end and store.seal_nowait()
+        nursery.cancel_scope.cancel()
