@@ -16,6 +16,8 @@ class Link:
     """
 
     peer: str
+    is_declining: bool = False
+    """The peer wants no leadership."""
 
     # Own ticks, as far as the peer has acknowledged them.
     acked: int = 0

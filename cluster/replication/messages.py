@@ -114,6 +114,8 @@ class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """`led` has all groups that the sender leads: the first message of each connection."""
     led: list[tuple[GroupNumber, Term]]
     lost: list[tuple[GroupNumber, Term]]
+    is_declining: bool = False
+    """The sender wants no leadership: it is stopping, or refuses writes."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):

@@ -245,15 +245,29 @@ class Replicator:
             self.state.is_clean = is_clean
             self.state.unsaved |= dict.fromkeys(self.state.groups.values())
 
+    def set_declining(self, is_declining: bool) -> None:
+        """Set whether other nodes should lead, because this one refuses its clients' writes."""
+        state = self.state
+        is_declining = is_declining or state.is_resigning
+        if is_declining != (state.declining_since is not None):
+            state.declining_since = state.now if is_declining else None
+            for link in state.links.values():
+                link.messages.append(Leaderships(False, [], [], is_declining))
+
     def resign(self) -> None:
         """Hand over all leaderships in the next ticks, and campaign no more."""
         self.state.is_resigning = True
+        self.set_declining(True)
         self.state.timers_at = self.state.now
 
     @property
     def is_resigned(self) -> bool:
         """Whether this node leads no group that another one could take over."""
-        return not any(group.in_sync or group.successor for group in self.state.copies.values())
+        return all(
+            link is None or link.is_declining
+            for group in self.state.copies.values()
+            for link in (group.successor, *group.in_sync)
+        )
 
     def clean_records(self) -> list[JournalRecord]:
         """Return the records to save at a stop, after the last tick and an fsync of the log."""
@@ -270,7 +284,8 @@ class Replicator:
         link = state.links[peer] = Link(peer)
         state.heard_at[peer] = now
         led = [group for group in state.groups.values() if group.role is Role.LEADER]
-        link.messages.append(Leaderships(True, [(group.number, group.term) for group in led], []))
+        terms = [(group.number, group.term) for group in led]
+        link.messages.append(Leaderships(True, terms, [], state.declining_since is not None))
         for group in led:
             if peer in group.members:
                 link.start_probe(group.number)

@@ -224,7 +224,7 @@ def announce_leaderships(state: NodeState) -> None:
     led = [(group.number, group.term) for group in state.won]
     lost = [(group.number, term) for group, term in state.lost.items()]
     for link in state.links.values():
-        link.messages.append(Leaderships(False, led, lost))
+        link.messages.append(Leaderships(False, led, lost, state.declining_since is not None))
     state.won, state.lost = {}, {}
 
 

@@ -96,6 +96,8 @@ class NodeState:
 
     stale_total: int = 0
     """How often a voter got out of sync."""
+    declining_since: float | None = None
+    """Since when this node wants no leadership."""
     is_resigning: bool = False
 
     # Changes of copies, voters and slots.

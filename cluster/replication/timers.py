@@ -61,7 +61,7 @@ def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
 def _hand_back(state: NodeState) -> None:
     """Give leaderships back to the preferred leaders, or away if this node should not lead."""
     options, now = state.options, state.now
-    refused_since = state.refused_since
+    refused_since = state.declining_since if state.refused_since is None else state.refused_since
     is_refusing = refused_since is not None and now >= refused_since + options.election_timeout_s
     for group in state.copies.values():
         if len(state.hand_overs) >= options.hand_overs_max and not state.is_resigning:
@@ -77,6 +77,8 @@ def _hand_back(state: NodeState) -> None:
             continue
         for link in map(state.links.get, successors):
             if link in group.in_sync and state.is_alive(link.peer):
+                if link.is_declining and not is_removed:
+                    continue
                 hand_over(state, group, link)
                 break
 

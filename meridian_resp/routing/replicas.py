@@ -282,10 +282,18 @@ class Replicas:
         for first, last in partition.slots.ranges:
             self.by_slot[first : last + 1] = [value] * (last - first + 1)
 
+    def decline_if_refusing(self) -> None:
+        """Lets other nodes lead while the engine refuses writes, which precedes failed appends."""
+        self.core.set_declining(self._engine.refusal is not None)
+
     @property
     def serves_all(self) -> bool:
         """Whether this node serves every partition of the map."""
-        return self.map is None or self.served.keys() == self.map.partitions.keys()
+        # The log may have a split before the map does.
+        return self.map is None or all(
+            number in self.served and self.served[number].slots == partition.slots
+            for number, partition in self.map.partitions.items()
+        )
 
     def will_serve(self, number: int, term: int, slot: int) -> bool:
         """Returns whether this node leads a group in this term, and the group has the slot."""

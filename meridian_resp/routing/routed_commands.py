@@ -284,6 +284,20 @@ class RoutedCommands:
             partitions.end_reading()
             context.database = session.database
 
+    def is_forwarded(self, session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:
+        """Returns whether a command has keys, and this node serves none of them."""
+        commands = (session.queue or []) if spec.name == "exec" else [(spec, arguments)]
+        keys = [key for one, given in commands for key in keys_of(one, split_level(given)[1])]
+        return bool(keys) and not any(self._served[slot_of(key)] for key in keys)
+
+    def confirm_read(self, session: Session, key: bytes, level: str) -> None:
+        """Holds a reply back like that of a read of a served key. Raises CommandError."""
+        partition = self._served[slot_of(key)]
+        if partition is None:
+            raise CommandError(NOT_READY)
+        level = level or self._replicas.default_level
+        self._replicas.use(session, partition, level, is_write=False)
+
     # --- commands without keys ---
 
     def _run_in_order(

@@ -260,6 +260,7 @@ class ClusterServing:
         self.connections.connect(self.routing.wanted, now)
         self.forwarding.check()
         self.execution.retry_held()
+        self.replicas.decline_if_refusing()
         self.health.log_changes(now)
         reports = self.replicas.core.take_reports()
         if reports:

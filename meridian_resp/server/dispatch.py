@@ -259,7 +259,13 @@ class Dispatcher:
     def time_out_blocked(self) -> None:
         """Replies to blocked commands whose timeout has passed."""
         for command in self.blocked.take_due(self._context.now_ms):
-            self._long_commands.end(command.session, NULL_ARRAY)
+            reply: Reply = NULL_ARRAY
+            try:
+                if self._router is not None:  # another leader may have elements by now
+                    self._router.confirm_read(command.session, command.wait.keys[0], command.level)
+            except CommandError as failure:
+                reply = self.count_error(failure.text)
+            self._long_commands.end(command.session, reply)
 
     def unblock(self, session: Session, refusal: str | None) -> bool:
         """Ends a blocked command with its timeout reply or an error; returns False if there is
@@ -379,7 +385,11 @@ class Dispatcher:
         ):
             return self._refuse(session, runnable, errors.OUT_OF_MEMORY)
         would_write = runnable.is_write or (spec.name == "exec" and has_writes(session))
-        if would_write and self._conditions.refusal is not None:
+        if (
+            would_write
+            and self._conditions.refusal is not None
+            and not (self._router and self._router.is_forwarded(session, spec, arguments))
+        ):
             text = errors.writes_refused(self._conditions.refusal)
             return self._refuse(session, runnable, text)
         if session.protocol == 2 and session.is_subscriber and not _is_for_subscribers(spec):
