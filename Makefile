@@ -98,6 +98,7 @@ bench: $(STAMP) system-packages ## compare with redis-server; options in ARGS=".
 simulate: $(STAMP) ## simulate clusters under faults, SEEDS=100 histories
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --engine
+	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.sim.cluster_simulation --seeds $(SEEDS) $(ARGS)
 
 simulate-hostile: $(STAMP) ## send forged messages to a simulated cluster, MESSAGES=10000 to each node

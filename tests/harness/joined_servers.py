@@ -26,6 +26,7 @@ from meridian_resp.server.cluster_serving import ClusterParts, ClusterServing
 from storage.wakeup import Wakeup
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.fake_cluster import FakeCluster, gossip_endpoint, map_of, node_id
+from tests.harness.histories import CLOSED, Error
 from tests.harness.memory_io import MemoryIo
 from tests.harness.simulated_server import SimulatedServer, line
 
@@ -55,10 +56,6 @@ def replicated_map(count: int = 3) -> ClusterMap:
     return replace(plain, replicas=3, partitions=partitions)
 
 
-class Error(str):
-    """An error reply."""
-
-
 class Client:
     """A connection that decodes replies. Strings become `str`."""
 
@@ -69,6 +66,22 @@ class Client:
 
     def send(self, *commands: str | bytes) -> None:
         self.socket.send(b"".join(map(line, commands)))
+
+    async def write(self, data: bytes) -> None:
+        self.socket.send(data)
+
+    async def read(self) -> Any:
+        """Returns the next reply as soon as it arrives, or `CLOSED`."""
+        connection = self.socket.connection
+        while (reply := self._reader.gets()) is ...:
+            if self.server.is_killed or (connection.is_closed and not connection.outbound):
+                return CLOSED
+            if connection.outbound:
+                self._reader.feed(self.socket.take())
+            else:
+                with trio.move_on_after(1):  # a killed server closes nothing
+                    await connection.readers.park()
+        return reply
 
     async def take(self) -> list[Any]:
         """Returns the replies that arrive without any time passing."""
@@ -142,17 +155,33 @@ class _Port(FakeCluster):
         pass
 
 
+class _PausingIo(MemoryIo):
+    """Keeps the reactor waiting until `paused_until`."""
+
+    paused_until = 0.0
+
+    @property
+    def is_paused(self) -> bool:
+        return trio.current_time() < self.paused_until
+
+    async def wait(self) -> None:
+        await super().wait()
+        if self.is_paused:
+            await trio.sleep_until(self.paused_until)
+
+
 class JoinedServer(SimulatedServer):
     """One run of a server."""
 
     def __init__(
         self, servers: JoinedServers, number: int, files: CrashableFileSystem | None, boot: int
     ) -> None:
-        io = MemoryIo(trio.current_time)
+        io = _PausingIo(trio.current_time)
         super().__init__(files=files, io=io, cluster_enabled=True, **servers.options)
         self.servers, self.number, self.boot = servers, number, boot
         self.cluster = _Port(self)
         self.scope = trio.CancelScope()
+        self.node_scope = trio.CancelScope()
         self.is_killed = False
 
     def cluster_parts(self, keyspace: Keyspace) -> ClusterParts:
@@ -169,8 +198,8 @@ class JoinedServer(SimulatedServer):
                 await nursery.start(self.engine.run)
                 self.open_node()
                 self.node.context.random.seed(self.number)
-                await nursery.start(self.node.run)
-                task_status.started()
+                with self.node_scope:
+                    await self.node.run(task_status=task_status)
 
 
 class JoinedServers:
@@ -178,6 +207,7 @@ class JoinedServers:
 
     Attributes:
         held: (sender, receiver) pairs whose messages wait.
+        latency: returns how long the next messages are under way.
     """
 
     def __init__(self, start_task: Callable[..., Any], options: Mapping[str, Any]) -> None:
@@ -187,6 +217,7 @@ class JoinedServers:
         self.running: dict[int, JoinedServer] = {}
         self.links: dict[tuple[int, int], Link] = {}
         self.held: set[tuple[int, int]] = set()
+        self.latency: Callable[[], float] | None = None
         self.wakeup = Wakeup()
         self._disks: dict[int, tuple[CrashableFileSystem, dict[int, Any], int]] = {}
 
@@ -236,6 +267,25 @@ class JoinedServers:
         server.scope.cancel()
         self.disconnect(number)
 
+    async def stop(self, number: int) -> None:
+        """Stops a server gracefully, with the steps of `app`."""
+        server = self[number]
+        await server.serving.resign()
+        server.node_scope.cancel()
+        await trio.testing.wait_all_tasks_blocked()
+        server.node.listeners.remove_all()
+        with trio.fail_after(server.settings.shutdown_timeout_s):
+            await server.reactor.drain()
+        await server.serving.save_clean_stop(server.engine)
+        await trio.sleep(_STEP_S)  # what it has sent still arrives
+        self.kill(number)
+
+    async def pause(self, number: int, seconds: float) -> None:
+        """Lets a server neither read nor run ticks for a while, as after SIGSTOP."""
+        self[number].io.paused_until = trio.current_time() + seconds
+        await trio.sleep(seconds)
+        self.wakeup.ring()
+
     def disconnect(self, *numbers: int) -> None:
         """Ends the links of a server, or between two. Queued messages are lost."""
         for place, link in self.links.items():
@@ -255,7 +305,9 @@ class JoinedServers:
     async def deliver(self) -> None:
         while True:
             await self.wakeup.wait()
-            for place, link in list(self.links.items()):
+            if self.latency is not None:
+                await trio.sleep(self.latency())
+            for place, link in sorted(self.links.items()):
                 self._deliver(link)
                 self._deliver(link.other)
                 if not link.is_up:
@@ -265,6 +317,8 @@ class JoinedServers:
                             end.owner.serving.on_link_down(end)
 
     def _deliver(self, end: Link) -> None:
+        if end.queue and end.peer.io.is_paused:
+            return
         while end.queue and end.is_up and (end.owner.number, end.peer.number) not in self.held:
             data = end.queue.popleft()
             end.queued_bytes -= len(data)

@@ -43,6 +43,8 @@ class MemoryConnection:
         #: Calls of `send`, and sizes of what `recv` gave.
         self.sends = 0
         self.reads: list[int] = []
+        #: Tasks of the client that wait for output or for the close.
+        self.readers = trio.lowlevel.ParkingLot()
 
     def fileno(self) -> int:
         return self.number
@@ -68,6 +70,8 @@ class MemoryConnection:
             raise BlockingIOError
         taken = bytes(data[:room])
         self.outbound += taken
+        if self.readers:
+            self.readers.unpark_all()
         return len(taken)
 
     def close(self) -> None:
@@ -75,6 +79,7 @@ class MemoryConnection:
         assert not self.is_closed, "closed twice"
         self.is_closed = True
         self.io.forget(self.number)
+        self.readers.unpark_all()
 
     def flow(self) -> None:
         """Move what the client wants to send into the kernel's buffer."""

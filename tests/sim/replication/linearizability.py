@@ -37,19 +37,26 @@ Apply = Callable[[Hashable, tuple[Hashable, ...]], tuple[Hashable, Hashable]]
 
 
 def is_linearizable(
-    operations: Sequence[Operation], initial: Hashable, apply: Apply, states_max: int = 20_000
+    operations: Sequence[Operation],
+    initial: Hashable,
+    apply: Apply,
+    states_max: int = 20_000,
+    *,
+    is_pipelined: bool = False,
 ) -> bool | None:
     """Search an order of all operations that explains their results.
 
     Args:
         apply: returns the state after a command in a given state, and its result.
         states_max: when to give up: the search can take exponential time.
+        is_pipelined: operations of a client overlap, and must take effect in the order of starts.
 
     Returns:
         None if the search was given up.
     """
     operations = sorted(operations, key=lambda operation: operation.start)
     missing = sum(1 << i for i, operation in enumerate(operations) if operation.end is not None)
+    earlier = _earlier_of_client(operations) if is_pipelined else [0] * len(operations)
     visited: set[tuple[int, Hashable]] = set()
     # (operations that took effect, first one that did not, latest start of one that did, state)
     stack: list[tuple[int, int, float, Hashable]] = [(0, 0, 0.0, initial)]
@@ -68,6 +75,8 @@ def is_linearizable(
                 continue
             if operation.end is not None:
                 end_min = min(end_min, operation.end)
+            if earlier[number] & missing & ~done:
+                continue
             after, result = apply(state, operation.command)
             if operation.end is None:
                 is_late = operation.settled is not None and latest > operation.settled
@@ -75,7 +84,7 @@ def is_linearizable(
                     continue
             elif result != operation.result:
                 continue
-            new = done | 1 << number
+            new = done | 1 << number | earlier[number]
             if (new, after) not in visited:
                 visited.add((new, after))
                 next_first = first
@@ -83,3 +92,13 @@ def is_linearizable(
                     next_first += 1
                 stack.append((new, next_first, max(latest, operation.start), after))
     return False
+
+
+def _earlier_of_client(operations: Sequence[Operation]) -> list[int]:
+    """Return for each operation the earlier ones of its client, as bits."""
+    earlier: list[int] = []
+    by_client: dict[int, int] = {}
+    for number, operation in enumerate(operations):
+        earlier.append(by_client.get(operation.client, 0))
+        by_client[operation.client] = earlier[-1] | 1 << number
+    return earlier

@@ -48,6 +48,12 @@ class Maps:
         first = ClusterMap(ClusterId(cluster), 1, "dc", partitions=partitions)
         self.all = [replace(first, next_partition=max(replicas) + 1)]
 
+    @classmethod
+    def starting_with(cls, first: ClusterMap) -> Maps:
+        maps = cls({0: ()})
+        maps.all = [first]
+        return maps
+
     @property
     def newest(self) -> ClusterMap:
         return self.all[-1]
@@ -59,7 +65,8 @@ class Maps:
         self.all.append(replace(self.newest, epoch=self.newest.epoch + 1, **fields))
 
     def move(self, number: int, names: Iterable[str]) -> None:
-        self.change(replace(self.newest.partitions[number], placements=(("dc", tuple(names)),)))
+        partition = self.newest.partitions[number]
+        self.change(replace(partition, placements=((partition.placements[0][0], tuple(names)),)))
 
     def split(self, number: int) -> None:
         """Give the upper half of the slots to a new partition, if that is allowed."""

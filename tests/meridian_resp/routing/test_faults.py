@@ -1,0 +1,107 @@
+"""Whole servers under random faults, and under faults that chance rarely arranges."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from meridian_resp.routing.forwarding import Forwarding, Request
+from meridian_resp.routing.replicas import Replicas
+from tests.harness.effort import effort
+from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.sim.server_simulation import run_seed
+
+A, B, C = KEYS.values()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(effort(4, 100)))
+def test_random_histories_are_linearizable(seed: int) -> None:
+    counts = run_seed(seed)
+    assert counts["answered"] and not counts["undecided"]
+
+
+def repeat_unanswered_writes(patch: pytest.MonkeyPatch) -> None:
+    lose = Forwarding._lose
+
+    def repeat(self: Forwarding, request: Request, why: str) -> None:
+        request.may_repeat = True
+        lose(self, request, why)
+
+    patch.setattr(Forwarding, "_lose", repeat)
+
+
+def read_without_quorum(patch: pytest.MonkeyPatch) -> None:
+    use = Replicas.use
+    patch.setattr(
+        Replicas,
+        "use",
+        lambda self, session, partition, level, is_write: use(
+            self, session, partition, level if is_write else "ONE", is_write
+        ),
+    )
+
+
+def overtake_earlier_requests(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Request, "find_previous", lambda self: setattr(self, "previous", None))
+    settle = Forwarding._settle
+
+    def settle_any(self: Forwarding, request: Request, reply: bytes) -> None:
+        request.session.forwarded.setdefault(request.message.slot, request)
+        settle(self, request, reply)
+
+    patch.setattr(Forwarding, "_settle", settle_any)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "plant",
+    [repeat_unanswered_writes, *effort([], [read_without_quorum, overtake_earlier_requests])],
+)
+def test_random_histories_find_a_planted_bug(
+    plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match="not linearizable") as found:
+        for seed in range(1, 300, 3):
+            run_seed(seed)
+    print(*found.value.__notes__)
+
+
+@pytest.mark.parametrize("number", [1, 4])
+async def test_a_deposed_leader_does_not_report_an_empty_list(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    servers.held |= {(2, 1), (3, 1), (2, 4), (3, 4)}
+    await servers.pause(1, 3)
+    assert await servers.ask(2, f"RPUSH {A} job") == 1
+    assert "NOQUORUM" in await servers.ask(number, f"BLPOP {A} 0.1")
+
+
+async def test_a_node_with_a_full_disk_hands_over_and_forwards(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """No append fails here: writes are refused earlier, for lack of the next log segment."""
+    servers[1].files.capacity = 0
+    while servers[1].engine.refusal is None:
+        await servers.ask(1, f"SET {A} {'x' * 30_000}")
+        await trio.sleep(0.2)
+    await trio.sleep(3)
+    for _ in range(20):
+        for number in (4, 1):
+            assert await servers.ask(number, f"MSET {A} 1 {B} 1") == "OK"
+            assert await servers.ask(number, "MULTI", f"INCR {A}", "EXEC") == [2]
+        await trio.sleep(0.5)
+
+
+async def test_nodes_that_stop_together_do_not_wait_for_successors(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    with trio.fail_after(1):
+        async with trio.open_nursery() as nursery:
+            for server in servers.running.values():
+                nursery.start_soon(server.serving.resign)

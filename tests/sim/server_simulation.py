@@ -1,0 +1,262 @@
+"""Whole servers under random faults: `python -m tests.sim.server_simulation --seeds 100`.
+
+The simulation of the replication core has a model of the server. This one runs the server itself,
+in virtual time: sessions, forwarding, cached values, storage. Only the control plane is missing.
+
+Every third history has planned changes only. Its clients must see no error.
+"""
+
+from __future__ import annotations
+
+import argparse
+import errno
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from unittest.mock import patch
+
+import trio
+import trio.testing
+
+from cluster.metadata.commands import ReportVoters
+from meridian_resp.config.choices import AppendFsync
+from tests.harness.failing_files import FailWhile
+from tests.harness.fake_cluster import node_id
+from tests.harness.histories import CLOSED, History, ask
+from tests.harness.joined_servers import JoinedServers, joined
+from tests.sim.replication.maps import Maps, wanted
+
+_NUMBERS = (1, 2, 3, 4)
+_FAULTS = 8
+_SETTLE_S = 60
+
+
+class _World:
+    def __init__(
+        self, servers: JoinedServers, random: Random, trace: Callable[[str], None] | None
+    ) -> None:
+        assert servers.map is not None
+        self.servers, self.random, self._trace = servers, random, trace
+        self.history = History(random, objects=3)
+        self.maps = Maps.starting_with(servers.map)
+        self.counts: Counter[str] = Counter()
+        self.levels = random.choice(
+            (["QUORUM"], ["LINEARIZABLE"], ["QUORUM", "QUORUM", "LINEARIZABLE", "ALL"])
+        )
+        is_always = servers.options["appendfsync"] is AppendFsync.ALWAYS
+        #: The servers that may lose power without breaking a promise.
+        is_durable = is_always or self.levels == ["LINEARIZABLE"]
+        self._fragile = _NUMBERS if is_durable else (random.choice(_NUMBERS),)
+        latency_s = random.choice((0.001, 0.005, 0.02))
+        servers.latency = lambda: random.uniform(0, latency_s)
+
+    async def run(self, *, is_planned: bool) -> None:
+        random, stop = self.random, trio.Event()
+        faults = [self.hand_over, self.move, self.split, self.restart]
+        if is_planned:
+            self.levels = [level for level in self.levels if level != "ALL"]
+        else:
+            faults[-1:] = [self.kill, self.lose_power, self.isolate, self.pause, self.hold]
+            faults += [self.break_link, self.fill_disk]
+            faults = random.sample(faults, 5)
+        async with trio.open_nursery() as background:
+            background.start_soon(self._spread_maps)
+            async with trio.open_nursery() as nursery:
+                for number in _NUMBERS * 2:
+                    nursery.start_soon(self._run_client, number, stop)
+                for fault in random.choices(faults, k=_FAULTS // (1 + is_planned)):
+                    number = random.choice(_NUMBERS)
+                    self.counts[fault.__name__] += 1
+                    self.trace(f"{fault.__name__} {number}")
+                    if is_planned:
+                        await fault(number)
+                    else:
+                        nursery.start_soon(fault, number)
+                    await self._wait()
+                stop.set()
+            await self._settle(with_leaders=True)
+            await self._check_replicas()
+            background.cancel_scope.cancel()
+        self.counts += self.history.check()
+        errors = [one for one in self.history.errors if one != CLOSED and "stopping" not in one]
+        assert not (is_planned and errors), f"a planned change has caused errors: {errors}"
+
+    def trace(self, text: str) -> None:
+        if self._trace is not None:
+            self._trace(f"{trio.current_time():.3f} {text}")
+
+    async def _wait(self) -> None:
+        await trio.sleep(self.random.uniform(0, self.random.choice((0.1, 1, 3))))
+
+    async def _run_client(self, number: int, stop: trio.Event) -> None:
+        while not stop.is_set():
+            if number in self.servers.running:
+                level, client = self.random.choice(self.levels), self.servers.connect(number)
+                await self.history.run_client(client, level, 0.15, stop)
+            await trio.sleep(0.2)
+
+    async def _spread_maps(self) -> None:
+        """Acts as the metadata log. Each server gets a new map at another time."""
+        while True:
+            await trio.sleep(0.1)
+            for server in self.servers.running.values():
+                for asked in server.cluster.asked:
+                    for report in asked.reports if isinstance(asked, ReportVoters) else ():
+                        self.maps.report(report)
+                server.cluster.asked.clear()
+                newest = self.servers.map = self.maps.newest
+                if server.cluster.map() is not newest and self.random.random() < 0.5:
+                    server.cluster.set_map(newest)
+
+    # --- checks ---
+
+    async def _settle(self, *, with_leaders: bool) -> None:
+        deadline = trio.current_time() + _SETTLE_S
+        while troubles := self._troubles(with_leaders=with_leaders):
+            assert trio.current_time() < deadline, f"the cluster does not recover: {troubles}"
+            await trio.sleep(0.2)
+
+    def _troubles(self, *, with_leaders: bool) -> list[str]:
+        partitions = self.maps.newest.partitions
+        found = [f"{n} moves" for n, p in partitions.items() if {*p.voters} != {*wanted(p)}]
+        preferred = {number: wanted(one)[0] for number, one in partitions.items()}
+        for server in self.servers.running.values():
+            found += server.node.replication().troubles
+            if with_leaders and server.serving.routing.leaders != preferred:
+                found.append(f"server {server.number} knows {server.serving.routing.leaders}")
+        return found
+
+    async def _check_replicas(self) -> None:
+        """All replicas have the newest data, the keys are counted, and no request is left."""
+        await self.history.read_all(self.servers.connect(1))
+        await trio.sleep(2)
+        size = 0
+        for number, server in self.servers.running.items():
+            client = self.servers.connect(number)
+            await self.history.read_all(client, level="ONE")
+            size += (await ask(client, ("DBSIZE",)))[0]
+            serving = server.serving
+            assert not (serving.forwarding.statistics().waiting or serving.execution.running)
+            for peer in (serving.connections.own, *serving.connections.by_node.values()):
+                assert peer.request_bytes == peer.reply_bytes == 0
+        (keys,) = await ask(client, ("KEYS", "*"))
+        assert len(keys) == size, f"DBSIZE adds up to {size}, but the keys are {keys}"
+
+    # --- planned changes ---
+
+    def _choose_partition(self) -> int:
+        return self.random.choice(list(self.maps.newest.partitions))
+
+    async def hand_over(self, number: int) -> None:
+        for partition in self.maps.newest.partitions.values():
+            nodes = sorted(wanted(partition), key=lambda node: node != node_id(number))
+            self.maps.move(partition.number, nodes)
+
+    async def move(self, number: int) -> None:
+        others = [node_id(other) for other in _NUMBERS if other != number]
+        self.maps.move(self._choose_partition(), self.random.sample(others, 3))
+
+    async def split(self, number: int) -> None:
+        self.maps.split(self._choose_partition())
+
+    async def restart(self, number: int) -> None:
+        await self._settle(with_leaders=False)
+        self.trace(f"stop {number}")
+        await self.servers.stop(number)
+        await self._wait()
+        await self.servers.start(number)
+
+    # --- faults; each ends by itself ---
+
+    async def kill(self, number: int, *, loses_power: bool = False) -> None:
+        if number in self.servers.running:
+            self.servers.kill(number, loses_power=loses_power)
+            await self._wait()
+            self.trace(f"start {number}")
+            await self.servers.start(number)
+
+    async def lose_power(self, number: int) -> None:
+        async with trio.open_nursery() as nursery:
+            for victim in self.random.sample(self._fragile, min(number, len(self._fragile))):
+                nursery.start_soon(lambda n: self.kill(n, loses_power=True), victim)
+
+    async def isolate(self, number: int) -> None:
+        await self._hold({pair for n in _NUMBERS for pair in ((number, n), (n, number))})
+
+    async def hold(self, number: int) -> None:
+        await self._hold({tuple(self.random.sample(_NUMBERS, 2)) for _ in range(number)})
+
+    async def _hold(self, pairs: set[tuple[int, int]]) -> None:
+        self.servers.held |= pairs
+        await trio.sleep(self.random.choice((0.3, 1.1, 2, 6)))
+        self.trace(f"release {sorted(pairs)}")
+        self.servers.held -= pairs
+        self.servers.wakeup.ring()
+
+    async def pause(self, number: int) -> None:
+        """Stops a server. Afterwards, it may hear of its clients before it hears of its peers."""
+        if number in self.servers.running:
+            await self.servers.pause(number, self.random.uniform(0.5, 3))
+            if self.random.random() < 0.5:
+                await self.isolate(number)
+
+    async def break_link(self, number: int) -> None:
+        self.servers.disconnect(number, self.random.choice(_NUMBERS))
+
+    async def fill_disk(self, number: int) -> None:
+        if number in self.servers.running:
+            # Not both: an append that can be neither completed nor undone may survive a kill.
+            calls = self.random.choice(("append", "write")), "create", "preallocate"
+            rule = FailWhile(errno.ENOSPC, lambda call, _: call in calls)
+            self.servers[number].files.on_call = rule
+            await self._wait()
+            self.trace(f"free the disk of {number}")
+            rule.active = False
+
+
+def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Counter[str]:
+    """Runs one history, and returns what has happened in it.
+
+    Raises:
+        AssertionError: a promise was broken. A note says how to replay the history.
+    """
+    random = Random(seed)
+
+    async def run() -> Counter[str]:
+        async with joined(len(_NUMBERS), appendfsync=random.choice(list(AppendFsync))) as servers:
+            world = _World(servers, random, trace)
+            await world.run(is_planned=seed % 3 == 0)
+        return world.counts
+
+    # Trio runs tasks in a random order, and has no public way to seed it.
+    with patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)):
+        try:
+            return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
+        except ExceptionGroup as group:
+            error: Exception = group
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    error.add_note(f"replay with: python -m tests.sim.server_simulation --first {seed} --trace")
+    raise error
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--seeds", type=int, default=1, help="number of histories")
+    parser.add_argument("--trace", action="store_true", help="print the faults and the logs")
+    options = parser.parse_args()
+    if not options.trace:
+        logging.disable(logging.ERROR)
+    counts: Counter[str] = Counter()
+    started = time.monotonic()
+    for seed in range(options.first, options.first + options.seeds):
+        counts += run_seed(seed, print if options.trace else None)
+    seconds = time.monotonic() - started
+    print(f"{options.seeds} histories in {seconds:.1f} s without a violation: {dict(counts)}")
+
+
+if __name__ == "__main__":
+    main()
