@@ -64,7 +64,7 @@ class Rebalancing:
                 self._propose(self._next_command(state.map, now))
 
     def commit(self, request_id: int, request: r.CommitPlan) -> None:
-        """Commit the plan that an operator has on_foreign_gossip."""
+        """Commit the plan that an operator has seen."""
         state, current = self._state, self._state.map
         assert current is not None
         if current.epoch != request.at_epoch:
@@ -111,6 +111,9 @@ class Rebalancing:
             text = f"Node {swap.new} replaces the dead node {swap.old}, whose address it has"
             self._state.outbox.log(logging.WARNING, text)
             return swap
+        endpoints = [member.endpoint for node, member in current.members.items() if node in live]
+        if len(set(endpoints)) < len(endpoints):
+            return None  # one of them is about to be declared dead, and will be replaced
         # Each finished move makes a new map, and planning for all of them would be wasted.
         if current.moves() and self._planned_for == self._members.since:
             return None
@@ -122,7 +125,7 @@ class Rebalancing:
         return plan.command
 
     def _removal(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
-        """Find a decommissioned member without replicas.
+        """Find a decommissioned member without replicas, and without a vote in the metadata log.
 
         A live one must confirm that. After a cancelled move it may be a voter that its group has
         not reported yet.
@@ -132,7 +135,7 @@ class Rebalancing:
                 continue
             is_recent = self._reporting.epoch == current.epoch
             report = self._reporting.reports.get(node) if is_recent else None
-            if node in live and (report is None or report.copies):
+            if node in live and (report is None or report.copies or report.is_metadata_voter):
                 self._reporting.collect()
             elif len(current.members) > 1:
                 return commands.RemoveMember(node)

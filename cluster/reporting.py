@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from cluster.control_state import ControlState
 from cluster.identity import Endpoint, NodeId
 from cluster.reports import NodeReport
@@ -38,7 +40,7 @@ class Reporting:
             return
         self._round = state.rng.getrandbits(62)
         self._ends_at = state.now + TIMEOUT_S
-        self._received = {state.own_id: state.data.report()}
+        self._received = {state.own_id: self._own_report()}
         for member in state.live_members():
             if member.node != state.own_id and self._is_member(member.node):
                 self._awaited.add(member.node)
@@ -51,9 +53,7 @@ class Reporting:
     ) -> None:
         if isinstance(message, ReportRequest):
             if self._is_member(node):
-                self._state.outbox.send(
-                    endpoint, ReportReply(message.token, self._state.data.report())
-                )
+                self._state.outbox.send(endpoint, ReportReply(message.token, self._own_report()))
         elif message.token == self._round and node in self._awaited:
             self._received[node] = message.report
             self._awaited.remove(node)
@@ -69,6 +69,11 @@ class Reporting:
 
     def _is_member(self, node: NodeId) -> bool:
         return self._state.map is not None and node in self._state.map.members
+
+    def _own_report(self) -> NodeReport:
+        state = self._state
+        is_voter = state.log.is_leader or state.own_id in state.log.status.voters
+        return replace(state.data.report(), is_metadata_voter=is_voter)
 
     def _finish(self) -> None:
         self.reports, self._ends_at = self._received, None

@@ -28,3 +28,5 @@ class NodeReport(Value, frozen=True):
     copies: Number = 0
     partitions: tuple[PartitionReport, ...] = ()
     commands_per_s: Number = 0
+    #: Set by the control plane.
+    is_metadata_voter: bool = False

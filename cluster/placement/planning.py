@@ -101,12 +101,17 @@ def moves_to_start(
     partitions, splitting = current.partitions.values(), current.splitting()
     running = [p for p in partitions if current.is_moving(p)]
     room = moves_max - sum(not awaited_nodes(current, p, live) for p in running)
+    if 4 * room < moves_max:
+        room = 0  # start them in batches, because every node must process each new map
     queued = [p for p in partitions if p.planned and p.number not in splitting]
     numbers = []
     for partition in sorted(queued, key=lambda p: sum(node in live for node in p.voters)):
+        wanted = voters_wanted(partition.planned, current.home_datacenter)
+        if set(wanted) != set(partition.voters) and awaited_nodes(current, partition, live):
+            continue
         if current.is_moving(partition) or not new_voters(current, partition):
             numbers.append(partition.number)
-        elif room > 0 and not awaited_nodes(current, partition, live):
+        elif room > 0:
             numbers.append(partition.number)
             room -= 1
     return tuple(numbers)

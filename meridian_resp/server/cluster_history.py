@@ -61,14 +61,17 @@ class ClusterHistory:
             yield f"this node is up in cluster {current.cluster}, members: {len(current.members)}"
         if self._map is not None and self._map is not current:
             yield from _map_changes(self._map, current)
+        down = set(self._down)
         for seen in self._port.members():
             if seen.node in current.members and seen.status.is_live == (seen.node in self._down):
                 self._down ^= {seen.node}
                 verbs = {MemberStatus.LEFT: "was stopped", MemberStatus.DEAD: "died"}
                 yield f"{current.members[seen.node].label} {verbs.get(seen.status, 'is back')}"
-        if self._view is not None and self._view is not view:
-            yield from _takeovers(current, self._view, view)
-        self._map, self._view = current, view
+        self._map = current
+        # While partitions move, their takeovers are added up until a node fails or returns.
+        if self._view is not view and (down != self._down or not current.moves()):
+            yield from _takeovers(current, self._view or view, view)
+            self._view = view
 
 
 def _map_changes(old: ClusterMap, new: ClusterMap) -> Iterator[str]:

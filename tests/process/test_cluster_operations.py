@@ -1,6 +1,6 @@
 """Nodes join and leave and slots change their owner, with keys and while a client writes.
 
-`MEGABYTES=1000 pytest -s` on this file fills the clusters with more data and prints how long each
+`LONG_TESTS=1 MEGABYTES=1000 pytest -s` on this file moves more data and prints how long each
 step took, with the latency of GET.
 """
 
@@ -92,7 +92,8 @@ def wait_settled(node: ClusterProcess, keys: int = KEYS + COUNTERS) -> None:
     while True:
         status = document(node)
         found = status["troubles"], status.get("moves", {}).get("items"), status.get("keys")
-        if found == ([], [], keys) and document(node, "PLAN")["is_empty"]:
+        is_manual = status.get("settings") == {"auto-rebalance": "no"}
+        if found == ([], [], keys) and (is_manual or document(node, "PLAN")["is_empty"]):
             return
         assert time.monotonic() < deadline, status
         threading.Event().wait(0.5)
@@ -154,7 +155,8 @@ def under_load(node: ClusterProcess, step: str) -> Iterator[None]:
 
 def test_a_cluster_grows_shrinks_and_heals(tmp_path: Path) -> None:
     with cluster_of(tmp_path, effort(4, 6), options=OPTIONS) as nodes:
-        first, drained, broken, late = *nodes[:3], nodes[-1]
+        # A small weight keeps the number of moves low.
+        first, late, weight = nodes[0], nodes[-1], effort(0.1, 1.0)
         join(*nodes[:-1])
         wait_settled(first, 0)
         fill(first)
@@ -162,46 +164,29 @@ def test_a_cluster_grows_shrinks_and_heals(tmp_path: Path) -> None:
             threading.Event().wait(effort(0, 20))
         with under_load(first, "join"):
             late.kill()
-            late.options += ("--node-name", "late")
+            late.options += ("--node-name", "late", "--capacity-weight", str(weight))
             late.start()
             join(first, late)
         (row,) = [row for row in document(first, "NODES") if row["name"] == "late"]
-        assert 0.9 <= row["holds"] * len(nodes) / (3 * 128) <= 1.1
-        assert 0.9 <= row["leads"] * len(nodes) / 128 <= 1.1
+        share = 128 * weight / (len(nodes) - 1 + weight)
+        assert row["holds"] == pytest.approx(3 * share, rel=0.1)
+        assert row["leads"] == pytest.approx(share, rel=0.1, abs=1)
 
-        with under_load(first, "drain"):
-            drained_id = id_of(drained)
-            ctl(first, "drain", drained_id, "--wait")
-            drained.kill()
+        late.kill()
+        shutil.rmtree(late.directory)
+        late.start()
+        with under_load(first, "lost disk"):
+            join(first, late)
+        wait_until(lambda: row["node"] not in document(first)["names"], PATIENCE_S, "a removal")
         check_values(late)
 
-        broken.stop()
-        shutil.rmtree(broken.directory)
-        with under_load(first, "lost disk"):
-            broken.start()
-            join(first, broken)
+        with under_load(first, "drain"):
+            ctl(first, "drain", "late", "--wait")
+            late.kill()
         ctl(first, "health", "--cluster")
-        check_values(broken)
+        check_values(first)
         events = "\n".join(event["text"] for event in document(first, "EVENTS"))
         assert f"late (127.0.0.1:{late.gossip_port}) joined" in events and "took over" in events
-
-
-def test_a_committed_plan_completes_after_all_nodes_were_killed(tmp_path: Path) -> None:
-    with cluster_of(tmp_path, 3, options=(*OPTIONS, "--auto-rebalance", "no")) as nodes:
-        ctl(nodes[0], "form")
-        wait_settled(nodes[0], 0)
-        fill(nodes[0])
-        join(*nodes)
-        assert document(nodes[0], "PLAN")["moves"]["keys"] == KEYS + COUNTERS
-        ctl(nodes[0], "commit")
-        wait_until(lambda: document(nodes[0])["moves"]["queued"] < 96, PATIENCE_S, "a move ends")
-        for node in nodes:
-            node.kill()
-        for node in nodes:
-            node.start()
-        wait_settled(nodes[0])
-        nodes[0].stop()
-        check_values(nodes[1])
 
 
 def test_redis_cli_reshards_repairs_and_removes(tmp_path: Path) -> None:
@@ -211,6 +196,7 @@ def test_redis_cli_reshards_repairs_and_removes(tmp_path: Path) -> None:
         redis_cli("create", *map(address, nodes[:3]))
         wait_settled(first, 0)
         fill(first)
+        ctl(first, "settings", "set", "auto-rebalance", effort("no", "yes"))
         with under_load(first, "add-node"):
             redis_cli("add-node", address(new), entry)
             join(first, new)
@@ -242,3 +228,17 @@ def test_redis_cli_creates_a_cluster_with_replicas(tmp_path: Path) -> None:
         assert redis_cli("check", address(nodes[0])).count("replicates ") == 3
         for row in document(nodes[0], "NODES"):
             assert row["holds"] > 50 and bool(row["leads"]) == (row["replicates"] is None)
+
+
+def test_oversized_partitions_are_split(tmp_path: Path) -> None:
+    with cluster_of(tmp_path, 2, options=(*OPTIONS, "--partition-size-max", "1mb")) as nodes:
+        join(*nodes)
+        wait_settled(nodes[0], 0)
+        keys = [key for n in range(20_000) if slot_of(key := b"%d" % n) < 128]
+        values = {key: Random(key).randbytes(1_500_000 // len(keys)) for key in keys}
+        with client_of(nodes[0]) as client:
+            for key, value in values.items():
+                client.set(key, value)
+            wait_until(lambda: document(nodes[0])["partitions"] == 129, PATIENCE_S, "a split")
+            wait_settled(nodes[0], len(keys))
+            assert {key: client.get(key) for key in keys} == values

@@ -75,6 +75,7 @@ class Node(msgspec.Struct, kw_only=True):
     name: str = ""
     #: As reported by the node itself; None if it did not reply.
     copies: int | None = None
+    is_metadata_voter: bool = False
 
 
 class RingNode(msgspec.Struct, kw_only=True):

@@ -92,7 +92,7 @@ def wait_drained(cluster: Cluster, node: str, pace: Pace) -> Iterator[Line]:
             plan = _automatic_plan(cluster)
             if _is_idle(plan) and _needed_copies(cluster, node):
                 raise Failure(" ".join([f"{line.text}. No move is possible.", *plan.notes]))
-        bar.pause(status)
+        bar.pause(status, line.text)
     yield line
 
 
@@ -105,6 +105,11 @@ def drain_line(cluster: Cluster, node: str) -> Line:
         left, is_confirmed = max(left, found.copies or 0), found.copies is not None
     if left:
         text = f"the node still has copies of {plural(left, 'partition')}: do not switch it off"
+    elif found is not None and found.is_metadata_voter:
+        text, is_confirmed = (
+            "the node still votes in the metadata log: do not switch it off",
+            False,
+        )
     elif is_confirmed:
         text = "the node has no partitions and can be switched off"
     else:
@@ -178,9 +183,9 @@ class _Bar:
             }
             yield Line(f"[{filled:.<{BAR_WIDTH}}] {text}", data, is_progress=True)
 
-    def pause(self, status: Status) -> None:
+    def pause(self, status: Status, *remarks: str) -> None:
         if self._pace.clock() - self._progressed_at > self._pace.stuck_s:
-            reasons = "; ".join(status.troubles) or "see meridian-ctl status"
+            reasons = "; ".join([*status.troubles, *remarks]) or "see meridian-ctl status"
             raise Failure(
                 f"the change was made, but nothing has moved for {self._pace.stuck_s:g} s: "
                 f"{reasons}"

@@ -173,6 +173,7 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
             **_facts(view, member),
             "is_member": member is not None,
             "commands_per_s": reports[node].commands_per_s if node in reports else None,
+            "is_metadata_voter": node in reports and reports[node].is_metadata_voter,
             "copies": reports[node].copies if node in reports else None,
         }
         if member is not None and loads is not None:

@@ -140,4 +140,4 @@ def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
     world.must(asked, r.CollectReports())
     assert asked.process is not None
     reports = asked.process.plane.statistics().reports
-    assert reports == {asked.node: NodeReport(), other.node: NodeReport(copies=7)}
+    assert {node: it.copies for node, it in reports.items()} == {asked.node: 0, other.node: 7}

@@ -157,3 +157,9 @@ def test_only_live_nodes_that_have_adopted_the_cluster_get_replicas() -> None:
         view(2, current.cluster, MemberStatus.DEAD),
     ]
     assert live_members(current, views) == {node_id(0)}
+
+
+def test_a_drain_waits_if_the_remaining_voters_would_have_no_majority() -> None:
+    current = commit(run(first_map(3), c.SetMemberState(A, MemberState.DRAINING)))
+    assert not moves_to_start(current, {A, B}, 32)
+    assert len(moves_to_start(current, {A, B, C}, 32)) == 128
