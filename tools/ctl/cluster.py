@@ -17,7 +17,7 @@ from attrs import frozen
 
 from cluster.overview import Moves, PartitionState
 from tools.connection import Connection, ConnectionLost, ErrorReply
-from tools.ctl.login import connect
+from tools.ctl.general import connect
 from tools.ctl.output import Failure, Value
 
 #: Changes wait for the metadata log, which may be electing a leader.

@@ -1,10 +1,10 @@
-"""Options of all `meridian-ctl` commands: the server, the password and the output format."""
+"""The options of all `meridian-ctl` commands, and the connection that they describe."""
 
 from __future__ import annotations
 
 import argparse
 
-from tools.connection import Address, parse_address
+from tools.connection import TIMEOUT_S, Address, Connection, parse_address
 
 PASSWORD_VARIABLE = "MERIDIAN_PASSWORD"
 
@@ -35,3 +35,30 @@ def address(text: str) -> Address:
         return parse_address(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from error
+
+
+def connect(options: argparse.Namespace, *, timeout_s: float = TIMEOUT_S) -> Connection:
+    """Connects to the server of the command line, and logs in if there is a password.
+
+    Raises:
+        ConnectionLost: the server cannot be reached.
+        ErrorReply: the password is wrong.
+    """
+    return log_in(options.server, options.password, timeout_s=timeout_s)
+
+
+def log_in(address: Address, password: str, *, timeout_s: float = TIMEOUT_S) -> Connection:
+    """Connects to a server, and logs in if there is a password.
+
+    Raises:
+        ConnectionLost: the server cannot be reached.
+        ErrorReply: the password is wrong.
+    """
+    connection = Connection(address, timeout_s=timeout_s)
+    if password:
+        try:
+            connection.call("AUTH", password)
+        except Exception:
+            connection.close()
+            raise
+    return connection

@@ -12,8 +12,7 @@ from attrs import frozen
 
 from cluster.overview import Moves
 from tools.ctl.cluster import Cluster, Plan, Status
-from tools.ctl.output import Failure, Line
-from tools.ctl.tables import duration, labels, plural, size, table
+from tools.ctl.output import Failure, Line, duration, labels, plural, size, table
 
 BAR_WIDTH = 16
 MOVE_HEADINGS = ("PARTITION", "STATE", "FROM", "TO", "KEYS", "TO COPY")

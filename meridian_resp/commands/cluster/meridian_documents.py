@@ -170,7 +170,7 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
             "status": "unknown" if view is None else view.status.name.lower(),
             "phi": None if reading is None else plain(round(reading.phi, PHI_DIGITS)),
             "phi_level": None if reading is None else plain(reading.level),
-            **_facts(view, member),
+            **_properties(view, member),
             "is_member": member is not None,
             "commands_per_s": reports[node].commands_per_s if node in reports else None,
             "is_metadata_voter": node in reports and reports[node].is_metadata_voter,
@@ -182,7 +182,7 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
     return documents
 
 
-def _facts(view: MemberView | None, member: MapMember | None) -> dict[str, JsonValue]:
+def _properties(view: MemberView | None, member: MapMember | None) -> dict[str, JsonValue]:
     """Returns the properties of a node, as announced by itself or else from the map."""
     if view is None:
         assert member is not None

@@ -16,7 +16,7 @@ from attrs import evolve, frozen
 
 from cluster.membership.messages import MemberStatus
 from cluster.membership.phi import Level
-from cluster.metadata.views import RangeEntry
+from cluster.metadata.views import RangeEntry, SlotView
 from cluster.redis_ids import to_redis_id
 from cluster.slots import SLOT_COUNT, SlotSet
 
@@ -77,7 +77,7 @@ class ClusterPicture:
         return next((one for one in self.nodes if one.node == node), None)
 
     def replicas_of(self, node: NodeId) -> tuple[PicturedNode, ...]:
-        """Those that replicate a node by hand."""
+        """The nodes that named this one in CLUSTER REPLICATE."""
         return tuple(one for one in self.nodes if one.master == node)
 
     def unserved_slots(self) -> int:
@@ -104,7 +104,7 @@ class ClusterPicture:
 
 def picture(port: ClusterPort, now_ms: int, arriving: Iterable[int] = ()) -> ClusterPicture:
     """Returns the state of the cluster; `arriving` slots are being assigned to this node."""
-    cluster_map = port.map()
+    cluster_map, view = port.map(), port.slot_view()
     views = {view.node: view for view in port.members()}
     readings = port.phi()
     members = {} if cluster_map is None else dict(cluster_map.members)
@@ -114,13 +114,12 @@ def picture(port: ClusterPort, now_ms: int, arriving: Iterable[int] = ()) -> Clu
             node,
             member=members.get(node),
             view=views.get(node),
-            slots=_slots_of(port, node),
+            slots=_slots_of(port, view, node),
             reading=readings.get(node),
             now_ms=now_ms,
         )
         for node in sorted({*members, *_shown(views, cluster_map), port.own_id})
     ]
-    view = port.slot_view()
     if cluster_map is None or view is None:
         claimed = [RangeEntry(*span, port.own_id, ()) for span in port.claims().slots.ranges]
         return ClusterPicture(tuple(nodes), False, tuple(claimed))
@@ -148,8 +147,7 @@ def _shown(views: dict[NodeId, MemberView], cluster_map: ClusterMap | None) -> l
     ]
 
 
-def _slots_of(port: ClusterPort, node: NodeId) -> SlotSet:
-    view = port.slot_view()
+def _slots_of(port: ClusterPort, view: SlotView | None, node: NodeId) -> SlotSet:
     if view is not None:
         return view.ranges_of(node)
     return port.claims().slots if node == port.own_id else SlotSet()

@@ -58,7 +58,7 @@ def member(
 
 
 def initial_of(members: Sequence[MapMember], *claims: Claim) -> InitialCluster:
-    """A genesis of these members, the first three of them voters."""
+    """An initial cluster of these members, the first three of them voters."""
     nodes = tuple(m.node for m in members)
     return InitialCluster(CLUSTER, nodes[0], nodes[:3], tuple(members), claims)
 

@@ -41,16 +41,14 @@ def delta_from(first: ClusterMap, known_epoch: int = 1) -> tuple[ClusterMap, Del
     return current, delta
 
 
-def test_a_follower_gets_what_changed() -> None:
-    """Only commands that changed the map are sent; the follower's map is that of the log."""
+def test_a_delta_has_only_commands_that_changed_the_map() -> None:
     first = first_map(2)
     current, delta = delta_from(first)
     assert (delta.from_epoch, delta.to_epoch, len(delta.commands)) == (1, 4, 3)
     assert current.published() == follow(first, delta)
 
 
-def test_a_delta_that_overlaps_is_taken_from_where_the_follower_is() -> None:
-    """Two replies may cross: what is held already is skipped, an old delta changes nothing."""
+def test_applied_commands_of_a_delta_are_skipped() -> None:
     first = first_map(2)
     current, delta = delta_from(first)
     _, later = delta_from(first, 3)
@@ -69,7 +67,6 @@ def test_a_delta_that_overlaps_is_taken_from_where_the_follower_is() -> None:
 
 
 def test_a_delta_that_does_not_fit_is_noticed() -> None:
-    """A gap, missing commands, another map of the epoch, or one in which they do nothing."""
     first = first_map(2)
     current, delta = delta_from(first)
     with pytest.raises(DeltaMismatch, match="from epoch 3"):
@@ -83,8 +80,7 @@ def test_a_delta_that_does_not_fit_is_noticed() -> None:
         follow(other, delta)
 
 
-def test_what_is_not_remembered_is_fetched_whole() -> None:
-    """The log is bounded, and knows nothing of maps that it did not see."""
+def test_there_is_no_delta_beyond_the_kept_commands() -> None:
     current, log = logged(first_map(2), commands_max=2)
     assert log.delta_since(1, current) is None
     assert log.delta_since(2, current) is not None
@@ -94,8 +90,7 @@ def test_what_is_not_remembered_is_fetched_whole() -> None:
     assert log.delta_since(2, replace(current, epoch=9)) is None
 
 
-def test_a_gap_in_the_log_forgets_what_was_before() -> None:
-    """After a snapshot was installed, commands before it lead nowhere."""
+def test_no_delta_spans_an_installed_snapshot() -> None:
     current, log = logged(first_map(2))
     ahead = replace(current, epoch=20)
     command = SetSetting("name", "later")

@@ -34,7 +34,6 @@ def led_slots(current: ClusterMap) -> Counter[NodeId]:
 @settings(max_examples=40)
 @given(weights)
 def test_leads_follow_weights(given_weights: list[float]) -> None:
-    """Without claims all slots are led, each node within 1.2 of its share or a partition of it."""
     members = [member(i, weight=weight) for i, weight in enumerate(given_weights)]
     current = initial_map(initial_of(members))
     assert SlotView(current).is_covered
@@ -51,7 +50,6 @@ def test_leads_follow_weights(given_weights: list[float]) -> None:
 
 @pytest.mark.parametrize("count", range(1, 10))
 def test_equal_nodes_lead_within_a_fifth_of_the_mean(count: int) -> None:
-    """Up to nine equal nodes: none leads more than 1.2 times the mean, at least 16 partitions."""
     current = first_map(count)
     mean = SLOT_COUNT / count
     assert all(mean / 1.2 <= led <= mean * 1.2 for led in led_slots(current).values())
@@ -61,13 +59,11 @@ def test_equal_nodes_lead_within_a_fifth_of_the_mean(count: int) -> None:
 
 
 def test_a_member_alone_has_everything_at_once() -> None:
-    """One node forms the smallest cluster."""
     current = first_map(1)
     assert (1, {node_id(0): SLOT_COUNT}) == (current.epoch, led_slots(current))
 
 
 def test_replicas_are_spread_over_racks_and_datacenters() -> None:
-    """Each datacenter has its replicas, in racks of their own; the larger one is home."""
     members = [member(i, "dc1", rack=f"r{i % 3}") for i in range(6)]
     members += [member(i, "dc0", rack=f"r{i % 3}") for i in range(6, 9)]
     current = initial_map(initial_of(members))
@@ -80,8 +76,7 @@ def test_replicas_are_spread_over_racks_and_datacenters() -> None:
         assert partition.leader("dc1") == partition.replicas("dc1")[0]
 
 
-def test_home_is_where_most_data_is() -> None:
-    """Members that store nothing do not count; of equal datacenters the first by name is home."""
+def test_the_home_datacenter_has_the_most_storage_nodes() -> None:
     assert home_datacenter((member(0, "dc2"), member(1, "dc1"))) == "dc1"
     coordinators = [member(i, "dc1", roles=Role.COORDINATOR) for i in range(3)]
     assert home_datacenter((*coordinators, member(5, "dc2"))) == "dc2"
@@ -89,7 +84,6 @@ def test_home_is_where_most_data_is() -> None:
 
 
 def test_claims_hold_as_redis_cli_makes_them() -> None:
-    """Three thirds, with config epochs 1 to 3: each leads its third in several pinned pieces."""
     thirds = (SlotSet.span(0, 5460), SlotSet.span(5461, 10922), SlotSet.span(10923, 16383))
     claims = [Claim(node_id(i), slots, i + 1) for i, slots in enumerate(thirds)]
     current = first_map(5, *claims)
@@ -103,8 +97,7 @@ def test_claims_hold_as_redis_cli_makes_them() -> None:
     assert all(len(partition.replicas("dc1")) == 3 for partition in current.partitions.values())
 
 
-def test_claims_in_conflict() -> None:
-    """The higher config epoch wins a slot, of equal ones the lower node id; gaps stay gaps."""
+def test_the_higher_config_epoch_wins_a_slot_then_the_lower_id() -> None:
     claims = (
         Claim(node_id(0), SlotSet.span(0, 99), 1),
         Claim(node_id(1), SlotSet.span(50, 149), 2),
@@ -121,14 +114,12 @@ def test_claims_in_conflict() -> None:
 
 
 def test_a_single_claimed_slot_is_a_partition() -> None:
-    """However little a node claims it leads at least one partition."""
     everything = Claim(node_id(0), SlotSet.span(1, SLOT_COUNT - 1))
     current = first_map(2, everything, Claim(node_id(1), SlotSet.span(0, 0)))
     assert len(current.partitions_led_by(node_id(1))) == 1
 
 
-def test_a_claim_far_from_home_leads() -> None:
-    """A claimant leads, in whichever datacenter: where others would lead first they have none."""
+def test_a_claimant_outside_the_home_datacenter_leads() -> None:
     members = [member(0, "dc1"), member(1, "dc1"), member(2, "dc0"), member(3, "dc2")]
     current = initial_map(initial_of(members, Claim(node_id(3), SlotSet.span(0, 99))))
     assert current.home_datacenter == "dc1"
@@ -137,14 +128,12 @@ def test_a_claim_far_from_home_leads() -> None:
 
 
 def test_members_without_data_claim_nothing() -> None:
-    """The claim of a node without the storage role does not count; the planner assigns all."""
     members = [member(0, roles=Role.COORDINATOR), member(1)]
     current = initial_map(initial_of(members, Claim(node_id(0), SlotSet.span(0, 99))))
     assert {node_id(0): 0, node_id(1): SLOT_COUNT} == led_slots(current)
 
 
 def test_a_cluster_without_storage_has_no_slots() -> None:
-    """Coordinators can form; slots come with the first member that stores data."""
     current = initial_map(initial_of([member(0, roles=Role.COORDINATOR)]))
     assert not current.partitions
 
@@ -152,7 +141,6 @@ def test_a_cluster_without_storage_has_no_slots() -> None:
 @given(st.integers(0, 2**32))
 @settings(max_examples=30)
 def test_all_voters_make_the_same_map(seed: int) -> None:
-    """The same genesis gives the same map, to the byte, and a sound one."""
     current, again = some_map(Random(seed)), some_map(Random(seed))
     current.check_invariants()
     assert current == again
@@ -175,7 +163,6 @@ def test_all_voters_make_the_same_map(seed: int) -> None:
     ids=str,
 )
 def test_a_cluster_that_cannot_exist_is_not_proposed(changed: dict[str, Any]) -> None:
-    """Its members, voters and claims have to fit together."""
     good = initial_of([member(0), member(1)])
     with pytest.raises(ValueError, match="no cluster can be made"):
         msgspec.structs.replace(good, **changed)

@@ -57,7 +57,6 @@ def holders(current: ClusterMap) -> set[NodeId]:
 
 
 def test_a_new_member_is_active_and_holds_nothing() -> None:
-    """Whatever the proposer says of state: a member begins with an empty page."""
     odd = replace(
         member(3), state=MemberState.LEAVING, replicates=A, chosen_weight=3.0, config_epoch=7
     )
@@ -68,22 +67,19 @@ def test_a_new_member_is_active_and_holds_nothing() -> None:
 
 
 def test_a_removed_id_does_not_come_back() -> None:
-    """Old claims about an id never hold for somebody new."""
     current = run(with_newcomers(3), RemoveMember(D))
     assert current.removed == (D,)
     assert "removed" in refusal(current, AddMember(member(3)))
 
 
 def test_there_is_a_limit_to_members() -> None:
-    """Every node keeps the map: it is bounded."""
     current = first_map(1)
     members = {node_id(i): member(i) for i in range(MEMBERS_MAX)}
     full = replace(current, members=members)
     assert str(MEMBERS_MAX) in refusal(full, AddMember(member(MEMBERS_MAX)))
 
 
-def test_facts_change_and_choices_stay() -> None:
-    """An update takes endpoint and facts, not what the map has decided."""
+def test_an_update_keeps_state_and_chosen_weight() -> None:
     current = run(first_map(2), SetWeight(A, 2.0), SetMemberState(A, MemberState.DRAINING))
     moved = replace(member(0), rack="r5", capacity_weight=0.5)
     current = run(current, UpdateMember(moved))
@@ -93,15 +89,13 @@ def test_facts_change_and_choices_stay() -> None:
     assert "not a member" in refusal(current, UpdateMember(member(8)))
 
 
-def test_a_chosen_weight_is_taken_back_by_zero() -> None:
-    """Zero leaves the weight to the member again."""
+def test_weight_zero_restores_the_announced_weight() -> None:
     current = run(first_map(2), SetWeight(A, 2.0))
     assert current.members[A].weight == 2.0
     assert run(current, SetWeight(A, 0.0)).members[A].weight == 1.0
 
 
 def test_only_members_that_hold_nothing_are_removed() -> None:
-    """Places are moved away first; the last member stays."""
     current = with_newcomers(3)
     assert "128 partitions" in refusal(current, RemoveMember(A))
     assert D not in run(current, RemoveMember(D)).members
@@ -117,8 +111,7 @@ def test_a_member_that_is_about_to_hold_something_is_not_removed() -> None:
     assert D not in run(current, CancelMove(0), RemoveMember(D)).members
 
 
-def test_a_replacement_takes_all_places() -> None:
-    """The old member can be removed when the moves have finished."""
+def test_a_replacement_gets_all_replicas() -> None:
     current = run(with_newcomers(3), ReplaceMember(A, D))
     assert current.members[A].state == MemberState.LEAVING
     for partition in current.partitions.values():
@@ -134,8 +127,7 @@ def test_a_replacement_that_has_replicas_does_not_reduce_their_number() -> None:
     assert all(len(partition.voters) == 3 for partition in current.partitions.values())
 
 
-def test_a_replacement_must_fit() -> None:
-    """Another active member of the same datacenter that stores data."""
+def test_a_replacement_is_an_active_storage_node_in_the_same_datacenter() -> None:
     current = run(
         with_newcomers(3),
         AddMember(member(4, "dc2")),
@@ -149,22 +141,19 @@ def test_a_replacement_must_fit() -> None:
 
 
 def test_followers_follow_the_replacement() -> None:
-    """Who replicated the old one replicates the new one; the new one follows nobody."""
     current = run(claimed_by_two(), SetReplicates(C, A), SetReplicates(D, A))
     current = run(current, ReplaceMember(A, D))
     assert tuple(current.members[node].replicates for node in (C, D, A)) == (D, None, None)
     assert {D} == {p.target[0][1][0] for p in current.partitions_led_by(A)}
 
 
-def test_config_epochs_are_kept_apart() -> None:
-    """No two members are given the same one; zero is nobody's."""
+def test_config_epochs_other_than_zero_are_unique() -> None:
     current = run(first_map(2), SetConfigEpoch(A, 3))
     assert "3" in refusal(current, SetConfigEpoch(B, 3))
     assert run(current, SetConfigEpoch(A, 0), SetConfigEpoch(B, 0)).members[B].config_epoch == 0
 
 
 def test_the_greatest_config_epoch_cannot_be_passed() -> None:
-    """A member that claims the greatest number there is does not break the others."""
     current = run(first_map(2), SetConfigEpoch(A, 2**63 - 1))
     assert "no greater" in refusal(current, BumpEpoch(B))
 
@@ -177,7 +166,6 @@ def test_replicas_have_no_replicas_and_own_no_slots() -> None:
     assert "not a master" in refusal(current, MoveSlots(SlotSet.span(0, 9), C))
 
 
-def test_followers_of_a_removed_member_follow_nobody() -> None:
-    """The name of a master that is gone stands nowhere."""
+def test_replicas_of_a_removed_member_become_masters() -> None:
     current = run(with_newcomers(3, 4), SetReplicates(E, D), RemoveMember(D))
     assert current.members[E].replicates is None

@@ -35,11 +35,7 @@ seeds = st.integers(0, 2**32)
 
 @settings(max_examples=30)
 @given(seeds)
-def test_every_command_on_every_map_gives_a_map(seed: int) -> None:
-    """No exception, invariants hold, an epoch per change, rejections change nothing but memory.
-
-    The same commands give the same map again, and a follower that is sent deltas has it too.
-    """
+def test_random_commands_keep_the_invariants_and_are_deterministic(seed: int) -> None:
     rng = Random(seed)
     first = current = some_map(rng)
     held = first
@@ -75,7 +71,6 @@ def test_every_command_on_every_map_gives_a_map(seed: int) -> None:
 
 
 def test_all_commands_are_drawn() -> None:
-    """The commands of the test above are all that there are, and each is applied sometimes."""
     applied: set[type] = set()
     rejected: set[type] = set()
     for seed in range(30):
@@ -97,7 +92,6 @@ def test_all_commands_are_drawn() -> None:
 
 
 def test_a_retried_command_is_carried_out_once() -> None:
-    """The same id again changes nothing and gives the first answer, whatever came between."""
     current, first = apply_command(first_map(2), 7, SetSetting("name", "one"))
     current = run(current, SetSetting("name", "two"))
     after, again = apply_command(current, 7, SetSetting("name", "one"))
@@ -107,7 +101,6 @@ def test_a_retried_command_is_carried_out_once() -> None:
 
 
 def test_a_rejection_is_remembered_too() -> None:
-    """A retry of a rejected command is rejected again, even where it would be possible now."""
     current, first = apply_command(first_map(2), 7, SetWeight(node_id(5), 2.0))
     assert not first.is_applied
     current = run(current, AddMember(member(5)))
@@ -116,7 +109,6 @@ def test_a_rejection_is_remembered_too() -> None:
 
 
 def test_results_are_remembered_within_a_bound() -> None:
-    """The newest 256 are kept; an id that was pushed out is carried out again."""
     current = first_map(1)
     for number in range(RESULTS_MAX + 1):
         current, _ = apply_command(current, number, SetSetting("name", str(number + 1)))
@@ -125,8 +117,7 @@ def test_results_are_remembered_within_a_bound() -> None:
     assert current.settings == {"name": "again"}
 
 
-def test_what_is_so_already_costs_no_epoch() -> None:
-    """A command that finds what it wants is applied, and the map keeps its epoch."""
+def test_a_command_without_effect_keeps_the_epoch() -> None:
     current = run(first_map(1), SetSetting("name", "value"))
     after, result = apply(current, SetSetting("name", "value"))
     assert CommandResult(True, "", current.epoch) == result
@@ -140,7 +131,6 @@ def test_an_empty_value_removes_a_setting() -> None:
 
 
 def test_settings_have_limits() -> None:
-    """Names, values and how many there are: the map is kept in memory by every node."""
     current = first_map(1)
     assert "name" in refusal(current, SetSetting("", "value"))
     assert "name" in refusal(current, SetSetting("n" * 65, "value"))
@@ -151,8 +141,7 @@ def test_settings_have_limits() -> None:
     assert "already" in refusal(current, SetSetting("more", "1"))
 
 
-def test_an_epoch_bump_says_what_redis_says() -> None:
-    """BUMPED with the new epoch; STILL when the member has the greatest one alone."""
+def test_bumpepoch_returns_bumped_or_still() -> None:
     current, result = apply(first_map(2), BumpEpoch(node_id(0)))
     assert result.text == "BUMPED 1"
     after, again = apply(current, BumpEpoch(node_id(0)))

@@ -19,7 +19,6 @@ A, B, C = (node_id(i) for i in range(3))
 
 
 def test_the_home_datacenter_leads() -> None:
-    """The first at home leads; with nobody at home the first of the first datacenter by name."""
     placements: Placements = (("dc1", (A,)), ("dc2", (B, C)))
     assert leader_in(placements, "dc2") == B
     assert leader_in(placements, "dc3") == A
@@ -27,15 +26,13 @@ def test_the_home_datacenter_leads() -> None:
     assert nodes_in(placements) == (A, B, C)
 
 
-def test_a_weight_chosen_by_hand_holds() -> None:
-    """A member's own word counts until an operator says otherwise."""
+def test_a_chosen_weight_overrides_the_announced_one() -> None:
     light = member(0, weight=0.5)
     assert 0.5 == light.weight == light.capacity_weight
     assert replace(light, chosen_weight=3.0).weight == 3.0
 
 
-def test_facts_are_taken_over_and_the_rest_stays() -> None:
-    """What the map decides about a member is not overwritten by what the member says."""
+def test_announced_fields_do_not_overwrite_those_of_the_map() -> None:
     known = replace(member(0), config_epoch=4, chosen_weight=2.0)
     told = replace(member(0), rack="r9", client_port=9999, config_epoch=1)
     merged = known.with_metadata_of(told)
@@ -47,8 +44,7 @@ def test_facts_are_taken_over_and_the_rest_stays() -> None:
     ) == ("r9", 9999, 4, 2.0)
 
 
-def test_what_a_map_says_of_nodes() -> None:
-    """Led partitions and places are found by node; followers hold maps without results."""
+def test_partitions_are_found_by_node() -> None:
     current = run(first_map(2), MoveSlots(SlotSet.span(0, 0), A))
     led = current.partitions_led_by(A)
     assert all(current.leader_of(partition.number) == A for partition in led)
@@ -58,7 +54,6 @@ def test_what_a_map_says_of_nodes() -> None:
 
 
 def test_flaws_of_a_map_are_found() -> None:
-    """Each field that breaks an invariant is named."""
     current = first_map(2)
     assert list(current.flaws()) == []
     for broken in (
@@ -78,7 +73,6 @@ def with_partition(**broken: Any) -> list[str]:
 
 
 def test_flaws_of_partitions_are_found() -> None:
-    """Slots of others, places of strangers, nodes twice, disorder, moves that do not fit."""
     stranger: Placements = (("dc1", (NodeId("stranger"),)),)
     assert with_partition(slots=SlotSet())
     assert with_partition(slots=SlotSet.span(0, 300))
@@ -93,7 +87,6 @@ def test_flaws_of_partitions_are_found() -> None:
 
 
 def test_flaws_of_followers_are_found() -> None:
-    """A member replicates neither a replica nor an unknown node."""
     current = first_map(2)
 
     def following(**masters: NodeId) -> list[str]:

@@ -21,8 +21,7 @@ A, B = node_id(0), node_id(1)
 
 @settings(max_examples=20)
 @given(st.integers(0, 2**32))
-def test_a_view_says_what_the_map_says(seed: int) -> None:
-    """Slot by slot: partition, leader, ranges, coverage; entries are in order and merged."""
+def test_a_view_agrees_with_its_map(seed: int) -> None:
     rng = Random(seed)
     current = some_map(rng)
     for _ in range(20):
@@ -44,8 +43,7 @@ def test_a_view_says_what_the_map_says(seed: int) -> None:
         assert one.last + 1 < other.first or not is_alike
 
 
-def test_neighbours_that_are_served_alike_are_one_entry() -> None:
-    """A client is told a third as one range, of however many partitions it consists."""
+def test_adjacent_ranges_on_the_same_nodes_are_merged() -> None:
     halves = SlotSet.span(0, 8191), SlotSet.span(8192, 16383)
     current = first_map(2, Claim(A, halves[0]), Claim(B, halves[1]))
     assert len(current.partitions) == 128

@@ -57,20 +57,17 @@ def test_a_greedy_choice_never_gets_stuck(
 
 
 def test_caps_are_the_least_that_fit() -> None:
-    """One per domain when there are enough domains, else as evenly as sizes allow."""
     assert least_cap([5, 5, 5], 3) == 1
     assert least_cap([5, 5], 3) == 2
     assert least_cap([1, 9], 5) == 4
 
 
-def test_what_one_cannot_take_goes_to_the_others() -> None:
-    """Water filling: the heavy one is full at its room, the rest is shared by weight."""
+def test_the_excess_of_a_full_domain_goes_to_the_others() -> None:
     weights = {"heavy": Fraction(10), "a": Fraction(1), "b": Fraction(3)}
     found = fill(Fraction(20), weights, {"heavy": 8, "a": 100, "b": 100})
     assert found == {"heavy": 8, "a": 3, "b": 9}
 
 
 def test_equal_nodes_get_equal_shares() -> None:
-    """Weight is the only thing that counts when no cap binds."""
     shares = Domains(nodes_of([(0, i, 1.0) for i in range(8)]), 3).shares(80)
     assert {Fraction(30)} == set(shares.values())

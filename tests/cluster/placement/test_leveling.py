@@ -33,30 +33,26 @@ class Piles:
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
 
 
-def test_what_cannot_go_straight_goes_in_a_chain() -> None:
-    """A may only give to B and B only to C: all end at their shares."""
+def test_items_move_through_intermediate_nodes() -> None:
     piles = Piles({A: set(range(20)), B: set(range(20, 30)), C: set()}, {(A, B), (B, C)})
     level(piles, dict.fromkeys((A, B, C), Bounds.around(Fraction(10))))
     assert all(9 <= piles.count(node) <= 11 for node in (A, B, C))
 
 
 def test_within_bounds_nothing_moves() -> None:
-    """Five percent off the share is near enough: moving data has a price."""
     piles = Piles({A: set(range(105)), B: set(range(105, 200))}, {(A, B), (B, A)})
     level(piles, dict.fromkeys((A, B), Bounds.around(Fraction(100))))
     assert piles.moves == 0
 
 
-def test_without_a_way_it_ends() -> None:
-    """Nodes out of bounds that nobody may relieve are left as they are."""
+def test_levelling_ends_if_no_transfer_is_allowed() -> None:
     piles = Piles({A: set(range(9)), B: set()}, set())
     level(piles, {A: Bounds.around(Fraction(1)), B: Bounds.around(Fraction(8))})
     assert piles.count(A) == 9
 
 
 @given(st.lists(st.integers(0, 60), min_size=2, max_size=8))
-def test_with_all_ways_open_everybody_ends_within_bounds(counts: list[int]) -> None:
-    """On a complete graph levelling always succeeds, with no more moves than are needed."""
+def test_unrestricted_levelling_reaches_all_bounds(counts: list[int]) -> None:
     nodes = [NodeId(f"n{i}") for i in range(len(counts))]
     held = {
         n: {i * 100 + k for k in range(c)}

@@ -140,7 +140,7 @@ def test_pinned_partitions_stay_where_they_were_put(pins: dict[int, int]) -> Non
 
 
 @pytest.mark.parametrize("count", [2, 3])
-def test_weight_counted_for_nothing_where_every_node_holds_everything(count: int) -> None:
+def test_leaders_follow_weights_if_all_nodes_have_all_partitions(count: int) -> None:
     """With no more nodes than replicas all hold all; the heavy one still leads by its weight."""
     nodes = [node_at(i, 0, i, weight=4.0 if i == 0 else 1.0) for i in range(count)]
     light = [node_at(i, 0, i) for i in range(count)]

@@ -131,7 +131,6 @@ def test_draining_the_target_of_running_moves_reverses_them() -> None:
 
 
 def test_a_member_in_another_datacenter_is_planned_there() -> None:
-    """A node that says that it moved keeps its places until they are planned anew."""
     current = first_map(4)
     moved = replace(current.members[D], datacenter="dc2")
     current = replace(current, members={**current.members, D: moved})
@@ -142,7 +141,6 @@ def test_a_member_in_another_datacenter_is_planned_there() -> None:
 
 
 def test_only_live_nodes_that_have_adopted_the_cluster_get_replicas() -> None:
-    """The map names it, but it may hold data of its own; the dead are given nothing either."""
     current = first_map(3)
 
     def view(number: int, cluster: ClusterId | None, status: MemberStatus) -> MemberView:

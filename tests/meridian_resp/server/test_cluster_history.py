@@ -14,28 +14,31 @@ from tests.cluster.metadata.maps import first_map, member, node_id, run
 from tests.harness.told_cluster import ToldCluster, told_cluster
 
 
-def observe(directory: Path, *steps: tuple[ToldCluster, str]) -> list[Event]:
+async def observe(
+    autojump_clock: trio.testing.MockClock, directory: Path, *steps: tuple[ToldCluster, str]
+) -> list[Event]:
     """Shows each state of the cluster to a new history, until its last event has the text."""
     port = ToldCluster()
     events: list[Event] = []
 
-    async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(ClusterHistory(port, events, lambda: 7).run, directory)
-            for state, text in steps:
-                port.current, port.views = state.current, state.views
-                while not events or text not in events[-1].text:  # noqa: ASYNC110 # no signal
-                    await trio.sleep(1)
-            nursery.cancel_scope.cancel()
-
-    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    autojump_clock.autojump_threshold = 0.001  # leaves time for the file thread
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ClusterHistory(port, events, lambda: 7).run, directory)
+        for state, text in steps:
+            port.current, port.views = state.current, state.views
+            while not events or text not in events[-1].text:  # noqa: ASYNC110 # no signal
+                await trio.sleep(1)
+        nursery.cancel_scope.cancel()
     return events
 
 
-def test_events_survive_a_restart_and_a_damaged_line(tmp_path: Path) -> None:
+async def test_events_survive_a_restart_and_a_damaged_line(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
     first = first_map(3)
     joined = run(first, c.AddMember(member(3)))
-    before = observe(
+    before = await observe(
+        autojump_clock,
         tmp_path,
         (told_cluster(first), "this node is up"),
         (told_cluster(joined), "17404) joined"),
@@ -46,9 +49,13 @@ def test_events_survive_a_restart_and_a_damaged_line(tmp_path: Path) -> None:
     assert before[4].text.endswith("17402) left the cluster")
     with (tmp_path / FILE_NAME).open("ab") as file:
         file.write(b'{"time_ms": \xff')
-    assert observe(tmp_path, (told_cluster(first), "this node is up"))[:-1] == before
+    events = await observe(autojump_clock, tmp_path, (told_cluster(first), "this node is up"))
+    assert events[:-1] == before
 
 
-def test_events_are_shown_although_they_cannot_be_saved(tmp_path: Path) -> None:
+async def test_events_are_shown_although_they_cannot_be_saved(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
     steps = (told_cluster(first_map(2)), "is up"), (told_cluster(first_map(3)), "took over")
-    assert observe(tmp_path / "missing", *steps)[1].text.endswith("joined")
+    events = await observe(autojump_clock, tmp_path / "missing", *steps)
+    assert events[1].text.endswith("joined")

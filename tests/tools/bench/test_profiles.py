@@ -15,7 +15,7 @@ from tools.bench.__main__ import main
 from tools.bench.client import LoadClient
 from tools.bench.profiles import PROFILES
 from tools.connection import Address, Connection
-from tools.ctl.login import log_in
+from tools.ctl.general import log_in
 
 pytestmark = pytest.mark.process
 Output = pytest.CaptureFixture[str]

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tools.ctl.tables import ID_CHARACTERS_MIN, decimals, plural, short_ids, table
+from tools.ctl.output import ID_CHARACTERS_MIN, decimals, plural, short_ids, table
 
 
 def test_columns_are_as_wide_as_they_must_be() -> None:

@@ -15,7 +15,7 @@ from tools.ctl.cluster import (
     cluster_of,
 )
 from tools.ctl.commands import add_command, add_group
-from tools.ctl.output import Failure, Line
+from tools.ctl.output import Failure, Line, labels, plural, table
 from tools.ctl.progress import (
     Pace,
     drain_line,
@@ -24,7 +24,6 @@ from tools.ctl.progress import (
     wait_settled,
     watch_moves,
 )
-from tools.ctl.tables import labels, plural, table
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from tools.connection import as_list
 from tools.ctl.commands import add_command, add_group
-from tools.ctl.login import connect
+from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, readable
 
 if TYPE_CHECKING:

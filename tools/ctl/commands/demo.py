@@ -16,8 +16,7 @@ import attrs
 
 from tools.connection import Address, Connection, ConnectionLost, ErrorReply
 from tools.ctl.commands import add_command
-from tools.ctl.output import Failure, Line
-from tools.ctl.tables import table
+from tools.ctl.output import Failure, Line, table
 from tools.local_cluster import form_cluster
 
 if TYPE_CHECKING:

@@ -17,8 +17,7 @@ from tools.ctl.cluster import (
     cluster_of,
 )
 from tools.ctl.commands import add_command
-from tools.ctl.output import Failure, Line, Value
-from tools.ctl.tables import decimals, labels, plural, short_ids, size, table
+from tools.ctl.output import Failure, Line, Value, decimals, labels, plural, short_ids, size, table
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands

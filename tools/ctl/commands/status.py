@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING
 from tools.connection import Connection
 from tools.ctl.cluster import Cluster, Status
 from tools.ctl.commands import add_command
-from tools.ctl.login import connect
-from tools.ctl.output import Failure, Line, Value
+from tools.ctl.general import connect
+from tools.ctl.output import Failure, Line, Value, duration, labels, plural, size
 from tools.ctl.progress import moves_lines
-from tools.ctl.tables import duration, labels, plural, size
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands

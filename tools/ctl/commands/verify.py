@@ -24,8 +24,7 @@ from storage.wal.log_state import log_state
 from storage.wal.recovery import LogReader
 from tools.ctl.commands import add_command
 from tools.ctl.data_files import open_directory
-from tools.ctl.output import Failure, Line, Value
-from tools.ctl.tables import plural
+from tools.ctl.output import Failure, Line, Value, plural
 
 if TYPE_CHECKING:
     from storage.files import FileSystem

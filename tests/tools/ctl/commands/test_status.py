@@ -10,7 +10,7 @@ from tests.harness.told_cluster import ToldCluster
 from tests.tools.answering_server import answering_server
 from tests.tools.ctl.told_server import ran
 from tools.ctl.__main__ import main
-from tools.ctl.tables import duration
+from tools.ctl.output import duration
 
 INFO = {
     b"server": b"meridian_version:0.1.0\r\nredis_version:7.0.15\r\nprocess_id:12\r\n"
