@@ -340,8 +340,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "cluster-changes",
         "CLUSTER ADDSLOTS, DELSLOTS, FLUSHSLOTS, SETSLOT, FORGET, REPLICATE, RESET, BUMPEPOCH",
         "change the node's own view at once; gossip spreads it",
-        "reply when the metadata log has committed the change, and are refused inside MULTI. A "
-        "slot with keys cannot be taken from a node; the error says how many keys it has",
+        "reply when the metadata log has committed the change, and are refused inside MULTI. "
+        "SETSLOT NODE moves the keys too, and GETKEYSINSLOT is empty for a migrating slot. "
+        "DELSLOTS and FLUSHSLOTS are refused in a formed cluster",
         "All nodes have the same cluster map, and OK means that the change is durable.",
     ),
     KnownDifference(
@@ -349,7 +350,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "CLUSTER FAILOVER, MIGRATE, RESTORE-ASKING",
         "move slots and keys between nodes",
         "FAILOVER returns an error, the others are unknown",
-        "There is no replication yet.",
+        "Each partition elects its leader, and moves with all its keys.",
     ),
     KnownDifference(
         "cluster-nodes",
@@ -357,7 +358,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "ids of 40 random digits; an empty address until another node reports it; MYSHARDID since "
         "7.2",
         "ids of 32 digits and eight zeros; the announced address; `fail?` and `fail` by its own "
-        "failure detector; MYSHARDID; CLUSTER INFO ends with the epoch of the map",
+        "failure detector; MYSHARDID; CLUSTER INFO ends with the epoch of the map; a node "
+        "is the master of some ranges and a replica of others",
         "Ids are UUIDs. Failures are detected by gossip and heartbeats, not by votes.",
     ),
     KnownDifference(

@@ -47,7 +47,8 @@ def cluster_pair(
     if is_redis_under_test():
         options += ("--cluster-port", str(free_port()))
     else:
-        options += ("--cluster-bootstrap", "yes")
+        # Without redirects, MGET, MSET and DEL also accept keys of several slots.
+        options += ("--cluster-bootstrap", "yes", "--cluster-redirects", "yes")
     meridian = meridian_server(tmp_path_factory.mktemp("meridian-cluster"), *options)
     try:
         for server in (redis, meridian):

@@ -18,6 +18,7 @@ from meridian_resp.commands.long_work import draft_of
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import (
     COPY_IN_CLUSTERS,
+    DB_INDEX,
     NO_SUCH_KEY,
     SAME_OBJECT,
     SYNTAX,
@@ -189,7 +190,8 @@ def copy(context: Context, arguments: list[bytes]) -> Reply:
             replaces = True
         elif name == b"DB" and index + 1 < len(arguments):
             index += 1
-            target = database_argument(context, arguments[index])
+            refusal = COPY_IN_CLUSTERS if context.settings.cluster_enabled else DB_INDEX
+            target = database_argument(context, arguments[index], refusal)
         else:
             raise CommandError(SYNTAX)
         index += 1

@@ -147,7 +147,8 @@ def test_the_only_voter_of_the_metadata_log_hands_over_before_it_is_removed() ->
     world = CalmWorld(2, options=ControlOptions(rebalance_settle_s=0))
     world.meet()
     other, voter = sorted(
-        world.machines, key=lambda m: bool(m.process and m.process.plane.is_leader)
+        world.machines,
+        key=lambda m: bool(m.process and m.process.plane.metadata_status().role == "leader"),
     )
     node = voter.node
     assert node is not None
