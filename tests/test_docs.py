@@ -1,7 +1,6 @@
-"""Documents are held to what a program can hold: titles, links, and commands that exist.
+"""Checks the titles, links and commands of the documents.
 
-Commands in blocks marked `console` are not run, but parsed by the very parsers that would run
-them: a renamed target or option breaks the document that shows it.
+Commands in `console` blocks are not run, but their real parsers check them.
 """
 
 from __future__ import annotations
@@ -42,7 +41,6 @@ ENVIRONMENT = {"DAMAGES", "FORGED_MESSAGES", "HYPOTHESIS_PROFILE", "MERIDIAN_PAS
 
 
 def text_of(name: str) -> str:
-    """A document's text."""
     return (ROOT / name).read_text(encoding="utf-8")
 
 
@@ -57,7 +55,7 @@ def titles_of(text: str, depth: int = 1) -> list[str]:
 
 
 def anchors_of(text: str) -> set[str]:
-    """What a link may name behind #, as the usual renderers make it of the titles."""
+    """The anchors that Markdown renderers derive from the titles."""
     titles = [title for depth in range(1, 7) for title in titles_of(text, depth)]
     kept = (re.sub(r"[^\w\- ]", "", title.lower()) for title in titles)
     return {title.replace(" ", "-") for title in kept}
@@ -147,7 +145,6 @@ def test_links_lead_somewhere(name: str) -> None:
 
 
 def test_every_document_is_in_the_index() -> None:
-    """A document that is not linked from docs/README.md is not found by those who need it."""
     linked = {
         (INDEX.parent / link.partition("#")[0]).resolve()
         for link in LINK.findall(INDEX.read_text(encoding="utf-8"))
@@ -184,7 +181,7 @@ def test_format_documents_have_an_executed_example() -> None:
 
 
 def test_the_two_commands_are_on_the_first_screen() -> None:
-    """Who opens the README sees within 24 lines how to run it and how to test it."""
+    """The first 24 lines of the README show how to run and test."""
     first_screen = "\n".join(text_of("README.md").splitlines()[:24])
     assert "$ make run\n" in first_screen
     assert "$ make test\n" in first_screen
@@ -205,5 +202,4 @@ def test_the_two_commands_are_on_the_first_screen() -> None:
     ],
 )
 def test_wrong_commands_are_noticed(line: str, complaint: str) -> None:
-    """The check of commands is itself checked: each kind of mistake is found."""
     assert complaint in complaint_about(shlex.split(line))

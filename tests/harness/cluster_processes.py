@@ -1,7 +1,6 @@
-"""Several servers that form a cluster, as processes of their own, on one machine or on hosts.
+"""A cluster of server processes, on loopback or in network namespaces.
 
-Every node is spoken to over its Unix socket, which reaches into network namespaces too. Waiting
-means asking again until it is so, with a deadline: processes have their own time.
+Tests talk to each node through its Unix socket, which also works across namespaces.
 """
 
 from __future__ import annotations
@@ -46,7 +45,6 @@ class ClusterProcess:
 
     @property
     def socket_path(self) -> str:
-        """Its Unix socket."""
         return str(self.directory / "socket")
 
     def command(self) -> list[str]:
@@ -71,7 +69,7 @@ class ClusterProcess:
         )
         self.server = ServerProcess(process, self.port)
         self.server.wait_ready()
-        # Its log is read on, or a full pipe would stop it.
+        # Keep reading the log, or a full pipe would block the process.
         self._reader = threading.Thread(target=self._read_log, args=(process,), daemon=True)
         self._reader.start()
 
@@ -81,11 +79,11 @@ class ClusterProcess:
             self.log.append(text)
 
     def kill(self) -> None:
-        """End it without a word, as a fault would."""
+        """Sends SIGKILL."""
         self._end(signal.SIGKILL)
 
     def stop(self) -> None:
-        """End it as an operator does."""
+        """Shuts the node down cleanly."""
         self._end(signal.SIGTERM)
 
     def _end(self, number: signal.Signals) -> None:
@@ -118,7 +116,7 @@ class ClusterProcess:
         return {line.split()[1].partition("@")[0]: line.split() for line in lines}
 
     def slots(self) -> str:
-        """Who owns which slots, in one text that is equal on nodes that agree."""
+        """The owners of all slots, as a text that is equal on nodes that agree."""
         # Others may have been heard of by some nodes only.
         rows = [[words[0], *sorted(words[8:])] for words in self.nodes().values() if words[8:]]
         return "|".join(sorted(":".join(row) for row in rows))
@@ -133,7 +131,7 @@ def cluster_of(
     options: Sequence[str] = (),
     build: Path | None = None,
 ) -> Iterator[list[ClusterProcess]]:
-    """So many fresh nodes that run and know nothing of each other; killed at the end."""
+    """Starts new nodes that have not met, and kills them at the end."""
     nodes = []
     for number in range(count):
         host = hosts[number] if hosts else None
@@ -156,7 +154,7 @@ def cluster_of(
 def wait_until(
     is_so: Callable[[], object], within_s: float, what: str, *, pause_s: float = _PAUSE_S
 ) -> float:
-    """Ask until it is so; how many seconds that took."""
+    """Polls until the condition holds; returns the seconds that took."""
     started = time.monotonic()
     failure: Exception | None = None
     while (took := time.monotonic() - started) < within_s:

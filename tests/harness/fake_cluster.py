@@ -89,7 +89,7 @@ def map_of(
 
 
 def member(number: int, status: MemberStatus = MemberStatus.ALIVE) -> MemberView:
-    """What membership holds about a node."""
+    """A node's entry in the member table."""
     return MemberView(
         node_id(number),
         gossip_endpoint(number),
@@ -131,7 +131,7 @@ class FakeCluster:
         self.announced: list[tuple[str, int]] = []
         self.link_views: list[LinkView] = []
         self.counters = FakeStatistics()
-        #: What was asked, in order, and what becomes of it.
+        #: The requests in order, and their results.
         self.asked: list[Request] = []
         self.answer: Answer = Done()
         self.on_request: Callable[[Request], None] = lambda request: None
@@ -149,7 +149,7 @@ class FakeCluster:
             self.handler.on_map_changed()
 
     def silence(self, number: int, age_s: float) -> None:
-        """Nothing was heard of a node for so long, which makes it dead to this one."""
+        """Makes this node consider another one dead."""
         self.readings[node_id(number)] = PhiReading(20.0, Level.DEAD, age_s)
 
     # --- ClusterPort ---

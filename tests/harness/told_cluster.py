@@ -1,7 +1,4 @@
-"""A cluster that is as a test tells it, and remembers what it was asked: `ClusterPort` in memory.
-
-Its map, members and readings are attributes; requests are answered with what `answer` gives.
-"""
+"""A fake `ClusterPort`. Tests set its map, members and answers, and it records requests."""
 
 from __future__ import annotations
 
@@ -190,7 +187,7 @@ class ToldCluster:
 
 
 def view_of(member: MapMember, status: MemberStatus = MemberStatus.ALIVE) -> MemberView:
-    """What membership holds about a member of a map."""
+    """A member's entry in the member table."""
     metadata = NodeMetadata(
         datacenter=member.datacenter,
         rack=member.rack,

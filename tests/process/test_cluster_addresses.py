@@ -19,7 +19,6 @@ def announced(node: ClusterProcess) -> set[str]:
 
 @pytest.mark.parametrize("has_seeds", [True, False])
 def test_nodes_in_containers_learn_their_addresses(tmp_path: Path, has_seeds: bool) -> None:
-    """They are in two networks, and the default route leads to the one without other nodes."""
     reason = why_not()
     if reason:
         pytest.skip(reason)
@@ -43,7 +42,6 @@ def test_nodes_in_containers_learn_their_addresses(tmp_path: Path, has_seeds: bo
 
 
 def test_a_node_is_moved_at_run_time(tmp_path: Path) -> None:
-    """Other nodes and clients learn its new address and port, and it stays in the cluster."""
     options = ("--gossip-bind", "0.0.0.0")
     with cluster_of(tmp_path, 2, options=options) as nodes:
         moved, other = nodes

@@ -23,7 +23,7 @@ KEYS = [f"key:{number}" for number in range(200)]
 
 @contextmanager
 def three_and_one(directory: Path) -> Iterator[tuple[list[ClusterProcess], ClusterProcess]]:
-    """A cluster of three nodes, and a fourth one that knows nobody yet."""
+    """A cluster of three nodes, and a fourth one that has not joined."""
     with cluster_of(directory, 4) as nodes:
         members, late = nodes[:3], nodes[3]
         for node in members[1:]:
@@ -52,7 +52,7 @@ def let_join(members: list[ClusterProcess], late: ClusterProcess) -> None:
 
 
 def is_led_by(node: ClusterProcess, slot: int) -> bool:
-    """Whether a node leads a slot, by its own word."""
+    """Whether a node reports that it leads a slot."""
     for words in node.nodes().values():
         if "myself" in words[2]:
             for word in words[8:]:
@@ -63,7 +63,6 @@ def is_led_by(node: ClusterProcess, slot: int) -> bool:
 
 
 def test_redis_py_discovers_the_cluster_and_survives_a_change(tmp_path: Path) -> None:
-    """All keys are read back by a client that learns the new topology by itself."""
     with three_and_one(tmp_path) as (members, late):
         with closing(RedisCluster(host="127.0.0.1", port=members[1].port)) as client:
             assert len(client.get_primaries()) == 3
@@ -81,7 +80,6 @@ def test_redis_py_discovers_the_cluster_and_survives_a_change(tmp_path: Path) ->
 
 
 def test_redis_py_finds_a_restarted_node_again(tmp_path: Path) -> None:
-    """While it is away its keys are not served; the others are; afterwards all are there."""
     with three_and_one(tmp_path) as (members, _):
         with closing(RedisCluster(host="127.0.0.1", port=members[0].port)) as client:
             for key in KEYS:
@@ -104,7 +102,6 @@ def node_program() -> str:
 def test_ioredis_discovers_the_cluster_and_survives_a_change(
     tmp_path: Path, node_program: str
 ) -> None:
-    """It refuses clusters that are not well, so it also judges CLUSTER INFO."""
     with three_and_one(tmp_path) as (members, late):
         process = subprocess.Popen(
             [node_program, str(PROGRAM), *(str(node.port) for node in members)],

@@ -82,7 +82,6 @@ def be_refused(foreign: ClusterProcess, target: ClusterProcess) -> None:
 
 
 def test_strangers_change_nothing_and_are_counted(tmp_path: Path) -> None:
-    """Garbage, another cluster's name and another secret: both nodes go on as they were."""
     seed = int(os.environ.get("FORGED_SEED", "1"))
     http_port = free_port()
     common = ("--cluster-secret", "right")

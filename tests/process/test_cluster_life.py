@@ -40,7 +40,6 @@ def flags(asked: ClusterProcess, about: ClusterProcess) -> list[str]:
 
 
 def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> None:
-    """CLUSTER MEET gives one agreed map with even slots; a killed node is seen, and returns."""
     with cluster_of(tmp_path, 5) as nodes:
         assert nodes[0].ask("SET key value").startswith(b"-CLUSTERDOWN")
         meet(nodes)
@@ -70,8 +69,7 @@ def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> N
             assert nodes[3].ask(f"GET key:{number}") == str(number).encode()
 
 
-def test_a_copied_directory_served_beside_the_original_and_took_over(tmp_path: Path) -> None:
-    """It answered OK to writes for the same slots, and was taken in when the original died."""
+def test_a_copied_directory_never_serves_beside_or_after_the_original(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 2) as nodes:
         meet(nodes)
         wait_until(lambda: agree(nodes), 15, "one agreed map")

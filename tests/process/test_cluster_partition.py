@@ -35,7 +35,6 @@ def sees_well(asked: ClusterProcess, about: list[ClusterProcess]) -> bool:
 
 @pytest.mark.usefixtures("namespaces")
 def test_a_minority_serves_its_map_and_the_halves_find_each_other_again(tmp_path: Path) -> None:
-    """During the partition both sides serve what they lead; only the majority changes the map."""
     with hosts_on_a_hub(5) as hub, cluster_of(tmp_path, 5, hosts=hub.hosts) as nodes:
         for node in nodes[1:]:
             assert nodes[0].ask(f"CLUSTER MEET {node.address} 7401 7400") == b"+OK"
@@ -70,7 +69,7 @@ def test_a_minority_serves_its_map_and_the_halves_find_each_other_again(tmp_path
         )
         wait_until(lambda: agree(nodes), 30, "everybody agrees again")
         assert int(nodes[0].information()["cluster_current_epoch"]) >= epoch
-        # Who is silent is looked up twice a second, and a link that broke is made anew.
+        # Failures are checked twice a second, and broken links are dialled again.
         wait_until(
             lambda: majority[1].ask(f"GET {own_key}") == b"kept", 5, "a request gets across again"
         )

@@ -1,4 +1,4 @@
-"""Most disks of a cluster are lost, and what is left goes on: `meridian-ctl recover`."""
+"""`meridian-ctl recover` after most disks of a cluster are lost."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_most_disks_are_lost(
         shutil.move(tmp_path / f"old{back.number}", back.directory)
         back.log.clear()
         back.start()
-        # What it logs about that may come before it serves, which is not in `log`.
+        # That message may precede the ready line, and is then not in `log`.
         wait_until(lambda: back.ask("CLUSTER MYID").decode() not in ids, 20, "it is told")
         wait_until(lambda: back.ask("GET key:1").startswith(b"-CLUSTERDOWN"), 20, "it stops")
         assert left[0].ask("GET key:1") is not None

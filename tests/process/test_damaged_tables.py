@@ -103,7 +103,6 @@ class Client:
 
 @pytest.mark.parametrize("seed", range((DAMAGES or 10) // DAMAGES_PER_CASE))
 def test_a_server_goes_on_while_its_tables_are_damaged(tmp_path: Path, seed: int) -> None:
-    """Every reply is the right value or an error that names a table; so it is after a restart."""
     client = Client(Random(seed))
     with running(tmp_path, *OPTIONS) as server, server.connect() as wire:
         for _ in range(4):

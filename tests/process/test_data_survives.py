@@ -52,7 +52,6 @@ class Writer(threading.Thread):
 
 @pytest.mark.parametrize("policy", ["always", "everysec", "no"])
 def test_a_killed_server_has_kept_what_it_acknowledged(policy: str, tmp_path: Path) -> None:
-    """kill -9 under a concurrent writer loses nothing that was answered, whatever the policy."""
     for _ in range(2):
         with running(tmp_path, "--appendfsync", policy) as server:
             with server.connect() as wire:
@@ -80,7 +79,6 @@ def test_a_killed_server_has_kept_what_it_acknowledged(policy: str, tmp_path: Pa
 def test_a_killed_server_has_kept_the_elements_of_a_collection(
     write: str, length: str, read: str, tmp_path: Path
 ) -> None:
-    """All that were acknowledged, and at most one more."""
     with running(tmp_path) as server:
         writer = Writer(server, write)
         writer.start()
@@ -95,7 +93,6 @@ def test_a_killed_server_has_kept_the_elements_of_a_collection(
 
 
 def test_transactions_are_all_or_nothing(tmp_path: Path) -> None:
-    """After kill -9 both keys of a transaction have one value, the last acknowledged or next."""
     with running(tmp_path) as server:
         writer = Writer(server)
         writer.start()
@@ -109,7 +106,6 @@ def test_transactions_are_all_or_nothing(tmp_path: Path) -> None:
 
 
 def test_a_disk_that_takes_no_more(tmp_path: Path) -> None:
-    """Writes are refused with MISCONF, reads go on, writes return with the space, all is kept."""
     with running(tmp_path) as server, server.connect() as wire:
         assert wire.ask("SET before 1") == b"+OK"
         process = server.process.pid

@@ -94,7 +94,6 @@ def test_health_checks_succeed(
 def test_the_name_redis_server_brings_the_defaults_of_redis(
     servers: dict[str, ServerProcess],
 ) -> None:
-    """Clients on all addresses are served, and values can be larger than 1 MB."""
     with servers[""].connect() as wire:
         assert wire.ask("SET big " + "x" * (2 << 20)) == b"+OK"
         wire.send("CONFIG GET bind")

@@ -34,7 +34,6 @@ def test_a_signal_stops_gracefully(number: signal.Signals, tmp_path: Path) -> No
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_during_the_start(number: signal.Signals, tmp_path: Path) -> None:
-    """It ends the process at once with 0, without a traceback, even while the log is read."""
     os.mkfifo(tmp_path / "stdin")
     server = launch(tmp_path / "data", str(tmp_path / "stdin"))  # waits for its redis.conf
     with (tmp_path / "stdin").open("w"):  # both ends are open: the process is in `main`
@@ -45,7 +44,6 @@ def test_a_signal_during_the_start(number: signal.Signals, tmp_path: Path) -> No
 
 
 def test_a_hangup_opens_the_log_again(tmp_path: Path) -> None:
-    """The server goes on after SIGHUP and writes to a new log file, so logs can be rotated."""
     path = tmp_path / "meridian.log"
     options = ("--logfile", str(path), "--supervised", "systemd")
     with service_socket(tmp_path / "notify") as (service, environment):
@@ -62,8 +60,7 @@ def test_a_hangup_opens_the_log_again(tmp_path: Path) -> None:
         assert service.recv(1000).startswith(b"STOPPING=1\nSTATUS=")
 
 
-def test_a_failed_start_is_told_to_systemd(tmp_path: Path) -> None:
-    """`systemctl status` shows the reason; abstract addresses work too."""
+def test_a_failed_start_is_reported_to_systemd(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with service_socket(f"@meridian-{os.getpid()}") as (service, environment):
         server = launch(tmp_path / "file", environment=environment)
@@ -88,8 +85,7 @@ def test_shutdown_by_command(tmp_path: Path) -> None:
         assert server.wait_end() == 0
 
 
-def test_the_start_is_told(tmp_path: Path) -> None:
-    """Version, process, directory and how to connect are in the log."""
+def test_the_start_is_logged(tmp_path: Path) -> None:
     with running(tmp_path) as server:
         told = "".join(server.log)
         for word in ("Meridian", "Redis 7", "Python 3", str(tmp_path), f"-p {server.port}"):
@@ -98,7 +94,6 @@ def test_the_start_is_told(tmp_path: Path) -> None:
 
 
 def test_a_second_process_on_the_directory_is_refused(tmp_path: Path) -> None:
-    """A clear message, exit code 1, and the first one serves on."""
     with running(tmp_path) as server, server.connect() as wire:
         second = launch(tmp_path)
         assert second.wait_end() == 1
@@ -110,7 +105,6 @@ def test_a_second_process_on_the_directory_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_port_in_use_is_refused(tmp_path: Path) -> None:
-    """A clear message with the address, and exit code 1."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -123,7 +117,6 @@ def test_a_port_in_use_is_refused(tmp_path: Path) -> None:
 
 
 def test_port_and_address_change_at_run_time(tmp_path: Path) -> None:
-    """New clients connect to the new ones, earlier ones stay; if that fails, nothing changes."""
     with running(tmp_path) as server, server.connect() as wire:
         port = free_port()
         assert wire.ask(f"CONFIG SET port {port} bind 127.0.0.2") == b"+OK"
@@ -143,14 +136,12 @@ def test_port_and_address_change_at_run_time(tmp_path: Path) -> None:
 
 
 def test_an_unknown_command_to_rename_is_refused(tmp_path: Path) -> None:
-    """The start fails before anything is opened."""
     server = launch(tmp_path / "data", "--rename-command", "nosuch", "x")
     assert server.wait_end() != 0
     assert "nosuch" in "".join(server.log)
 
 
 def test_a_redis_configuration_as_first_argument(tmp_path: Path) -> None:
-    """A Redis user's own file starts it, with Redis' limits; unknown directives are named."""
     path = tmp_path / "redis.conf"
     path.write_text(
         "# mine\n"
@@ -184,7 +175,6 @@ def test_a_unix_socket(tmp_path: Path) -> None:
 
 
 def test_a_value_of_a_megabyte(tmp_path: Path) -> None:
-    """In and out through real sockets; one byte more than the limit is refused."""
     value = bytes(range(256)) * 4096
     with running(tmp_path) as server, server.connect() as wire:
         assert wire.ask(request("SET", "k", value)) == b"+OK"
@@ -193,8 +183,7 @@ def test_a_value_of_a_megabyte(tmp_path: Path) -> None:
         assert wire.ask("STRLEN k") == b":1048576"
 
 
-def test_a_slow_reader_hurts_nobody(tmp_path: Path) -> None:
-    """Megabytes that one client does not take stay bounded, others are served, it can go on."""
+def test_a_slow_reader_does_not_affect_other_clients(tmp_path: Path) -> None:
     value = b"v" * 1_000_000
     with running(tmp_path) as server, server.connect() as slow, server.connect() as other:
         assert other.ask(request("SET", "k", value)) == b"+OK"
@@ -208,7 +197,6 @@ def test_a_slow_reader_hurts_nobody(tmp_path: Path) -> None:
 
 
 def test_a_stop_lets_clients_take_their_replies(tmp_path: Path) -> None:
-    """SIGTERM while a client is slow: all it was answered arrives, and the end is graceful."""
     value = b"v" * 1_000_000
     with running(tmp_path) as server, server.connect() as slow, server.connect() as other:
         other.ask(request("SET", "k", value))
@@ -224,7 +212,6 @@ def test_a_stop_lets_clients_take_their_replies(tmp_path: Path) -> None:
 def test_a_client_that_takes_nothing_delays_the_stop_for_its_timeout_only(
     tmp_path: Path,
 ) -> None:
-    """After `shutdown-timeout` the process ends, and says why it waited."""
     with running(tmp_path, "--shutdown-timeout", "1") as server:
         with server.connect() as slow, server.connect() as other:
             other.ask(request("SET", "k", b"v" * 1_000_000))
@@ -235,7 +222,6 @@ def test_a_client_that_takes_nothing_delays_the_stop_for_its_timeout_only(
 
 
 def test_redis_cli_talks_to_it(tmp_path: Path) -> None:
-    """The usual first contact works, where redis-cli is installed."""
     with running(tmp_path) as server:
         try:
             done = subprocess.run(

@@ -26,19 +26,16 @@ def polylines(picture: str, width: str) -> list[list[tuple[float, float]]]:
 
 
 def test_the_picture_of_the_page_shows_the_kept_points() -> None:
-    """Whoever measures anew draws anew."""
     assert (ROOT / PICTURE_PATH).read_text() == render(read(ROOT))
 
 
 def test_points_come_back_as_written(tmp_path: Path) -> None:
-    """In order of the share of slow nodes, then of the nodes, whatever order they came in."""
     write(reversed(POINTS), tmp_path)
     assert read(tmp_path) == POINTS
     assert (tmp_path / PICTURE_PATH).read_text() == render(POINTS)
 
 
 def test_there_is_a_line_per_share_of_slow_nodes() -> None:
-    """Each has a place per size; more nodes are further right, more bytes higher up."""
     well, slow = polylines(render(POINTS), "2.5")
     assert [x for x, _ in well] == [x for x, _ in slow]
     assert well[0][0] < well[1][0]
@@ -46,7 +43,6 @@ def test_there_is_a_line_per_share_of_slow_nodes() -> None:
 
 
 def test_everything_lies_inside_of_the_picture() -> None:
-    """No place is above the frame, whatever the greatest value is."""
     for greatest in (900.0, 4000.0, 19999.0, 123456.0):
         picture = render([Point(0.0, 50, 10.0, 5.0), Point(0.0, 500, greatest, 5.0)])
         for line in polylines(picture, "2.5"):

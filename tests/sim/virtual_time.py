@@ -36,10 +36,7 @@ class VirtualTime:
         self.at(self.now + delay_s, action)
 
     def run_until(self, end: float, is_done: Callable[[], bool] | None = None) -> bool:
-        """Let everything happen up to a moment, or until `is_done`; whether it was.
-
-        `is_done` is asked after each event; time then stands at that event.
-        """
+        """Runs events until a time, or until `is_done`; returns whether that became true."""
         heap = self._heap
         while heap and heap[0][0] <= end:
             self.now, _, action = heapq.heappop(heap)

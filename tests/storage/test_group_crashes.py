@@ -255,8 +255,7 @@ def test_crash_at_every_call(backlog_mb: int, monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", [*range(effort(6, 200)), 1076])
-def test_several_lives(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Kills, power losses and failing disks, one after the other, on the same directory."""
+def test_several_crashes_in_a_row(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "MARK_BYTES", 1000)
     rng = Random(seed)
     files = CrashableFileSystem()

@@ -39,7 +39,6 @@ def test_terms_and_waiting_entries(terms: list[int], data: st.DataObject) -> Non
 
 @given(TERMS, TERMS, st.integers(0, 12))
 def test_the_match_of_two_logs(one: list[int], other: list[int], start: int) -> None:
-    """An index and a term name one entry and all before it, so equal terms mean equal logs."""
     start = min(start, len(other))
     leader = log_of(other, start)
     leader.forget(start)
@@ -51,7 +50,6 @@ def test_the_match_of_two_logs(one: list[int], other: list[int], start: int) -> 
 
 @given(st.lists(st.booleans(), max_size=12), st.data())
 def test_the_newest_configuration_is_in_force(kinds: list[bool], data: st.DataObject) -> None:
-    """Replacing its entry brings the one before back."""
     log = GroupLog(1)
     expected = [(0, b"")]
     for index, is_configuration in enumerate(kinds, 1):

@@ -55,7 +55,6 @@ async def seal(engine: Engine) -> None:
 
 
 async def test_an_entry_is_visible_when_it_is_applied() -> None:
-    """Before, neither reads nor tables have it; a restart keeps it waiting."""
     files = CrashableFileSystem()
     engine = open_engine(files)
     engine.groups.create({5: GroupState()})
@@ -97,7 +96,6 @@ async def test_batches_and_entries_share_a_log() -> None:
 
 
 async def test_entries_that_left_the_backlog_are_forgotten() -> None:
-    """The log says where it starts, before and after a restart."""
     files = CrashableFileSystem()
     engine = open_engine(files, backlog_mb=0)
     engine.groups.create({5: GroupState()})
@@ -114,7 +112,6 @@ async def test_entries_that_left_the_backlog_are_forgotten() -> None:
 
 
 async def test_segments_in_the_backlog_take_what_they_contain() -> None:
-    """A segment that was sealed early has reserved space that counts no longer."""
     files = CrashableFileSystem()
     engine = open_engine(files, segment_bytes=3 << 20)
     engine.groups.create({5: GroupState()})
@@ -130,7 +127,6 @@ async def test_segments_in_the_backlog_take_what_they_contain() -> None:
 
 
 async def test_a_damaged_backlog_ends_before_the_damage() -> None:
-    """Replicas that need older entries get a snapshot; all others are served."""
     files = CrashableFileSystem()
     engine = open_engine(files)
     engine.groups.create({5: GroupState()})
@@ -152,7 +148,6 @@ async def test_a_damaged_backlog_ends_before_the_damage() -> None:
 async def test_log_tails_of_several_groups(
     monkeypatch: pytest.MonkeyPatch, is_restarted: bool
 ) -> None:
-    """Each group's entries come in order, within the limit, without those that were replaced."""
     monkeypatch.setattr(backlog, "MARK_BYTES", 300)
     files = CrashableFileSystem()
     engine = open_engine(files)
@@ -190,7 +185,6 @@ async def test_log_tails_of_several_groups(
 async def test_a_requested_sync_ignores_the_policy(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Replication needs an fsync now and then, also with `appendfsync no`."""
     options = StorageOptions("sim", fsync=FsyncPolicy.NO, workers=0, cache_size_mb=1)
     engine = Engine(options, CrashableFileSystem(), run_blocking=run_inline)
     synced = trio.Event()
@@ -211,7 +205,6 @@ async def test_a_requested_sync_ignores_the_policy(
 async def test_committed_positions_are_written_from_time_to_time(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A killed process finds its applied entries applied, up to a quarter of a second."""
     files = CrashableFileSystem()
     options = StorageOptions("sim", workers=0, cache_size_mb=1)
     engine = Engine(options, files, run_blocking=run_inline)
@@ -232,7 +225,6 @@ async def test_committed_positions_are_written_from_time_to_time(
 
 
 async def test_a_replaced_keyspace_is_dropped_when_that_is_in_the_manifest() -> None:
-    """An entry gives the partition another keyspace id, so the records of the old one go."""
     files = CrashableFileSystem()
     engine = open_engine(files)
     engine.live_keyspaces = lambda: frozenset((100,))

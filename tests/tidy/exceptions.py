@@ -32,8 +32,7 @@ SEVERAL_BASES: Mapping[str, str] = {}
 #: Files with coroutines that never wait.
 ASYNC_WITHOUT_AWAIT: Mapping[str, str] = {}
 
-#: Directories and files that hold pure cores: values in, values out; time, chance, files and
-#: sockets are handed in. A directory stands for all files in it.
+#: The cores, which import no clock, randomness, file or socket. A directory includes its files.
 CORES = (
     "cluster/bootstrap/",
     "cluster/encoding.py",

@@ -54,13 +54,11 @@ CASES: list[tuple[Callable[[Source], list[str]], str, str]] = [
 def test_each_rule_finds_only_violations(
     rule: Callable[[Source], list[str]], bad: str, good: str
 ) -> None:
-    """The first text breaks the rule, the second does not."""
     assert rule(Source("storage/sample.py", bad)) != []
     assert rule(Source("storage/sample.py", good)) == []
 
 
 def test_module_names_without_a_subject_are_found() -> None:
-    """A module called helpers is refused wherever it stands."""
     assert rules.banned_module_name(Source("storage/helpers.py", "")) != []
     assert rules.banned_module_name(Source("storage/common/bloom.py", "")) != []
     assert rules.banned_module_name(Source("storage/sstable/bloom.py", "")) == []

@@ -32,7 +32,6 @@ def test_forged_messages_change_nothing() -> None:
 
 @pytest.mark.slow
 def test_forged_messages_prevent_no_cluster() -> None:
-    """Nodes that have none drop or give up what they were told, and form one when they meet."""
     seed = int(os.environ.get("FORGED_SEED", "1"))
     try:
         play_unformed(seed, nodes=3, messages=300)

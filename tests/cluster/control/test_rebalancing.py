@@ -29,7 +29,6 @@ def is_still(world: CalmWorld) -> bool:
 
 
 def test_a_new_member_gets_its_share_unasked() -> None:
-    """Once members have been the same for a while."""
     world = CalmWorld(3)
     world.meet()
     late = world.world.add(world.options)
@@ -40,7 +39,6 @@ def test_a_new_member_gets_its_share_unasked() -> None:
 
 
 def test_without_auto_rebalance_nothing_moves_until_a_plan_is_committed() -> None:
-    """A plan for an older map is refused."""
     world = CalmWorld(3, options=BY_HAND)
     world.meet()
     late = world.world.add(BY_HAND)
@@ -57,7 +55,6 @@ def test_without_auto_rebalance_nothing_moves_until_a_plan_is_committed() -> Non
 
 
 def test_a_setting_of_the_cluster_comes_before_a_node_s_option() -> None:
-    """`auto-rebalance yes` holds whoever leads."""
     world = CalmWorld(3, options=BY_HAND)
     world.meet()
     late = world.world.add(BY_HAND)
@@ -66,8 +63,7 @@ def test_a_setting_of_the_cluster_comes_before_a_node_s_option() -> None:
     world.run_until(lambda: led_by(world, late) > 0 and is_still(world), 120.0)
 
 
-def test_the_next_leader_goes_on_with_moves_that_stand_in_the_map() -> None:
-    """The leader of the metadata log dies in the middle of a plan."""
+def test_the_next_leader_continues_the_moves_in_the_map() -> None:
     world = CalmWorld(3, options=evolve(BY_HAND, moves_max=8))
     world.meet()
     late = world.world.add(world.options)

@@ -145,7 +145,7 @@ def some_slots(rng: Random, length_max: int = 40) -> SlotSet:
 
 
 def some_placements(rng: Random, current: ClusterMap) -> Placements:
-    """Where a partition might go; mostly a sound placement."""
+    """Random placements of a partition, mostly valid ones."""
     count = min(len(current.members), rng.randint(1, 4))
     chosen = rng.sample(sorted(current.members), count)
     lists: dict[str, tuple[NodeId, ...]] = {}

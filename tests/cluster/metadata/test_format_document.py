@@ -63,7 +63,6 @@ def test_examples(name: str) -> None:
 
 
 def test_the_tables_of_fields_are_complete() -> None:
-    """Names and fields as in the code, in order."""
     rows = re.findall(r"^\| `(\w+)` \| (.*) \|$", TEXT, re.MULTILINE)
     assert rows == [(kind.__name__, ", ".join(kind.__struct_fields__)) for kind in CLASSES]
     commands = re.findall(r"^\| (\d+) \| `(\w+)` \| (.*) \|$", TEXT, re.MULTILINE)

@@ -30,7 +30,6 @@ shapes = st.lists(
 def test_shares_use_all_replicas_and_fit(
     nodes: list[RingNode], replicas: int, partitions: int
 ) -> None:
-    """Shares sum up to all replicas, and no domain gets more than its cap allows."""
     domains = Domains(nodes, replicas)
     shares = domains.shares(partitions)
     assert partitions * domains.replicas == sum(shares.values())
@@ -45,7 +44,6 @@ def test_shares_use_all_replicas_and_fit(
 def test_a_greedy_choice_never_gets_stuck(
     nodes: list[RingNode], replicas: int, rng: Random
 ) -> None:
-    """Whatever was chosen within the caps, the rest can be placed within the caps."""
     domains = Domains(nodes, replicas)
     order = [node.node for node in nodes]
     rng.shuffle(order)

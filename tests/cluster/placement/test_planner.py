@@ -74,14 +74,12 @@ def check(plan: Plan, nodes: list[RingNode], partitions: tuple[int, ...] = PARTI
 @given(clusters)
 @example([node_at(i, i % 3, i) for i in range(5)])
 def test_a_fresh_plan_keeps_every_promise(nodes: list[RingNode]) -> None:
-    """Distinct machines and racks where possible, loads and leads by weight within 10 %."""
     check(planned(nodes), nodes)
 
 
 @settings(max_examples=effort(10, 100))
 @given(clusters, st.integers(0, 2**32))
 def test_a_changed_cluster_keeps_every_promise(nodes: list[RingNode], seed: int) -> None:
-    """From any plan, after nodes came, went and changed weight, the promises hold again."""
     rng = Random(seed)
     plan = planned(nodes)
     changed = [n for n in nodes if rng.random() < 0.7]
@@ -94,7 +92,6 @@ def test_a_changed_cluster_keeps_every_promise(nodes: list[RingNode], seed: int)
 @settings(max_examples=effort(10, 100))
 @given(clusters)
 def test_nothing_changes_without_a_reason(nodes: list[RingNode]) -> None:
-    """Planning again from a plan moves nothing, and the order of the input does not matter."""
     plan = planned(nodes)
     assert planned(nodes, plan) == plan
     assert plan == planned(nodes[::-1], partitions=PARTITIONS[::-1])
@@ -103,7 +100,6 @@ def test_nothing_changes_without_a_reason(nodes: list[RingNode]) -> None:
 @settings(max_examples=effort(10, 100))
 @given(st.integers(3, 20))
 def test_a_new_node_takes_its_share_and_no_more(count: int) -> None:
-    """Adding one node to n copies about 1/(n+1) of all replicas, all of them to the new node."""
     partitions = tuple(range(max(128, 16 * count)))
     nodes = [node_at(i, 0, i) for i in range(count + 1)]
     before = planned(nodes[:-1], partitions=partitions)
@@ -117,7 +113,6 @@ def test_a_new_node_takes_its_share_and_no_more(count: int) -> None:
 @settings(max_examples=effort(10, 100))
 @given(st.integers(4, 16))
 def test_a_lost_node_costs_only_its_replicas(count: int) -> None:
-    """Taking a node out copies what it held, and hardly more."""
     nodes = [node_at(i, 0, i) for i in range(count)]
     before = planned(nodes)
     after = planned(nodes[1:], before)
@@ -128,7 +123,6 @@ def test_a_lost_node_costs_only_its_replicas(count: int) -> None:
 @settings(max_examples=effort(10, 100))
 @given(st.dictionaries(st.sampled_from(PARTITIONS), st.integers(0, 4), max_size=6))
 def test_pinned_partitions_stay_where_they_were_put(pins: dict[int, int]) -> None:
-    """A leader chosen by hand leads, in the first plan as later; a missing one is ignored."""
     nodes = [node_at(i, i % 3, i) for i in range(5)]
     pinned = {number: nodes[place].node for number, place in pins.items()}
     wanted = {**pinned, 0: NodeId("gone")}
@@ -141,7 +135,6 @@ def test_pinned_partitions_stay_where_they_were_put(pins: dict[int, int]) -> Non
 
 @pytest.mark.parametrize("count", [2, 3])
 def test_leaders_follow_weights_if_all_nodes_have_all_partitions(count: int) -> None:
-    """With no more nodes than replicas all hold all; the heavy one still leads by its weight."""
     nodes = [node_at(i, 0, i, weight=4.0 if i == 0 else 1.0) for i in range(count)]
     light = [node_at(i, 0, i) for i in range(count)]
     for old in (None, planned(light)):
@@ -151,7 +144,6 @@ def test_leaders_follow_weights_if_all_nodes_have_all_partitions(count: int) -> 
 
 
 def test_a_hundred_nodes_are_planned() -> None:
-    """At the size of a big cluster the same promises hold: 1600 partitions, ten racks."""
     nodes = [node_at(i, i % 10, i, WEIGHTS[i % 3]) for i in range(100)]
     partitions = tuple(range(1600))
     check(planned(nodes, partitions=partitions), nodes, partitions)

@@ -31,7 +31,6 @@ def test_a_majority_of_each_set_has_reached_the_value(
 
 
 def test_more_than_a_majority_may_be_needed() -> None:
-    """A set that has fewer voters needs all of them."""
     configuration = Configuration(("A", "B"), ("A", "B", "C", "D"))
     assert Quorum.of(configuration).reached({"A": 3, "B": 3, "C": 2, "D": 1}, 3) == 2
     assert Quorum.of(configuration).reached({"A": 3, "B": 1, "C": 3, "D": 3}, 3) == 1

@@ -44,7 +44,6 @@ def test_a_read_of_an_uncommitted_write_is_not_answered() -> None:
 
 @pytest.mark.parametrize("order", ["AC", "CA"])
 def test_a_follower_votes_and_acknowledges_in_the_same_tick(order: str) -> None:
-    """The copy does not count; if it was there before the request for a vote, it survives."""
     script = Script()
     script.elect("A")
     script.hand_over("C", "")
@@ -79,7 +78,6 @@ def test_a_follower_counts_again_after_it_was_out_of_sync() -> None:
 
 
 def test_a_request_for_an_earlier_term_is_refused() -> None:
-    """A leader finds an old request in its sockets, after it was replaced and leads again."""
     script = Script()
     a = script.elect("A")
     old = script.send("A", "SET", b"k", b"old")
@@ -129,7 +127,6 @@ def test_a_group_without_a_majority_stops_no_other() -> None:
 
 
 def test_a_recovering_vote_does_not_elect_a_leader_without_the_data() -> None:
-    """B has lost a write that A and B had acknowledged. C never had it."""
     script = Script(power="minority")
     script.elect("A")
     script.isolate("C")

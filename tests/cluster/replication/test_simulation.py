@@ -20,7 +20,6 @@ def test_histories(first: int) -> None:
 
 
 def test_histories_with_the_storage_engine() -> None:
-    """The same with the real engine, whose system calls fail and are interrupted."""
     for seed in range(20):
         run_seed(seed, has_engine=True)
 

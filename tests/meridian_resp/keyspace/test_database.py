@@ -27,7 +27,6 @@ def database_on(store: MemoryStore) -> Database:
 
 
 def test_a_value_is_read_from_storage_once() -> None:
-    """The first use loads the record, later ones come from memory."""
     store = MemoryStore()
     store.records[metadata_key(1, b"k")] = encode_string(7, b"v")
     database = database_on(store)
@@ -37,7 +36,6 @@ def test_a_value_is_read_from_storage_once() -> None:
 
 
 def test_asking_for_unknown_keys_costs_no_memory() -> None:
-    """A key that storage never heard of is not cached."""
     database = database_on(MemoryStore())
     assert database.get(b"k") is None
     assert database.peek(b"k") is NEVER
@@ -46,14 +44,12 @@ def test_asking_for_unknown_keys_costs_no_memory() -> None:
 
 
 def test_databases_see_their_own_keys_only() -> None:
-    """The same key in another keyspace is another key."""
     store = MemoryStore()
     store.records[metadata_key(0, b"k")] = encode_string(7, b"v")
     assert database_on(store).get(b"k") is None
 
 
-def test_an_expired_key_read_while_the_log_takes_nothing() -> None:
-    """It does not exist, but its deletion waits: recorded now it would fail the whole tick."""
+def test_an_expired_key_is_hidden_but_not_deleted_while_writes_are_refused() -> None:
     store = MemoryStore()
     expired = Record(7, b"v", Kind.STRING, expiry_ms=NOW_MS - 1)
     store.records[metadata_key(1, b"k")] = encode_record(expired)
@@ -67,7 +63,6 @@ def test_an_expired_key_read_while_the_log_takes_nothing() -> None:
 
 
 def test_another_type_is_refused_as_a_string() -> None:
-    """A collection at the key makes string commands fail."""
     store = MemoryStore()
     store.records[metadata_key(1, b"k")] = encode_record(
         Record(7, PACKED + Hash().pack(), Kind.HASH)
@@ -116,7 +111,6 @@ def test_forgetting_reads_storage_again() -> None:
 
 
 def test_dropping_the_cache_hands_the_shards_over() -> None:
-    """The caller gets what it has to free; the database starts empty."""
     store = MemoryStore()
     for number in range(50):
         store.records[metadata_key(1, b"%d" % number)] = encode_string(7, b"v")
@@ -131,7 +125,6 @@ def test_dropping_the_cache_hands_the_shards_over() -> None:
 
 @pytest.mark.parametrize("key", [b"k", b"{a}b", b"\0"])
 def test_storage_keys_carry_the_keyspace(key: bytes) -> None:
-    """A database's keys lie under its present keyspace id, also after a flush."""
     database = database_on(MemoryStore())
     assert database.storage_key(key) == metadata_key(1, key)
     database.keyspace.flush_database(database)
@@ -160,6 +153,5 @@ def test_records_become_values() -> None:
     ("kind", "payload"), [(Kind.HASH, b""), (Kind.HASH, b"\1"), (Kind.STREAM, b"\0\x90")]
 )
 def test_records_of_unknown_form_are_refused(kind: Kind, payload: bytes) -> None:
-    """A damaged record, or one of a later version, is an error and not an empty value."""
     with pytest.raises(CorruptionError):
         live_of(encode_record(Record(1, payload, kind)), COLLECTIONS)

@@ -6,8 +6,7 @@ from tests.harness.memory_store import MemoryStore
 from tests.meridian_resp.keyspace.test_keyspace import opened, put
 
 
-def test_evicting_a_shard_at_once_was_a_pause() -> None:
-    """It took 7 ms with two million keys; now a tick evicts some, and more when far beyond."""
+def test_a_tick_evicts_a_limited_number_of_keys() -> None:
     keyspace = opened(MemoryStore())
     for number in range(20_000):
         put(keyspace.databases[0], b"key:%d" % number, b"v")
@@ -19,8 +18,7 @@ def test_evicting_a_shard_at_once_was_a_pause() -> None:
     assert 1000 + excess // 1024 == keyspace.counters.evicted_keys
 
 
-def test_a_much_smaller_cache_was_a_pause() -> None:
-    """CONFIG SET cache-size-mb evicted a key per kilobyte of excess in one tick, 62 ms."""
+def test_a_smaller_cache_is_reached_over_several_ticks() -> None:
     keyspace = opened(MemoryStore())
     for number in range(20_000):
         put(keyspace.databases[0], b"key:%d" % number, b"v" * 2000)
@@ -34,7 +32,6 @@ def test_a_much_smaller_cache_was_a_pause() -> None:
 
 
 def test_what_a_tick_adds_beyond_the_limit_is_evicted_in_the_next() -> None:
-    """However much that is: the cache would grow for ever if more came than went."""
     keyspace = opened(MemoryStore(), cache_bytes_max=100_000)
     for tick in range(8):
         for number in range(6000):

@@ -12,7 +12,6 @@ times = st.integers(0, 3000)
 
 @given(st.lists(times, max_size=40), times, st.integers(1, 50))
 def test_takes_exactly_what_is_due(expiries: list[int], now_ms: int, limit: int) -> None:
-    """Repeated taking gives every key whose tenth of a second is over, once, and no other."""
     index = ExpiryIndex()
     for number, at_ms in enumerate(expiries):
         index.add(at_ms, 7, b"%d" % number)
@@ -39,7 +38,6 @@ def test_earliest_first() -> None:
 
 
 def test_a_full_calendar_forgets_and_says_so() -> None:
-    """Beyond its bound keys are not entered; asking tells once, when there is room again."""
     index = ExpiryIndex(items_max=4)
     for number in range(6):
         index.add(100, 0, b"%d" % number)
@@ -51,7 +49,6 @@ def test_a_full_calendar_forgets_and_says_so() -> None:
 
 
 def test_memory_of_an_emptied_tenth_is_reused() -> None:
-    """A tenth of a second that was taken empty can be filled and taken again."""
     index = ExpiryIndex()
     index.add(100, 0, b"a")
     assert index.take_due(10_000, 10) == [(0, b"a")]

@@ -94,7 +94,6 @@ def test_equals_the_reference(pattern: list[bytes], text: list[bytes]) -> None:
 
 
 def test_many_stars_take_no_exponential_time() -> None:
-    """A pattern made to make matchers backtrack is decided at once."""
     fits_pattern = matcher(b"*a" * 40 + b"*b*c")
     started = time.process_time()
     assert not fits_pattern(b"a" * 3000)

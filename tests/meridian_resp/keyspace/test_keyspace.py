@@ -57,7 +57,6 @@ def stored(store: MemoryStore, key: bytes, keyspace_id: int = 0) -> Record:
 
 
 def test_a_plain_string_is_stored_plainly() -> None:
-    """A string without expiry and generation has the shortest record there is."""
     store = MemoryStore()
     keyspace = opened(store)
     put(keyspace.databases[0], b"{tag}k\0", b"value")
@@ -70,7 +69,6 @@ def test_a_plain_string_is_stored_plainly() -> None:
 @pytest.mark.parametrize("key", [b"plain", b"with\0zero", b"{tag}key", b"\0", b""])
 @pytest.mark.parametrize("expire_at_ms", [0, NOW_MS + 5000])
 def test_records_decode_to_what_was_written(key: bytes, expire_at_ms: int) -> None:
-    """Fast and general ways of making a record agree with the decoder."""
     store = MemoryStore()
     keyspace = opened(store)
     put(keyspace.databases[0], key, b"value", expire_at_ms)
@@ -85,7 +83,6 @@ def test_records_decode_to_what_was_written(key: bytes, expire_at_ms: int) -> No
 
 
 def test_versions_grow_with_every_effect() -> None:
-    """Each effect has a version of its own, also within a millisecond, also after a restart."""
     store = MemoryStore()
     keyspace = opened(store)
     seen = []
@@ -111,7 +108,6 @@ def test_versions_follow_the_clock() -> None:
 
 
 def test_the_ceiling_is_logged_before_versions_reach_it() -> None:
-    """No committed version is above the ceiling of the same batch; few batches carry one."""
     store = MemoryStore()
     keyspace = opened(store)
     with_ceiling = 0
@@ -124,8 +120,7 @@ def test_the_ceiling_is_logged_before_versions_reach_it() -> None:
     assert 100 * 1000 // CEILING_AHEAD_MS <= with_ceiling <= 11
 
 
-def test_counts_ride_in_the_batch_that_changed_them() -> None:
-    """A batch that creates or deletes keys says how many there are; others don't."""
+def test_counts_are_written_in_the_batch_that_changed_them() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     put(keyspace.databases[0], b"a", b"1")
@@ -149,7 +144,6 @@ def test_nothing_to_commit() -> None:
 
 
 def test_deleting_what_is_not_there_is_no_change() -> None:
-    """Neither a record nor a version is spent on it."""
     store = MemoryStore()
     keyspace = opened(store)
     remove(keyspace.databases[0], b"k")
@@ -159,7 +153,6 @@ def test_deleting_what_is_not_there_is_no_change() -> None:
 
 
 def test_removing_an_expiry_makes_the_string_plain_again() -> None:
-    """PERSIST leaves a value as cheap as one that never had an expiry."""
     keyspace = opened(MemoryStore())
     database = keyspace.databases[0]
     put(database, b"k", b"v", NOW_MS + 1000)
@@ -170,7 +163,6 @@ def test_removing_an_expiry_makes_the_string_plain_again() -> None:
 
 
 def test_reading_an_expired_key_deletes_it() -> None:
-    """Reading records an effect that counts as expiry, and the tombstone is logged."""
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
@@ -187,7 +179,6 @@ def test_reading_an_expired_key_deletes_it() -> None:
 
 
 def test_expiries_are_entered_in_the_calendar() -> None:
-    """Whatever gives a key an expiry makes the active cycle find it."""
     keyspace = opened(MemoryStore())
     put(keyspace.databases[1], b"a", b"v", NOW_MS + 10)
     put(keyspace.databases[0], b"b", b"v")
@@ -199,7 +190,6 @@ def test_expiries_are_entered_in_the_calendar() -> None:
 
 
 def test_too_long_keys_are_refused_before_anything_is_applied() -> None:
-    """A command with one key too long changes nothing at all."""
     keyspace = opened(MemoryStore())
     keyspace.key_bytes_max = 3
     database = keyspace.databases[0]
@@ -213,7 +203,6 @@ def test_too_long_keys_are_refused_before_anything_is_applied() -> None:
 
 
 def test_a_failed_commit_takes_everything_back() -> None:
-    """Values, counts and the map of databases are those of the last good commit."""
     store = MemoryStore()
     keyspace = opened(store)
     first, second = keyspace.databases[:2]
@@ -242,7 +231,6 @@ def test_a_failed_commit_takes_everything_back() -> None:
 
 
 def test_flushing_gives_a_new_keyspace() -> None:
-    """Nothing of before can be read, new keys live under another id, a restart agrees."""
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
@@ -296,7 +284,6 @@ def test_the_cache_is_bounded() -> None:
 
 
 def test_recently_used_keys_survive_an_eviction() -> None:
-    """A key that is read again and again stays in memory while others are evicted."""
     store = MemoryStore()
     keyspace = opened(store, cache_bytes_max=100_000)
     database = keyspace.databases[0]
@@ -312,7 +299,6 @@ def test_recently_used_keys_survive_an_eviction() -> None:
 
 
 def test_dropped_caches_are_freed_in_slices() -> None:
-    """A flushed database's shards are let go one by one, not at once."""
     keyspace = opened(MemoryStore())
     for number in range(1000):
         put(keyspace.databases[0], b"%d" % number, b"v")
@@ -325,7 +311,6 @@ def test_dropped_caches_are_freed_in_slices() -> None:
 
 
 def test_reported_expired_records_are_due_at_once() -> None:
-    """What compaction found expired is looked at by the next active cycle."""
     keyspace = opened(MemoryStore())
     keyspace.enter_reported([(metadata_key(2, b"k\0"), 77)])
     assert keyspace.expiry_index.take_due(NOW_MS + 200, 10) == [(2, b"k\0")]
@@ -345,8 +330,7 @@ def test_counters_can_be_reset() -> None:
 
 
 @pytest.mark.parametrize("is_swapped", [False, True])
-def test_keys_of_databases_beyond_a_smaller_number_were_forgotten(is_swapped: bool) -> None:
-    """The next write left their counts out, and compaction would have dropped them."""
+def test_lowering_the_number_of_databases_keeps_their_keys(is_swapped: bool) -> None:
     store = MemoryStore()
     keyspace = opened(store)
     put(keyspace.databases[3], b"k", b"1")
@@ -361,8 +345,7 @@ def test_keys_of_databases_beyond_a_smaller_number_were_forgotten(is_swapped: bo
     assert opened(store, databases=2).databases[1].count == 0
 
 
-def test_a_database_that_came_to_be_had_the_keys_of_a_flushed_one() -> None:
-    """Its number was the id that another one had got when it was emptied."""
+def test_a_new_database_never_reuses_a_keyspace_id() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     keyspace.flush_database(keyspace.databases[0])
@@ -380,7 +363,6 @@ def test_a_database_that_came_to_be_had_the_keys_of_a_flushed_one() -> None:
 
 
 def test_overwriting_is_what_apply_would_do() -> None:
-    """Same live value, record, version and size; and it declines whatever is not that plain."""
     quick, plain = opened(MemoryStore()), opened(MemoryStore())
     for keyspace in (quick, plain):
         put(keyspace.databases[0], b"k", b"old")
@@ -407,7 +389,6 @@ def test_overwriting_is_what_apply_would_do() -> None:
 
 
 def test_all_observers_are_told_of_all_changes() -> None:
-    """Plain strings have a shortcut, which tells them too."""
     keyspace = opened(MemoryStore())
     database = keyspace.databases[0]
     put(database, b"k", b"v")
@@ -449,7 +430,6 @@ def fields_of(database: Database, key: bytes) -> dict[bytes, bytes] | None:
 
 
 def test_a_collection_has_one_record_for_each_tick() -> None:
-    """A hundred changes write the state at the end, and an emptied collection a tombstone."""
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
@@ -467,7 +447,6 @@ def test_a_collection_has_one_record_for_each_tick() -> None:
 
 
 def test_the_last_of_several_types_in_a_tick_stays() -> None:
-    """A plain string is written at once, all else at the end of the tick."""
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
@@ -485,7 +464,6 @@ def test_the_last_of_several_types_in_a_tick_stays() -> None:
 
 
 def test_a_failed_commit_undoes_changes_in_place() -> None:
-    """The cached hash was changed already, so it leaves the cache."""
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
@@ -505,7 +483,6 @@ def test_a_failed_commit_undoes_changes_in_place() -> None:
 def test_a_tick_that_deletes_keys_ends_without_reading_storage(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With `maxmemory`, deleted keys leave the cache then. A damaged table must not matter."""
     store = MemoryStore()
     keyspace = opened(store)
     keyspace.memory_limit.set(1 << 20, EvictionPolicy.NOEVICTION)

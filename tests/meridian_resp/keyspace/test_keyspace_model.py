@@ -42,8 +42,6 @@ def shown(live: Live | None) -> bytes | dict[bytes, bytes] | None:
 
 
 class KeyspaceMachine(RuleBasedStateMachine):
-    """One node's life."""
-
     store: MemoryStore
     keyspace: Keyspace
     now_ms: int

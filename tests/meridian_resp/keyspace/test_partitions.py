@@ -92,7 +92,6 @@ def node() -> Iterator[Node]:
 
 
 def test_commands_see_what_storage_does_not_have_yet(node: Node) -> None:
-    """Reads, scans and counts have the changes of this tick and of the log."""
     whole = node.partitions.whole
     expected = {b"%d" % number for number in range(100)}
     assert not node.store.records
@@ -113,7 +112,6 @@ def test_commands_see_what_storage_does_not_have_yet(node: Node) -> None:
 
 
 def test_deleted_keys_stay_cached_until_their_deletion_is_applied(node: Node) -> None:
-    """With `maxmemory`, they leave the cache then. Storage would still have the old value."""
     node.apply()
     keyspace = node.keyspace
     keyspace.memory_limit.set(1 << 20, EvictionPolicy.NOEVICTION)
@@ -131,7 +129,6 @@ def test_deleted_keys_stay_cached_until_their_deletion_is_applied(node: Node) ->
 
 
 def test_values_stay_cached_until_they_are_applied(node: Node) -> None:
-    """Otherwise a read would find the value before."""
     node.keyspace.cache_bytes_max = 0
     for _ in range(1000):
         node.keyspace.trim()
@@ -161,7 +158,6 @@ def test_the_next_leader_begins_with_what_is_applied(node: Node) -> None:
 
 
 def test_flushing_gives_each_partition_a_new_keyspace(node: Node) -> None:
-    """It costs one entry, and old records are not found any more."""
     node.apply()
     node.keyspace.flush_database(node.partitions.whole)
     assert node.all_keys() == set() and node.partitions.whole.get(b"1") is None

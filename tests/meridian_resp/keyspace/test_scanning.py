@@ -79,7 +79,6 @@ def walked(database: Database, count: int, between: list[bytes]) -> list[bytes]:
 
 @given(st.lists(keys, unique=True, max_size=40), st.integers(1, 15))
 def test_a_walk_meets_every_key_once(present: list[bytes], count: int) -> None:
-    """Without changes, each key comes exactly once, whatever the count."""
     assert sorted(present) == sorted(walked(filled(present), count, []))
 
 
@@ -89,7 +88,6 @@ def test_a_walk_meets_every_key_once(present: list[bytes], count: int) -> None:
     st.integers(1, 5),
 )
 def test_a_walk_meets_what_stays(present: list[bytes], changing: list[bytes], count: int) -> None:
-    """Keys that exist throughout are met exactly once although others come and go."""
     found = Counter(walked(filled(present), count, changing))
     for key in set(present) - set(changing):
         assert found[key] == 1
@@ -106,7 +104,6 @@ def test_any_cursor_is_safe(cursor: int) -> None:
 
 
 def test_a_step_over_nothing_is_bounded() -> None:
-    """Many deleted records cost one call a bounded time: it returns with a cursor and no key."""
     last = max((b"%d" % number for number in range(20_000)), key=slot_of)
     database = filled([b"%d" % number for number in range(EXAMINED_MAX + 500)] + [last])
     for number in range(EXAMINED_MAX + 500):
@@ -119,7 +116,6 @@ def test_a_step_over_nothing_is_bounded() -> None:
 
 
 def test_expired_keys_are_passed_over_and_deleted() -> None:
-    """A walk gives none of them and records their deletion."""
     database = filled([b"a"], [b"b", b"{tag}c"])
     assert walked(database, 10, []) == [b"a"]
     assert database.count == 1
@@ -127,15 +123,13 @@ def test_expired_keys_are_passed_over_and_deleted() -> None:
 
 @given(st.lists(keys, unique=True, max_size=30))
 def test_a_walk_in_slices_visits_every_key_once(present: list[bytes]) -> None:
-    """KEYS sees each key of its database once, with its type."""
     visited: list[tuple[bytes, int]] = []
     for _ in walk_in_slices(filled(present), lambda key, kind: visited.append((key, kind))):
         pass
     assert sorted(visited) == sorted((key, int(Kind.STRING)) for key in present)
 
 
-def test_long_walks_give_way() -> None:
-    """Thousands of keys are visited in several slices, and none is lost at their edges."""
+def test_long_walks_run_in_slices() -> None:
     present = [b"%d" % number for number in range(20_000)]
     visited: list[bytes] = []
     slices = sum(1 for _ in walk_in_slices(filled(present), lambda key, _: visited.append(key)))
@@ -144,15 +138,12 @@ def test_long_walks_give_way() -> None:
 
 
 @pytest.mark.parametrize("work", ["walk", "calendar"])
-def test_a_walk_kept_a_flushed_memtable_until_its_next_slice(work: str) -> None:
-    """Between two slices nothing of storage is held, so that it can be freed bit by bit."""
+def test_a_walk_pins_no_memtable_between_slices(work: str) -> None:
     database = filled([b"%d" % number for number in range(3 * SLICE_RECORDS)])
     store = database.keyspace.store
     scans: list[weakref.ref[Iterator[tuple[bytes, bytes]]]] = []
 
     class Watched:
-        """The store, with an eye on who holds its scans."""
-
         get, commit, prepare_scan = store.get, store.commit, store.prepare_scan
 
         def scan_keys(
@@ -174,7 +165,6 @@ def test_a_walk_kept_a_flushed_memtable_until_its_next_slice(work: str) -> None:
 
 
 def test_the_calendar_can_be_filled_from_storage() -> None:
-    """Keys with an expiry, and only those of the database, are entered."""
     database = filled([b"plain"], [b"over"])
     keyspace = database.keyspace
     store = keyspace.store
@@ -199,12 +189,10 @@ def test_random_keys_are_keys() -> None:
 
 
 def test_random_key_of_expired_ones() -> None:
-    """A database with nothing but expired keys has no random key."""
     assert random_key(filled([], [b"a"]), random.Random(5)) is None
 
 
-def test_random_key_among_remains() -> None:
-    """Where nearly everything in storage is deleted, the keys in memory are found at once."""
+def test_random_key_among_many_tombstones() -> None:
     database = filled([b"%d" % number for number in range(EXAMINED_MAX + 500)])
     for number in range(EXAMINED_MAX + 500):
         database.keyspace.effects.delete(database, b"%d" % number)
@@ -222,8 +210,7 @@ def test_random_key_among_remains() -> None:
     assert random_key(database, rng) in (b"", some)
 
 
-def test_writers_that_never_rest_do_not_keep_a_walk_from_going_on() -> None:
-    """Preparing a scan ends although there is always more to prepare."""
+def test_continuous_writes_do_not_stall_a_walk() -> None:
     store = MemoryStore()
     keyspace = Keyspace(store, {}, databases=1, cache_bytes_max=1 << 20)
     keyspace.open(1_700_000_000_000)
@@ -239,8 +226,7 @@ def test_writers_that_never_rest_do_not_keep_a_walk_from_going_on() -> None:
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
-def test_randomkey_walked_over_all_expired_keys_at_every_call(is_paused: bool) -> None:
-    """They may not be deleted during a pause; without one the first call deletes them."""
+def test_randomkey_does_not_visit_all_expired_keys_at_every_call(is_paused: bool) -> None:
     store = MemoryStore()
     keyspace = Keyspace(store, {}, databases=1, cache_bytes_max=1 << 30)
     keyspace.open(NOW_MS)
@@ -293,7 +279,6 @@ def slot_of_keys(count: int) -> CommandRunner:
 
 
 def test_only_living_keys_of_the_slot_and_database_count() -> None:
-    """Not deleted ones, not those whose time is over, not those of another database."""
     runner = slot_of_keys(4)
     runner.run("del {a}0000")
     runner.run("pexpire {a}0001 5")
@@ -309,8 +294,7 @@ def test_only_living_keys_of_the_slot_and_database_count() -> None:
     assert keys_of(runner.keyspace.databases[2], SLOT) == []
 
 
-def test_a_walk_gives_way() -> None:
-    """After so many records; and it goes on where it was."""
+def test_a_walk_yields_and_resumes_at_its_position() -> None:
     runner = slot_of_keys(SLICE_RECORDS * 2 + 1)
     database = runner.keyspace.databases[0]
     assert len(list(walk_slot(database, SLOT))) == 2
@@ -319,7 +303,6 @@ def test_a_walk_gives_way() -> None:
 
 
 def test_counting_can_be_cut_short_but_never_to_nothing() -> None:
-    """A slot that is told to be empty is given away, so dead records must not hide a key."""
     runner = slot_of_keys(10)
     database = runner.keyspace.databases[0]
     assert count_keys(database, SLOT, SLOT, records_max=3) == 3
@@ -330,7 +313,6 @@ def test_counting_can_be_cut_short_but_never_to_nothing() -> None:
 
 
 def test_the_last_slot_ends_before_the_system_records() -> None:
-    """Storage keeps records of its own behind it."""
     runner = CommandRunner()
     key = next(b"%d" % number for number in range(100_000) if slot_of(b"%d" % number) == 16383)
     runner.run(b"set", key, b"x")

@@ -42,12 +42,10 @@ def test_keyspaces_read_back(version: int, keyspaces: list[int], next_id: int) -
 
 @given(numbers, numbers)
 def test_numbers_read_back(version: int, number: int) -> None:
-    """One number survives."""
     assert number == decode_number(encode_number(version, number))
 
 
 def test_they_live_under_system_keys() -> None:
-    """No user's key can collide with them, nor they with each other."""
     keys = {CLOCK_KEY, COUNTS_KEY, KEYSPACES_KEY}
     assert len(keys) == 3
     assert all(is_system_key(key) for key in keys)
@@ -70,7 +68,6 @@ def test_damage_is_noticed(record: bytes) -> None:
 
 
 def test_empty_system_records_are_damage() -> None:
-    """A map of databases has at least the next id, a number its eight bytes."""
     record = encode_record(Record(1, b"", Kind.SYSTEM))
     for decode in (decode_keyspaces, decode_number):
         with pytest.raises(CorruptionError):

@@ -15,7 +15,6 @@ from storage.records import TYPE_MASK, RecordType
 
 
 def test_kinds_are_the_record_types() -> None:
-    """Types in memory and on disk carry the same numbers."""
     for record_type in set(RecordType) - {RecordType.ELEMENT}:
         assert record_type == Kind[record_type.name]
 
@@ -26,19 +25,16 @@ def test_absence_is_never_stored() -> None:
 
 
 def test_every_type_of_key_has_a_name() -> None:
-    """TYPE can answer for every kind but the internal ones."""
     assert set(Kind) - {Kind.SYSTEM, Kind.ABSENT} == set(TYPE_NAMES)
 
 
 def test_memory_estimates_grow_with_key_and_value() -> None:
-    """Key, value and objects around them are counted; an entry costs more than plain bytes."""
     assert live_bytes(b"key", b"value") == OVERHEAD_BYTES + 3 + 5
     entry = Entry(Kind.STRING, b"value", 1)
     assert live_bytes(b"key", entry) > live_bytes(b"key", b"value")
 
 
-def test_what_is_living() -> None:
-    """Plain strings always, entries until the millisecond of their expiry, absent ones never."""
+def test_values_are_live_until_their_expiry() -> None:
     assert is_living(b"", 5)
     assert is_living(Entry(Kind.STRING, b""), 5)
     assert is_living(Entry(Kind.HASH, b"", 6), 5)

@@ -13,8 +13,6 @@ NOW_MS = 1_700_000_000_000
 
 
 class Client:
-    """Somebody who watches."""
-
     def __init__(self) -> None:
         self.watched: set[tuple[int, bytes]] = set()
         self.watch_dirty = False
@@ -44,7 +42,6 @@ def watching(keyspace: Keyspace, index: int, *keys: bytes) -> Client:
 
 
 def test_a_write_to_a_watched_key_is_noticed(keyspace: Keyspace) -> None:
-    """All who watch the key are dirty, nobody else; their other watches are gone."""
     clients = [watching(keyspace, 0, b"k", b"l"), watching(keyspace, 0, b"k")]
     others = [watching(keyspace, 1, b"k"), watching(keyspace, 0, b"m")]
     write(keyspace, 0, b"k")
@@ -54,7 +51,6 @@ def test_a_write_to_a_watched_key_is_noticed(keyspace: Keyspace) -> None:
 
 
 def test_deletion_and_expiry_are_changes(keyspace: Keyspace) -> None:
-    """A key that goes away has changed; deleting none is no change."""
     absent, present = watching(keyspace, 0, b"none"), watching(keyspace, 0, b"k")
     keyspace.effects.delete(keyspace.databases[0], b"none")
     keyspace.apply()
@@ -64,7 +60,6 @@ def test_deletion_and_expiry_are_changes(keyspace: Keyspace) -> None:
 
 
 def test_there_is_no_observer_without_watches(keyspace: Keyspace) -> None:
-    """The write path pays for watches only as long as there are some."""
     assert keyspace.observers is None
     client = watching(keyspace, 0, b"k", b"k", b"l")
     assert keyspace.observers == (keyspace.watches,)
@@ -76,7 +71,6 @@ def test_there_is_no_observer_without_watches(keyspace: Keyspace) -> None:
 
 
 def test_expired_but_not_deleted_counts_as_changed(keyspace: Keyspace) -> None:
-    """EXEC asks for watched keys whose time is over although nobody read them."""
     write(keyspace, 0, b"e", NOW_MS + 10)
     client = watching(keyspace, 0, b"k", b"e", b"none")
     assert not keyspace.watches.has_expired(client)
@@ -85,7 +79,6 @@ def test_expired_but_not_deleted_counts_as_changed(keyspace: Keyspace) -> None:
 
 
 def test_flushing_touches_the_keys_that_were_there(keyspace: Keyspace) -> None:
-    """Emptying a database changes what existed in it, and nothing in another."""
     present, absent = watching(keyspace, 0, b"k"), watching(keyspace, 0, b"none")
     elsewhere = watching(keyspace, 1, b"k")
     keyspace.flush_database(keyspace.databases[0])
@@ -94,7 +87,6 @@ def test_flushing_touches_the_keys_that_were_there(keyspace: Keyspace) -> None:
 
 
 def test_swapping_touches_what_was_or_will_be_there(keyspace: Keyspace) -> None:
-    """An exchange changes a key that exists on either side, and leaves the rest alone."""
     gone, come = watching(keyspace, 0, b"k"), watching(keyspace, 1, b"k")
     absent, elsewhere = watching(keyspace, 0, b"none"), watching(keyspace, 2, b"k")
     keyspace.numbered.swap(keyspace.databases[0], keyspace.databases[1])
@@ -103,7 +95,6 @@ def test_swapping_touches_what_was_or_will_be_there(keyspace: Keyspace) -> None:
 
 
 def test_swapping_when_the_last_watch_falls(keyspace: Keyspace) -> None:
-    """The first half of the exchange may end all watching; the second half is not asked."""
     client = watching(keyspace, 0, b"k")
     keyspace.numbered.swap(keyspace.databases[0], keyspace.databases[1])
     assert client.watch_dirty
@@ -124,12 +115,10 @@ def swap(keyspace: Keyspace) -> None:
 
 
 def is_dirty(keyspace: Keyspace, client: Client) -> bool:
-    """What EXEC would ask."""
     return client.watch_dirty or keyspace.watches.has_expired(client)
 
 
-def test_swapdb_brought_an_expired_key_and_that_was_taken_for_a_change(keyspace: Keyspace) -> None:
-    """No key replaced by an expired one is no change, and its deletion afterwards is none."""
+def test_swapping_in_an_expired_key_is_no_change(keyspace: Keyspace) -> None:
     stale(keyspace, 1, b"x")
     client = watching(keyspace, 0, b"x")
     swap(keyspace)
@@ -142,7 +131,6 @@ def test_swapdb_brought_an_expired_key_and_that_was_taken_for_a_change(keyspace:
 
 
 def test_an_expired_key_may_be_replaced_by_another_one_or_by_none(keyspace: Keyspace) -> None:
-    """Watched when its time was over already, it never was there for the client."""
     stale(keyspace, 0, b"x")
     stale(keyspace, 1, b"x")
     stale(keyspace, 0, b"y")
@@ -158,7 +146,6 @@ def test_an_expired_key_may_be_replaced_by_another_one_or_by_none(keyspace: Keys
 def test_a_living_key_that_comes_with_another_database_is_a_change(
     keyspace: Keyspace, is_stale: bool
 ) -> None:
-    """Whether there was none before or an expired one."""
     if is_stale:
         stale(keyspace, 0, b"x")
     write(keyspace, 1, b"x")
@@ -168,7 +155,6 @@ def test_a_living_key_that_comes_with_another_database_is_a_change(
 
 
 def test_forgetting_watches_forgets_what_was_expired(keyspace: Keyspace) -> None:
-    """A later watch of the same client begins afresh."""
     stale(keyspace, 0, b"x")
     client = watching(keyspace, 0, b"x")
     keyspace.watches.forget(client)
@@ -180,7 +166,6 @@ def test_forgetting_watches_forgets_what_was_expired(keyspace: Keyspace) -> None
 
 
 def test_every_change_gives_a_greater_version() -> None:
-    """A deletion and a new life too, whether the tick is committed or not."""
     for commits in (True, False):
         runner = CommandRunner()
         runner.commits = commits
@@ -206,7 +191,6 @@ def test_reading_changes_no_version() -> None:
 
 
 def test_a_key_whose_time_is_over_is_deleted_before_it_is_looked_at() -> None:
-    """So its deletion later changes nothing."""
     runner = CommandRunner()
     runner.run("set a 1 px 5")
     runner.run("set b 1")

@@ -13,7 +13,6 @@ def evaluate(script: str, *keys: str, arguments: tuple[str, ...] = ()) -> bytes:
 
 
 def test_a_crash_leaves_all_of_a_script_or_nothing() -> None:
-    """Wherever the process dies."""
     script = "redis.call('set', 'a', 1) redis.call('rpush', 'b', 1, 2) redis.call('del', 'c')"
     ticks = (b"", request("SET", "c", 1), evaluate(script))
     states = [b":0\r\n:0\r\n", b":0\r\n:1\r\n", b":2\r\n:0\r\n"]
@@ -37,7 +36,6 @@ def test_a_crash_leaves_all_of_a_script_or_nothing() -> None:
 
 
 def test_a_script_changes_nothing_of_its_client() -> None:
-    """SELECT and the protocol version are its own."""
     server = SimulatedServer().open()
     client = server.connect()
     script = "redis.call('select', 3) redis.setresp(3) return redis.call('set', 'a', 'in three')"
@@ -56,8 +54,7 @@ def test_scripts_in_transactions() -> None:
     assert reply.endswith(b":3\r\n")
 
 
-def test_a_script_touches_watched_keys_of_others_and_serves_who_waits() -> None:
-    """After it has ended, as after one command."""
+def test_a_script_aborts_watches_and_wakes_blocked_clients() -> None:
     server = SimulatedServer().open()
     watcher, waiting, client = server.connect(), server.connect(), server.connect()
     server.ask(watcher, "WATCH list", "MULTI", "PING")
@@ -75,7 +72,6 @@ def test_a_blocking_command_does_not_wait() -> None:
 
 
 def test_the_oldest_evaluated_scripts_are_forgotten() -> None:
-    """Not those that SCRIPT LOAD has named."""
     server = SimulatedServer().open()
     client = server.connect()
     loaded = server.ask(client, request("SCRIPT", "LOAD", "return 'loaded'")).split(b"\r\n")[1]

@@ -86,7 +86,6 @@ class BusyServer(SimulatedServer):
 
 @pytest.mark.parametrize("script", ENDLESS.values(), ids=ENDLESS)
 def test_an_endless_script_is_killed(script: str) -> None:
-    """Others get BUSY until SCRIPT KILL, whatever the script catches; the next one works."""
     server = BusyServer()
     reply, others = server.evaluate(script, "GET a", "SCRIPT KILL")
     assert reply.startswith(KILLED)
@@ -99,7 +98,6 @@ def test_an_endless_script_is_killed(script: str) -> None:
 
 @pytest.mark.parametrize("script", HUNGRY.values(), ids=HUNGRY)
 def test_a_script_that_takes_all_memory_ends(script: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It fails, and the next script has its memory again."""
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
     server = SimulatedServer().open()
     client = server.connect()
@@ -110,7 +108,6 @@ def test_a_script_that_takes_all_memory_ends(script: str, monkeypatch: pytest.Mo
 
 
 def test_a_script_that_has_written_is_not_killed() -> None:
-    """Half of its writes must not stay; it runs to its end."""
     server = BusyServer(after_write=True)
     script = "redis.call('set', 'a', 1) for i = 1, 1e6 do end return redis.call('get', 'a')"
     reply, others = server.evaluate(script, "SCRIPT KILL")
@@ -119,7 +116,6 @@ def test_a_script_that_has_written_is_not_killed() -> None:
 
 
 def test_what_is_allowed_while_a_script_runs() -> None:
-    """Commands that need no data work; a transaction that was refused a command is discarded."""
     server = BusyServer()
     meanwhile = ("HELLO 2", "MULTI", "SET a 1", "EXEC", "FUNCTION KILL", "SHUTDOWN", "SCRIPT KILL")
     _, others = server.evaluate("while true do end", *meanwhile)
@@ -136,7 +132,6 @@ def test_what_is_allowed_while_a_script_runs() -> None:
 
 
 def test_new_clients_are_served_while_a_script_runs() -> None:
-    """An operator can connect to end the script."""
     server = BusyServer()
     operators: list[MemoryClient] = []
 
@@ -149,7 +144,6 @@ def test_new_clients_are_served_while_a_script_runs() -> None:
 
 
 def test_input_read_before_a_script_comes_before_newer_input() -> None:
-    """Otherwise replies would be swapped, and a command in two parts would be misread."""
     server = BusyServer()
     command = line("SET a value")
     server.busy_io.actions.append(lambda: server.other.send(command[-5:] + line("SCRIPT KILL")))
@@ -160,7 +154,6 @@ def test_input_read_before_a_script_comes_before_newer_input() -> None:
 
 
 def test_input_left_over_by_the_previous_tick_comes_before_newer_input() -> None:
-    """The script runs first, because it is the rest of an earlier turn."""
     server = BusyServer()
     server.settings.turn_commands_max = 1
     server.author.send(line("PING") + request("EVAL", "while true do end", "0"))
@@ -175,7 +168,6 @@ def test_input_left_over_by_the_previous_tick_comes_before_newer_input() -> None
     ("earlier", "meanwhile"), [("GET a", b"$-1\r\n"), ("SET a 1", b"")], ids=["read", "write"]
 )
 def test_earlier_replies_of_the_tick(earlier: str, meanwhile: bytes) -> None:
-    """They are sent while the script runs, unless the tick has changes that are not logged."""
     server = BusyServer()
     seen: list[bytes] = []
     for _ in range(2):
@@ -189,7 +181,6 @@ def test_earlier_replies_of_the_tick(earlier: str, meanwhile: bytes) -> None:
 
 
 def test_a_log_failure_during_a_script_is_not_followed_by_false_replies() -> None:
-    """A write before the script in the same tick is acknowledged if and only if it is logged."""
     server = BusyServer()
     full = FailWhile(errno.ENOSPC, lambda _operation, name: name.endswith(".wal"))
     server.files.on_call = full
@@ -202,7 +193,6 @@ def test_a_log_failure_during_a_script_is_not_followed_by_false_replies() -> Non
 
 
 def test_a_transaction_with_a_long_script_is_logged_at_once() -> None:
-    """If the process dies while the script runs, nothing of the transaction is left."""
     server = BusyServer()
     disks: list[CrashableFileSystem] = []
     for _ in range(2):
@@ -215,7 +205,6 @@ def test_a_transaction_with_a_long_script_is_logged_at_once() -> None:
 
 
 def test_shutdown_undoes_what_a_running_script_has_written() -> None:
-    """SHUTDOWN NOSAVE ends any script; its effects do not reach the log."""
     server = BusyServer()
     server.ask(server.other, "SET a before")
     script = "redis.call('set', 'a', 'half') while true do end"

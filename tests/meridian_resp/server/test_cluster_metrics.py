@@ -38,7 +38,6 @@ def samples(report: ClusterReport) -> dict[tuple[str, ...], float]:
 
 
 def test_names_are_unique_and_say_their_kind() -> None:
-    """Among the rows of the server and of storage too."""
     rows = [(row.name, row.kind, row.documentation) for row in CLUSTER_ROWS]
     rows += [(row.name, row.kind, row.documentation) for row in SERVER_ROWS]
     rows += [(row.name, row.kind, row.documentation) for row in STORAGE_ROWS]
@@ -51,7 +50,6 @@ def test_names_are_unique_and_say_their_kind() -> None:
 
 
 def test_phi_is_exported_by_node() -> None:
-    """With infinity where nothing was heard for very long."""
     found = samples(told())
     assert found["meridian_phi", node_id(1)] == 0.5
     assert found["meridian_phi", node_id(2)] == math.inf
@@ -103,7 +101,6 @@ def test_every_count_is_exported() -> None:
 
 
 def test_a_node_alone_has_all_families() -> None:
-    """Those without labels have their sample, the others may have none."""
     found = samples(report_of(ToldCluster()))
     for row in CLUSTER_ROWS:
         assert (row.name,) in found

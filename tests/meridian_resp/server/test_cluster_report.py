@@ -31,7 +31,6 @@ def test_the_document_has_everything() -> None:
 
 
 def test_an_unformed_node_has_a_report_too() -> None:
-    """Without a map."""
     document = report_of(ToldCluster()).describe()
     assert document["is_formed"] is False
     assert document["nodes"] == []

@@ -52,7 +52,6 @@ async def test_pages_show_the_node() -> None:
 
 
 async def test_a_port_in_use_is_named(caplog: pytest.LogCaptureFixture) -> None:
-    """The start fails if the port was chosen. Otherwise a warning names the option."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -68,10 +67,9 @@ async def test_a_port_in_use_is_named(caplog: pytest.LogCaptureFixture) -> None:
     assert message.startswith(f"can't listen for HTTP on 127.0.0.1 port {port}: ")
 
 
-async def test_a_node_whose_tables_cannot_be_read_called_itself_healthy(
+async def test_unreadable_tables_make_the_node_unhealthy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Commands got errors, but the health endpoint did not report it."""
     port = free_port()
     async with serving(http_port=port) as server:
 

@@ -25,7 +25,6 @@ def fill(server: SimulatedServer, client: MemoryClient, first: int, count: int, 
 
 
 def test_noeviction_refuses_what_needs_memory() -> None:
-    """Reads and deletions work, and make room again."""
     server = SimulatedServer(maxmemory_bytes=LIMIT).open()
     client = server.connect()
     accepted = fill(server, client, 0, 300)
@@ -83,7 +82,6 @@ def test_unused_keys_are_deleted(policy: str) -> None:
 @pytest.mark.parametrize("policy", ["volatile-lru", "volatile-lfu", "volatile-ttl"])
 @pytest.mark.parametrize("lasting", [20, 120], ids=["few", "most"])
 def test_only_keys_that_expire_are_deleted(policy: str, lasting: int) -> None:
-    """When none of them is left, writes are refused."""
     server = SimulatedServer(maxmemory_bytes=LIMIT).open()
     client = server.connect()
     server.ask(client, f"CONFIG SET maxmemory-policy {policy}")
@@ -109,7 +107,6 @@ def test_volatile_ttl_deletes_what_expires_first() -> None:
 
 
 def test_evictions_are_notified_and_seen_by_watch() -> None:
-    """Like any deletion."""
     server = SimulatedServer(maxmemory_bytes=LIMIT).open()
     client, watcher, listener = server.connect(), server.connect(), server.connect()
     server.ask(client, "CONFIG SET maxmemory-policy allkeys-lru notify-keyspace-events Ee")
@@ -137,7 +134,6 @@ def test_all_values_are_loaded() -> None:
 
 
 def test_reading_what_is_only_on_disk_takes_no_more_memory() -> None:
-    """With `noeviction`, values beyond the limit are read from disk, and writes stay refused."""
     files = CrashableFileSystem()
     first = SimulatedServer(files=files).open()
     fill(first, first.connect(), 0, 400)
@@ -150,7 +146,6 @@ def test_reading_what_is_only_on_disk_takes_no_more_memory() -> None:
 
 
 def test_a_lower_limit_frees_memory() -> None:
-    """With `noeviction`, no key is deleted for it."""
     server = SimulatedServer().open()
     client = server.connect()
     fill(server, client, 0, 400)
@@ -172,7 +167,6 @@ def test_keys_deleted_before_there_was_a_limit_do_not_count() -> None:
 
 
 def test_loading_values_deletes_nothing_in_another_database() -> None:
-    """It finds expired keys, but the next command may exchange the databases."""
     server = SimulatedServer().open()
     client = server.connect()
     server.ask(client, "SET a 1 PX 1", "SELECT 1", "SET a 2", "SELECT 0")

@@ -137,7 +137,6 @@ def test_requests_are_counted_once() -> None:
 
 
 def test_errors_beyond_the_default_level_go_to_the_others() -> None:
-    """No outcome is ever negative or lost, even when no call was made at the default level."""
     command = CommandStatistics(name="get", calls_by_consistency={"ONE": 4}, errors=3)
     found = samples(ServerStatistics(version="1", commands=(command,)))
     requests = "meridian_requests_total"
@@ -161,7 +160,6 @@ def test_histograms_are_cumulated() -> None:
 
 
 def test_false_positive_rate_is_that_of_absent_keys() -> None:
-    """10 of 40 absent keys were let through; a level without such look-ups has no rate."""
     found = samples()
     assert found["meridian_bloom_false_positive_rate", "0"] == 0.25
     assert ("meridian_bloom_false_positive_rate", "1") not in found
@@ -169,7 +167,6 @@ def test_false_positive_rate_is_that_of_absent_keys() -> None:
 
 
 def test_sources_are_read_once_per_collection() -> None:
-    """A page is of one moment: each source is called exactly once."""
     calls = []
 
     def server() -> ServerStatistics:
@@ -198,7 +195,6 @@ def busy_server() -> ServerStatistics:
 
 
 async def test_sliced_page_is_the_whole_page() -> None:
-    """The page written in slices equals what prometheus_client writes in one go."""
     registry = CollectorRegistry()
     registry.register(collector(busy_server()))
     body, content_type = await render_metrics(collector(busy_server()), "")
@@ -222,7 +218,6 @@ async def test_openmetrics_page_is_valid() -> None:
 
 
 async def test_other_tasks_run_while_a_page_is_written() -> None:
-    """A long page lets the reactor run many times."""
     turns = 0
 
     async def count() -> None:
@@ -239,7 +234,6 @@ async def test_other_tasks_run_while_a_page_is_written() -> None:
 
 
 def test_documentation_lists_every_metric_with_its_labels() -> None:
-    """docs/metrics.md has a row for each metric, and none for one that is gone."""
     text = (ROOT / "docs/metrics.md").read_text(encoding="utf-8")
     rows = set(
         re.findall(r"^\| `(meridian_\w+)(?:\{([\w,]*)\})?` \| (\w+) \|", text, re.MULTILINE)

@@ -8,7 +8,6 @@ from tests.harness.fake_cluster import FakeCluster, node_id
 
 
 def test_the_cluster_in_memory_is_a_port() -> None:
-    """Type checkers say the same; a request is answered with and without waiting."""
     port: ClusterPort = FakeCluster(1)
     assert port.map() is None and port.slot_view() is None
     answers: list[Answer] = []
@@ -17,7 +16,6 @@ def test_the_cluster_in_memory_is_a_port() -> None:
 
 
 def test_marks_are_forgotten_by_slot_or_altogether() -> None:
-    """A slot has at most one of each kind."""
     marks = SlotMarks()
     marks.migrating = {1: node_id(2), 2: node_id(2)}
     marks.importing = {1: node_id(3), 4: node_id(3)}

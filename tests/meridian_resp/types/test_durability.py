@@ -84,7 +84,6 @@ def play(files: CrashableFileSystem, ticks: Ticks) -> int:
     "ticks", [HASHES, LISTS, SETS, SORTED_SETS], ids=["hashes", "lists", "sets", "sorted-sets"]
 )
 def test_a_kill_at_every_system_call(ticks: Ticks) -> None:
-    """Each tick is there as a whole: those that were acknowledged, and at most one more."""
     server = SimulatedServer().open()
     client = server.connect()
     states = [contents(server)]

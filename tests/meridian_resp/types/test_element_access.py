@@ -49,7 +49,6 @@ def test_draws_are_uniform(collection: type[Value], count: int) -> None:
 @each_type
 @pytest.mark.parametrize("count", [0, 1, 10, 39, 40, 100])
 def test_a_sample_has_no_repetitions(collection: type[Value], count: int) -> None:
-    """It has as many different elements as were asked for, or all."""
     value = collection()
     add(value, [b"%d" % number for number in range(40)])
     chosen = value.access.sample(random.Random(3), count)
@@ -73,7 +72,6 @@ def scan(value: Value, cursor: int, count: int) -> tuple[int, list[bytes]]:
 def test_a_scan_returns_what_exists_throughout(
     collection: type[Value], size: int, count: int
 ) -> None:
-    """Elements may come and go, and the value may be dropped from memory and loaded again."""
     rng = random.Random(2)
     value = collection()
     lasting = {b"%d" % number for number in range(size)}
@@ -95,7 +93,6 @@ def test_a_scan_returns_what_exists_throughout(
 
 @each_type
 def test_a_scan_of_a_collection_that_grows(collection: type[Value]) -> None:
-    """A new element is in the next scan, also when there are too many for the former buckets."""
     value = collection()
     names = [b"%d" % number for number in range(20_000)]
     for size in (1, 100, 1000, 1001, 20_000):
@@ -111,7 +108,6 @@ def test_a_scan_of_a_collection_that_grows(collection: type[Value]) -> None:
 
 @each_type
 def test_removed_elements_leave_no_holes(collection: type[Value]) -> None:
-    """A walk over what is left of a large collection does not pass what was removed."""
     value, rng = collection(), random.Random(4)
     names = [b"%d" % number for number in range(20_000)]
     add(value, names)

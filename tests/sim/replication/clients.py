@@ -32,7 +32,6 @@ class Clients:
         return number, slot, Operation(client, command, 0.0)
 
     def send(self, number: int, request: Request, now: float) -> None:
-        """Take in that the command was sent."""
         request.operation.start = now
         self._clients[request.operation.client] = request
         self._histories[number].append(request.operation)

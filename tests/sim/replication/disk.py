@@ -43,7 +43,7 @@ class Store(GroupStore, Protocol):
     """What a simulated process needs of its store."""
 
     sync_offset: int | None
-    """What the fsync covers that is under way."""
+    """The offset that the running fsync covers."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return an applied record."""

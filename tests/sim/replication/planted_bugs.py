@@ -99,7 +99,7 @@ def commit_own_term() -> Iterable[Patcher]:
     send_tails = catch_up.send_tails
 
     def count_copies(state: NodeState, link: Link) -> None:
-        """What a part of a log tail has brought to a majority is committed, whatever its term."""
+        """Commits entries of any term once a log tail has copied them to a majority."""
         if 0 < link.tail_tick <= link.acked:
             for number, index in link.tails.items():
                 if state.groups[number].majority == 2:

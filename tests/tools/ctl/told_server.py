@@ -1,7 +1,6 @@
-"""A server in a thread that is a node of a cluster which a test tells: MERIDIAN is the real one.
+"""A server in a thread with a fake cluster and the real MERIDIAN command.
 
-So what the tool reads is what a server writes. Every other command is answered with OK, and INFO
-says whether there is a cluster.
+INFO reports whether there is a cluster. All other commands return OK.
 """
 
 from __future__ import annotations

@@ -15,7 +15,6 @@ from tests.harness.fake_cluster import node_id
 
 
 def test_a_slot_is_a_canonical_number() -> None:
-    """Anything else is refused with the text of the caller."""
     assert slot_argument(b"0") == 0 and slot_argument(b"16383") == 16383
     for text in (b"-1", b"16384", b"", b"01", b"x", b"1.0"):
         with pytest.raises(CommandError, match="of range slot"):
@@ -25,7 +24,6 @@ def test_a_slot_is_a_canonical_number() -> None:
 
 
 def test_a_node_is_named_by_any_form_of_its_id() -> None:
-    """The 40 digits, the 32, and the UUID."""
     runner = ClusterRunner()
     own = node_id(1)
     for text in (own, to_redis_id(own), to_redis_id(own)[:32], own.upper()):
@@ -50,5 +48,4 @@ def test_a_node_is_named_by_any_form_of_its_id() -> None:
     ],
 )
 def test_a_refusal_is_an_error_with_a_code(text: str, is_unknown: bool, shown: str) -> None:
-    """Its own, or ERR; an open outcome is said."""
     assert refusal_text(ClusterRequestRefused(text, is_unknown=is_unknown)) == shown

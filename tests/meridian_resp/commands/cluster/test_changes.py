@@ -26,7 +26,7 @@ NOT_EMPTY = "To set a master the node must be empty and without assigned slots."
 
 
 def formed() -> ClusterRunner:
-    """Node 1 of a cluster of two, in which slots from 200 on are nobody's."""
+    """Node 1 of a cluster of two. Slots from 200 on have no owner."""
     runner = ClusterRunner()
     runner.cluster.views = [member(1), member(2)]
     runner.cluster.set_map(map_of({1: "0-99", 2: "100-199"}))
@@ -48,7 +48,6 @@ def formed() -> ClusterRunner:
     ],
 )
 def test_a_change_is_a_request(command: str, request_made: Request) -> None:
-    """It is answered with OK when that is done, and with its text when it is refused."""
     runner = formed()
     assert runner.change(f"cluster {command}") == OK
     assert runner.cluster.asked == [request_made]
@@ -101,14 +100,12 @@ def test_a_change_is_a_request(command: str, request_made: Request) -> None:
     ],
 )  # fmt: skip
 def test_what_this_node_knows_is_checked_first(command: str, text: str) -> None:
-    """In the words of Redis, and nothing is asked of the control plane."""
     runner = formed()
     assert runner.change(f"cluster {command}") == f"-ERR {text}\r\n".encode()
     assert not runner.cluster.asked
 
 
 def test_nothing_changes_without_cluster_enabled() -> None:
-    """Every one of them is refused as in Redis."""
     runner = ClusterRunner(is_enabled=False)
     refusal = b"-ERR This instance has cluster support disabled\r\n"
     for command in (
@@ -140,7 +137,6 @@ def test_an_unformed_node_claims() -> None:
 
 
 def test_meet_looks_where_the_bus_port_may_be() -> None:
-    """As far from the client port as here, then where Redis has it; or where it is told."""
     runner = formed()
     runner.cluster.views[0] = member(1)  # 7001, 17001: both places are the same
     assert runner.change("cluster meet 127.0.0.1 7005") == OK
@@ -153,7 +149,6 @@ def test_meet_looks_where_the_bus_port_may_be() -> None:
 
 
 def test_slots_with_marks_are_shown_until_they_are_stable() -> None:
-    """On the line of this node only; giving the slot away removes the mark."""
     runner = formed()
     assert runner.change(f"cluster setslot 5 migrating {ID[2]}") == OK
     assert runner.change(f"cluster setslot 150 importing {ID[2]}") == OK
@@ -166,7 +161,6 @@ def test_slots_with_marks_are_shown_until_they_are_stable() -> None:
 
 
 def test_nothing_is_flushed_or_reset_over_keys() -> None:
-    """Whoever wants that deletes them first."""
     runner = formed()
     runner.run("set a 1")
     assert runner.change("cluster flushslots").startswith(b"-ERR DB must be empty")
@@ -175,7 +169,6 @@ def test_nothing_is_flushed_or_reset_over_keys() -> None:
 
 
 def test_bumpepoch_says_whether_the_epoch_changed() -> None:
-    """And which one it is."""
     runner = formed()
     assert runner.change("cluster bumpepoch") == b"+STILL 1\r\n"
 
@@ -207,7 +200,6 @@ def test_replicas_are_of_masters() -> None:
 
 
 def test_a_transaction_does_not_wait_for_the_control_plane() -> None:
-    """What would have to is refused, and the rest of the transaction runs."""
     runner = formed()
     runner.fake.is_in_transaction = True
     refusal = b"-ERR Command not allowed inside a transaction\r\n"
@@ -216,7 +208,6 @@ def test_a_transaction_does_not_wait_for_the_control_plane() -> None:
 
 
 def test_done_has_a_text_that_clients_do_not_get() -> None:
-    """OK is what they expect."""
     runner = formed()
     runner.cluster.answer = Done("moved", 9)
     assert runner.change("cluster addslots 300") == OK

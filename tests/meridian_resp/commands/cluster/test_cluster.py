@@ -44,13 +44,11 @@ def formed() -> ClusterRunner:
     ],
 )  # fmt: skip
 def test_without_cluster_enabled_everything_is_refused(command: str) -> None:
-    """In Redis' words, whatever the arguments."""
     refusal = b"-ERR This instance has cluster support disabled\r\n"
     assert ClusterRunner(is_enabled=False).run(command) == refusal
 
 
 def test_nodes_of_a_node_that_is_alone() -> None:
-    """One line, its own, with what it claims: eight fields and then the slots."""
     runner = ClusterRunner()
     assert lines(runner.run("cluster nodes")) == [
         f"{ID[1]} 127.0.0.1:7001@17001 myself,master - 0 0 0 connected"
@@ -63,7 +61,6 @@ def test_nodes_of_a_node_that_is_alone() -> None:
 
 
 def test_nodes_of_a_formed_cluster() -> None:
-    """A line per member in the order of ids; times in milliseconds, epochs of the members."""
     runner = formed()
     runner.cluster.silence(2, 1.5)
     runner.cluster.views[2] = member(3, MemberStatus.DEAD)
@@ -76,7 +73,6 @@ def test_nodes_of_a_formed_cluster() -> None:
 
 
 def test_known_nodes_that_are_not_members_are_shown_without_slots() -> None:
-    """`redis-cli --cluster create` counts known nodes; who has left is not one."""
     runner = formed()
     runner.cluster.views += [member(4), member(5, MemberStatus.LEFT)]
     assert lines(runner.run("cluster nodes"))[3].startswith(f"{ID[4]} 127.0.0.1:7004@17004 master")
@@ -85,7 +81,6 @@ def test_known_nodes_that_are_not_members_are_shown_without_slots() -> None:
 
 
 def test_a_node_that_replicates_and_leads_nothing_is_a_slave() -> None:
-    """In NODES, SLOTS, SHARDS and REPLICAS, and its shard is its master's."""
     runner = ClusterRunner()
     runner.cluster.views = [member(1), member(2)]
     runner.cluster.set_map(map_of({1: "", 2: "0-16383"}, replicates={1: 2}))
@@ -99,7 +94,6 @@ def test_a_node_that_replicates_and_leads_nothing_is_a_slave() -> None:
 
 
 def test_slots_are_merged_ranges_in_order() -> None:
-    """First, last, and who serves them: address, port, id and an empty map."""
     runner = ClusterRunner()
     runner.cluster.set_map(map_of({1: "0-1 5", 2: "2-4"}))
     node = f"*4\r\n$9\r\n127.0.0.1\r\n:700%d\r\n$40\r\n{ID[0][:-9]}%d00000000\r\n*0\r\n"
@@ -111,7 +105,6 @@ def test_slots_are_merged_ranges_in_order() -> None:
 
 
 def test_shards_are_masters_with_slots_as_pairs() -> None:
-    """A master without slots is a shard too."""
     runner = ClusterRunner()
     runner.cluster.views = [member(1), member(2)]
     runner.cluster.set_map(map_of({1: "0-1 5", 2: ""}))
@@ -123,7 +116,6 @@ def test_shards_are_masters_with_slots_as_pairs() -> None:
 
 
 def test_info_counts_slots_by_the_health_of_their_nodes() -> None:
-    """And the state is ok as long as keys are served, or all of them where that is wanted."""
     runner = formed()
     found = metadata(runner.run("cluster info"))
     assert found["cluster_state"] == "ok"
@@ -145,7 +137,6 @@ def test_info_counts_slots_by_the_health_of_their_nodes() -> None:
 
 
 def test_info_of_an_unformed_node_says_fail() -> None:
-    """Whatever it claims; and it counts itself."""
     runner = ClusterRunner()
     runner.cluster.claim = Claim(node_id(1), SlotSet.span(0, 16383), 0)
     found = metadata(runner.run("cluster info"))
@@ -166,7 +157,6 @@ def test_info_sums_up_messages() -> None:
 
 
 def test_info_and_nodes_are_verbatim_texts_in_resp3() -> None:
-    """As in Redis."""
     runner = formed().resp3()
     assert runner.run("cluster info").startswith(b"=")
     assert runner.run("cluster nodes").startswith(b"=")
@@ -185,7 +175,6 @@ def test_links_are_maps() -> None:
 
 
 def test_failure_reports_are_one_or_none() -> None:
-    """Membership has agreed on them; an unknown node is refused."""
     runner = formed()
     assert runner.run(f"cluster count-failure-reports {ID[2]}") == b":0\r\n"
     runner.cluster.views[1] = member(2, MemberStatus.SUSPECTED)
@@ -194,14 +183,12 @@ def test_failure_reports_are_one_or_none() -> None:
 
 
 def test_keyslot_counts_the_tag_only() -> None:
-    """As in storage keys."""
     runner = ClusterRunner()
     assert runner.run("cluster keyslot foo") == b":12182\r\n"
     assert runner.run("cluster keyslot {foo}bar") == b":12182\r\n"
 
 
 def test_keys_of_a_slot_are_counted_and_given() -> None:
-    """As many as are asked for; none of another slot."""
     runner = formed()
     for number in range(7):
         runner.run("set", f"{{a}}{number}", "x")
@@ -232,7 +219,6 @@ def test_refusals_have_the_texts_of_redis(command: str, text: str) -> None:
 
 
 def test_help_names_every_subcommand() -> None:
-    """A command that is not in the help is not found by people."""
     runner = formed()
     reply = runner.run("cluster help").decode()
     spec = runner.commands.find(b"cluster")

@@ -7,7 +7,6 @@ from tests.harness.cluster_runner import ClusterRunner
 
 @pytest.mark.parametrize("command", ["asking", "readonly", "readwrite"])
 def test_what_clients_announce_is_accepted(command: str) -> None:
-    """On every node of a cluster, and with no further word."""
     runner = ClusterRunner()
     assert runner.run(command) == b"+OK\r\n"
     wrong = f"-ERR wrong number of arguments for '{command}' command\r\n"
@@ -15,7 +14,6 @@ def test_what_clients_announce_is_accepted(command: str) -> None:
 
 
 def test_there_is_one_database_in_cluster_mode() -> None:
-    """Whatever would reach another one is refused in Redis' words."""
     runner = ClusterRunner()
     assert runner.run("select 0") == b"+OK\r\n"
     for command, name in (

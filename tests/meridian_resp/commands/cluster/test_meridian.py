@@ -27,7 +27,6 @@ def answered(runner: ClusterRunner, name: str) -> Any:
 
 @pytest.mark.parametrize("name", QUESTIONS)
 def test_a_question_is_answered_with_json(name: str) -> None:
-    """In a bulk string, in RESP3 as in RESP2."""
     runner = ClusterRunner(is_enabled=False)
     runner.fake.cluster = told_cluster(first_map(3))
     document = answered(runner, name)
@@ -35,15 +34,13 @@ def test_a_question_is_answered_with_json(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", QUESTIONS)
-def test_without_a_cluster_there_is_nothing_to_say(name: str) -> None:
-    """The error is that of CLUSTER on such a server."""
+def test_commands_are_refused_without_cluster_enabled(name: str) -> None:
     refused = b"-ERR This instance has cluster support disabled\r\n"
     assert ClusterRunner(is_enabled=False).run(f"MERIDIAN {name}") == refused
 
 
 @pytest.mark.parametrize("name", ["RING", "MAP"])
 def test_an_unformed_node_has_no_map(name: str) -> None:
-    """The error says how to come to one."""
     runner = ClusterRunner(is_enabled=False)
     runner.fake.cluster = ToldCluster()
     reply = runner.change(f"MERIDIAN {name}")
@@ -51,7 +48,6 @@ def test_an_unformed_node_has_no_map(name: str) -> None:
 
 
 def test_an_unformed_node_answers_the_other_questions() -> None:
-    """Status, nodes, phi and the metadata log."""
     runner = ClusterRunner(is_enabled=False)
     runner.fake.cluster = ToldCluster()
     assert answered(runner, "CLUSTER-STATUS")["is_formed"] is False
@@ -60,7 +56,6 @@ def test_an_unformed_node_answers_the_other_questions() -> None:
 
 
 def test_help_names_every_subcommand() -> None:
-    """And nothing else."""
     spec = ClusterRunner(is_enabled=False).commands.find(b"meridian")
     assert spec is not None
     documented = {usage.split()[0].lower() for usage, _ in HELP} | {"help"}
@@ -69,7 +64,6 @@ def test_help_names_every_subcommand() -> None:
 
 
 def test_it_is_for_administrators_and_not_in_transactions() -> None:
-    """Every sub-command but HELP."""
     spec = ClusterRunner(is_enabled=False).commands.find(b"meridian")
     assert spec is not None
     for child in spec.subcommands:
@@ -78,7 +72,6 @@ def test_it_is_for_administrators_and_not_in_transactions() -> None:
 
 
 def test_an_unknown_subcommand_is_refused() -> None:
-    """As in every container."""
     assert (
         ClusterRunner(is_enabled=False)
         .run("MERIDIAN FOO")

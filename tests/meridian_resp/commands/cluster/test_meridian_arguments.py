@@ -21,7 +21,6 @@ from tests.harness.told_cluster import ToldCluster, told_cluster, view_of
 
 
 def test_a_node_is_named_in_any_form_of_its_id() -> None:
-    """As a UUID in any case, in Redis' 40 digits, or by as much as tells it from the others."""
     port = told_cluster(first_map(3))
     node = node_id(2)
     for form in (node, node.upper(), to_redis_id(node), node[:-1] + "2", node.replace("-", "")):
@@ -29,7 +28,6 @@ def test_a_node_is_named_in_any_form_of_its_id() -> None:
 
 
 def test_the_beginning_of_an_id_is_enough() -> None:
-    """Dashes do not matter; nodes that are not in the map yet are found too."""
     other = NodeId("8c6f0000-1111-4222-8333-444455556666")
     views = [view_of(member(1)), attrs.evolve(view_of(member(2)), node=other)]
     port = ToldCluster(views=views)
@@ -39,14 +37,12 @@ def test_the_beginning_of_an_id_is_enough() -> None:
 
 @pytest.mark.parametrize("form", ["f", "xyz", "", "-", str(node_id(7)), "0" * 41])
 def test_an_unknown_node_is_refused(form: str) -> None:
-    """The error says where all are listed."""
     port = told_cluster(first_map(3))
     with pytest.raises(CommandError, match="meridian-ctl nodes"):
         node_argument(port, form.encode())
 
 
 def test_too_little_of_an_id_is_refused_with_the_candidates() -> None:
-    """Not all of them, when there are many."""
     port = told_cluster(first_map(9))
     with pytest.raises(CommandError) as refused:
         node_argument(port, b"0000")
@@ -56,7 +52,6 @@ def test_too_little_of_an_id_is_refused_with_the_candidates() -> None:
 
 
 def test_endpoints_have_our_own_port_unless_they_say_another() -> None:
-    """All nodes of a cluster usually gossip on one port."""
     port = ToldCluster(endpoint=Endpoint("10.0.0.1", 7400))
     assert endpoint_argument(port, b"db2") == Endpoint("db2", 7400)
     assert endpoint_argument(port, b"[::1]:9") == Endpoint("::1", 9)
@@ -65,7 +60,6 @@ def test_endpoints_have_our_own_port_unless_they_say_another() -> None:
 
 
 def test_slots_are_numbers_and_ranges() -> None:
-    """Each word one or the other; several words add up."""
     assert slots_argument([b"0-9", b"5-12", b"16383"]) == SlotSet.of([*range(13), 16383])
     for wrong in (b"16384", b"a", b"9-x", b"-1"):
         with pytest.raises(CommandError, match="neither a slot nor a range"):
@@ -86,7 +80,6 @@ def test_other_weights_are_refused(text: bytes) -> None:
 
 
 def test_settings_are_those_that_the_control_plane_reads() -> None:
-    """A misspelt one would be kept and mean nothing; any that is set can be removed."""
     later = {"of-a-later-version": "x"}
     assert setting_arguments(b"Auto-Rebalance", b"NO", {}) == ("auto-rebalance", "no")
     assert setting_arguments(b"auto-rebalance", b"", {}) == ("auto-rebalance", "")
@@ -98,7 +91,6 @@ def test_settings_are_those_that_the_control_plane_reads() -> None:
 
 
 @pytest.mark.parametrize("name", [b"\xff", b"auto-rebalnce", b"x" * 5_000_000])
-def test_removing_a_setting_of_no_name_ended_the_node(name: bytes) -> None:
-    """A name that can't be encoded went as far as the log."""
+def test_removing_a_setting_with_an_invalid_name_is_refused(name: bytes) -> None:
     with pytest.raises(CommandError, match="there is no setting"):
         setting_arguments(name, b"", {})

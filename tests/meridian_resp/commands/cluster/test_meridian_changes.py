@@ -73,7 +73,6 @@ FIRST, SECOND = node_id(0), node_id(1)
     ],
 )
 def test_each_change_is_one_request(command: str, request_made: r.Request) -> None:
-    """It is made when the work begins, and its answer is JSON with text and epoch."""
     cluster = told_cluster(first_map(2))
     cluster.answer = lambda request: r.Done("done so", 15)
     runner = prepared(cluster)
@@ -96,7 +95,6 @@ def test_each_change_is_one_request(command: str, request_made: r.Request) -> No
     ],
 )
 def test_a_refusal_is_an_error_reply(answer: r.RequestRefused, text: str) -> None:
-    """With a code; and it says so when nobody knows what became of it."""
     cluster = told_cluster(first_map(2))
     cluster.answer = lambda request: answer
     runner = prepared(cluster)
@@ -120,7 +118,6 @@ def test_a_refusal_is_an_error_reply(answer: r.RequestRefused, text: str) -> Non
     ],
 )
 def test_wrong_arguments_ask_for_nothing(command: str) -> None:
-    """They are refused at once."""
     cluster = told_cluster(first_map(2))
     runner = prepared(cluster)
     assert runner.run(command).startswith(b"-ERR ")
@@ -128,7 +125,6 @@ def test_wrong_arguments_ask_for_nothing(command: str) -> None:
 
 
 def test_an_empty_value_removes_a_setting() -> None:
-    """It is an argument like any other."""
     cluster = told_cluster(first_map(2))
     runner = prepared(cluster)
     container = runner.commands.find(b"meridian")
@@ -142,6 +138,5 @@ def test_an_empty_value_removes_a_setting() -> None:
 
 
 def test_without_a_cluster_nothing_can_be_changed() -> None:
-    """The error is that of CLUSTER on such a server."""
     refused = b"-ERR This instance has cluster support disabled\r\n"
     assert ServerRunner().run("MERIDIAN FORM") == refused

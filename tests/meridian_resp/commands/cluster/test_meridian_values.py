@@ -29,7 +29,6 @@ class Reading:
 
 
 def test_values_have_their_usual_text() -> None:
-    """Endpoints, ranges, roles and names of members of enumerations."""
     reading = Reading(
         Endpoint("::1", 7400),
         SlotSet.of([1, 2, 3, 9]),
@@ -50,23 +49,19 @@ def test_values_have_their_usual_text() -> None:
 
 
 @pytest.mark.parametrize("number", [math.inf, -math.inf, math.nan])
-def test_what_json_cannot_say_is_null(number: float) -> None:
-    """A strict parser would refuse Infinity and NaN."""
+def test_infinity_and_nan_become_null(number: float) -> None:
     assert plain({"phi": [number, 1.5]}) == {"phi": [None, 1.5]}
     assert json.loads(encode(plain([number]))) == [None]
 
 
 def test_documents_are_one_line_of_ascii() -> None:
-    """Whatever a name holds."""
     assert encode({"a": ["ä\n"]}) == b'{"a":["\\u00e4\\n"]}'
 
 
 def test_bytes_are_hexadecimal() -> None:
-    """Ids on the wire, digests."""
     assert plain(b"\x01\xff") == "01ff"
 
 
 def test_a_value_without_a_form_is_our_mistake() -> None:
-    """It is not shown as whatever Python says of it."""
     with pytest.raises(TypeError):
         plain(object())

@@ -16,7 +16,6 @@ def pictured(*statuses: MemberStatus) -> ClusterPicture:
 
 
 def test_membership_is_newer_than_the_map() -> None:
-    """Where they differ in an address, and what it does not know is dead."""
     port = FakeCluster(1)
     port.set_map(map_of({1: "0-100", 2: ""}))
     found = picture(port, NOW_MS).find(node_id(2))
@@ -29,7 +28,6 @@ def test_membership_is_newer_than_the_map() -> None:
 
 
 def test_silence_counts_before_membership_has_agreed() -> None:
-    """It is this node's own opinion: `fail?`."""
     port = FakeCluster(1)
     port.views.append(member(2))
     port.silence(2, 3.0)
@@ -40,14 +38,12 @@ def test_silence_counts_before_membership_has_agreed() -> None:
 
 
 def test_this_node_is_well_whatever_is_said_of_it() -> None:
-    """It answers, after all."""
     port = FakeCluster(1)
     port.views = [member(1, MemberStatus.DEAD)]
     assert picture(port, NOW_MS).own.is_reachable
 
 
 def test_a_failed_leader_takes_its_slots_out_of_the_coverage() -> None:
-    """A suspected one does not yet."""
     alive, suspected, dead = MemberStatus.ALIVE, MemberStatus.SUSPECTED, MemberStatus.DEAD
     assert pictured(alive, suspected).is_ok(needs_coverage=True)
     assert not pictured(alive, dead).is_ok(needs_coverage=True)
@@ -56,7 +52,6 @@ def test_a_failed_leader_takes_its_slots_out_of_the_coverage() -> None:
 
 
 def test_without_a_map_nothing_is_served() -> None:
-    """And a node with no view of itself is shown all the same."""
     port = FakeCluster(1)
     port.views = []
     found = picture(port, NOW_MS)

@@ -18,7 +18,6 @@ def seen_by(number: int) -> FakeCluster:
 
 
 def test_all_nodes_print_the_same_slots() -> None:
-    """`redis-cli --cluster` waits until these texts are equal, byte by byte."""
     signatures = set()
     for number in SLOTS:
         text = nodes_text(picture(seen_by(number), 0).nodes, SlotMarks())
@@ -30,7 +29,6 @@ def test_all_nodes_print_the_same_slots() -> None:
 
 
 def test_slots_and_shards_are_the_same_everywhere() -> None:
-    """Clients ask any node."""
     for make in (slots_reply, shards_reply):
         replies = {encode(make(picture(seen_by(number), 0)), 2) for number in SLOTS}
         assert len(replies) == 1

@@ -20,7 +20,6 @@ changes = st.dictionaries(names, st.one_of(st.none(), st.binary(max_size=70)), m
 
 @given(st.lists(changes, max_size=20))
 def test_a_hash_is_a_dictionary(sequence: list[dict[bytes, bytes | None]]) -> None:
-    """Content, order, size and packed form are those of a dictionary with the same changes."""
     made, model = Hash(), dict[bytes, bytes]()
     for change in sequence:
         made.apply(change)
@@ -63,13 +62,11 @@ def test_a_copy_is_independent() -> None:
 
 @pytest.mark.parametrize("packed", [b"", b"\x91", b"\x91\xc0", b"\x91\x81\xa1f\x01", b"\x90"])
 def test_damaged_bytes_are_refused(packed: bytes) -> None:
-    """Whatever is no packed hash is an error, never a part of one."""
     with pytest.raises(CorruptionError):
         Hash.unpack(packed)
 
 
 def test_a_hash_table_never_becomes_a_listpack_again() -> None:
-    """As in Redis, the encoding depends on the largest size so far, until the hash is loaded."""
     settings = Settings()
     made = Hash()
     made.apply({b"f": b"x" * 64})

@@ -67,7 +67,6 @@ def check(made: List, model: list[bytes], rng: random.Random) -> None:
 
 @pytest.mark.parametrize("chunk_max", [2, 4, 7, 1024])
 def test_a_list_is_a_list(chunk_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever changes it, and although it is packed and loaded, or copied, in between."""
     monkeypatch.setattr(quicklist, "CHUNK_MAX", chunk_max)
 
     @settings(max_examples=60)
@@ -124,7 +123,6 @@ def test_a_copy_is_independent() -> None:
 
 @pytest.mark.parametrize("packed", [b"", b"\x90", b"\x91", b"\x91\xc0", b"\x91\x91\x01"])
 def test_damaged_bytes_are_refused(packed: bytes) -> None:
-    """Whatever is no packed list is an error, never a part of one."""
     with pytest.raises(CorruptionError):
         List.unpack(packed)
 

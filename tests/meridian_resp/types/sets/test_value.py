@@ -20,7 +20,6 @@ changes = st.dictionaries(names, st.booleans(), max_size=3)
 
 @given(st.lists(st.tuples(changes, st.booleans()), max_size=20))
 def test_a_set_is_a_set(sequence: list[tuple[dict[bytes, bool], bool]]) -> None:
-    """Whatever is added, removed, packed and loaded, it has the members of a plain set."""
     made, model = Set(), set[bytes]()
     for change, is_reloaded in sequence:
         made.apply(change)
@@ -59,14 +58,12 @@ def test_a_copy_is_independent() -> None:
 
 @pytest.mark.parametrize("packed", [b"", b"\x91", b"\x91\xc0", b"\x91\x91\xa1f\x01", b"\x90"])
 def test_damaged_bytes_are_refused(packed: bytes) -> None:
-    """Whatever is no packed set is an error, never a part of one."""
     with pytest.raises(CorruptionError):
         Set.unpack(packed)
 
 
 @pytest.mark.parametrize("others", [[b"text"], [b"%d" % number for number in range(100, 700)]])
 def test_a_hash_table_never_becomes_an_intset_again(others: list[bytes]) -> None:
-    """As in Redis, the encoding depends on the members so far, until the set is loaded."""
     settings = Settings()
     made = Set([b"1", b"-2"])
     assert made.encoding(settings) == "intset"

@@ -40,7 +40,6 @@ def test_the_examples_of_redis() -> None:
 
 @given(points)
 def test_a_score_is_less_than_a_metre_away(point: Point) -> None:
-    """The cell of a score is at most 0.6 m wide."""
     assert distance_m(point, decode(float(encode(point)))) < 0.6
 
 
@@ -49,7 +48,6 @@ def test_a_score_is_less_than_a_metre_away(point: Point) -> None:
 def test_the_cells_contain_the_area(
     center: Point, width_m: float, height_m: float, data: st.DataObject | None
 ) -> None:
-    """Every position in a circle or a box has a score in one of the cells."""
     shapes: list[Shape] = [Circle(center, width_m), Box(center, width_m, height_m)]
     for shape in shapes:
         ranges = [cell.scores for cell in cells_around(shape)]

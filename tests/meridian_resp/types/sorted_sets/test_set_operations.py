@@ -71,7 +71,6 @@ def test_sources_that_change_meanwhile(name: str, seed: int) -> None:
 
 
 def test_a_client_that_leaves_ends_the_work() -> None:
-    """Nothing is stored, and nothing observes the keys any more."""
     server = SimulatedServer().open()
     client, other = server.connect(), server.connect()
     pairs = [item for n in range(MEMBERS) for item in (n, f"m{n}")]
@@ -86,7 +85,6 @@ def test_a_client_that_leaves_ends_the_work() -> None:
 
 
 def test_a_source_that_becomes_a_list() -> None:
-    """The list is changed as usual, and the command fails as if it had been there before."""
     server = SimulatedServer().open()
     client, other = server.connect(), server.connect()
     pairs = [item for n in range(MEMBERS) for item in (n, f"m{n}")]
@@ -98,7 +96,6 @@ def test_a_source_that_becomes_a_list() -> None:
 
 
 def test_a_client_that_waits_for_the_result() -> None:
-    """It is served although the result comes between two ticks."""
     server = SimulatedServer().open()
     client, waiting = server.connect(), server.connect()
     pairs = [item for n in range(MEMBERS) for item in (n, f"m{n}")]

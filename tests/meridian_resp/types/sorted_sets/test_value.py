@@ -34,7 +34,6 @@ changes = st.dictionaries(members, st.one_of(st.none(), scores, scores), max_siz
 def test_a_sorted_set_is_a_dictionary_with_an_order(
     first: dict[bytes, float], sequence: list[dict[bytes, float | None]]
 ) -> None:
-    """Content, order, size and packed form follow from the scores, not from their history."""
     made, model = SortedSet(dict(first)), dict(first)
     for change in sequence:
         made.apply(change)
@@ -55,7 +54,6 @@ def test_a_sorted_set_is_a_dictionary_with_an_order(
 
 
 def test_a_large_order_is_built_while_the_scores_change() -> None:
-    """Two commands build it in turns, and the result is the order at the end."""
     rng = random.Random(1)
     made = SortedSet({b"m%d" % number: float(number % 700) for number in range(5000)})
     with pytest.raises(NotInMemory) as one:
@@ -71,7 +69,6 @@ def test_a_large_order_is_built_while_the_scores_change() -> None:
 
 
 def test_a_reader_that_leaves_does_not_stop_the_others() -> None:
-    """The work goes on with the next command."""
     made = SortedSet({b"m%d" % number: 1.0 for number in range(3000)})
     with pytest.raises(NotInMemory) as one:
         made.position(b"")
@@ -88,7 +85,6 @@ def test_a_reader_that_leaves_does_not_stop_the_others() -> None:
 def test_order_keys_sort_as_scores_and_members(
     score: float, other: float, member: bytes, other_member: bytes
 ) -> None:
-    """Comparing bytes is comparing scores, then members; a range of scores ends between them."""
     key, other_key = order_key(score, member), order_key(other, other_member)
     assert (key < other_key) == ((score, member) < (other, other_member))
     assert (after_score(score) <= other_key) == (score < other)
@@ -121,13 +117,11 @@ def test_a_copy_is_independent() -> None:
     "packed", [b"", b"\x91", b"\x91\xc0", b"\x91\x81\xc4\x01m\xa1x", b"\x90", b"\x91\x81\x01\x01"]
 )
 def test_damaged_bytes_are_refused(packed: bytes) -> None:
-    """Whatever is no packed sorted set is an error, never a part of one."""
     with pytest.raises(CorruptionError):
         SortedSet.unpack(packed)
 
 
 def test_a_skip_list_never_becomes_a_listpack_again() -> None:
-    """As in Redis, the encoding depends on the largest size so far, until the set is loaded."""
     settings = Settings()
     made = SortedSet({b"x" * 64: 1.0})
     assert made.encoding(settings) == "listpack"
