@@ -62,7 +62,10 @@ class SlotData:
         engine, replicas = self._engine, self._replicas()
         assert replicas is not None
         # Memtables have no sizes by slot, so each key gets an equal share of them.
-        unflushed_per_key = engine.statistics().memtable_bytes / max(1, self.key_count())
+        stored = engine.statistics()
+        unflushed_per_key = (stored.memtable_bytes + stored.sealed_bytes) / max(
+            1, self.key_count()
+        )
         sent: Counter[int] = Counter()
         for transfer in replicas.transfers.sending.values():
             sent[transfer.group] += transfer.done_bytes

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+import msgspec
+import trio
 from attrs import evolve, frozen
 
 from cluster.identity import NodeId
@@ -33,9 +35,8 @@ class ClusterReport:
 
     Attributes:
         describe: returns the cluster part of `/status`: MERIDIAN CLUSTER-STATUS with nodes, phi
-            and counters. It takes milliseconds in a large cluster, so it is called only for
-            `/status`.
-        refresh: collects the reports of the members for `describe`.
+            and counters. It asks the members for their reports, and lets other tasks run between
+            its parts, which take milliseconds each.
         troubles: problems, one sentence each.
         statistics: counters and gauges.
         phi: of the nodes that send heartbeats to this node, and infinity for dead members.
@@ -43,8 +44,7 @@ class ClusterReport:
         forwarding: statistics of forwarded requests; None before the node serves clients.
     """
 
-    describe: Callable[[], JsonObject]
-    refresh: Callable[[], Awaitable[None]]
+    describe: Callable[[], Awaitable[JsonObject]]
     troubles: tuple[str, ...]
     statistics: ClusterStatistics
     phi: Mapping[NodeId, float]
@@ -62,23 +62,27 @@ def report_of(
     """Returns the current state of this node."""
     statistics = port.statistics()
 
-    def describe() -> JsonObject:
+    async def describe() -> JsonObject:
+        await collect_reports(port)
+        summary = status_document(port, throttle_mb)
+        await trio.lowlevel.checkpoint()
+        nodes = node_documents(port)
+        await trio.lowlevel.checkpoint()
         cluster_map = port.map()
         partitions = [] if cluster_map is None else overview_of(port, cluster_map).partitions
         counters = evolve(statistics, control=evolve(statistics.control, reports={}))
         return {
-            **status_document(port, throttle_mb),
-            "nodes": node_documents(port),
+            **summary,
+            "nodes": nodes,
             "phi": phi_documents(port),
             "statistics": plain(counters),
-            "partition_states": plain(partitions),
+            "partition_states": msgspec.to_builtins(partitions, enc_hook=str),
             "events": plain(events[-EVENTS_SHOWN_MAX:]),
             "forwarding": plain(forwarding),
         }
 
     return ClusterReport(
         describe=describe,
-        refresh=lambda: collect_reports(port),
         troubles=tuple(troubles(port.map(), port.members())),
         statistics=statistics,
         phi=_phi(port),

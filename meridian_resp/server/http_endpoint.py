@@ -173,10 +173,8 @@ class HttpEndpoint:
             if path == b"/metrics":
                 return await self._metrics(request)
             if path == b"/status":
-                if cluster := self._sources.cluster():
-                    await cluster.refresh()
                 # The indenting encoder of `json` is written in Python and would delay clients.
-                compact = json.dumps(status_document(self._sources)).encode()
+                compact = json.dumps(await status_document(self._sources)).encode()
                 body = msgspec.json.format(compact) + b"\n"
                 return _Page(200, body, "application/json")
             if path == b"/livez":
@@ -334,12 +332,14 @@ class HttpSources:
     slow_commands: Callable[[], Sequence[JsonObject]] = tuple
 
 
-def status_document(sources: HttpSources) -> dict[str, JsonValue]:
+async def status_document(sources: HttpSources) -> dict[str, JsonValue]:
     """Returns the state of the node as JSON values. Times are in seconds, sizes in bytes.
 
     `storage` has all fields of `StorageStatistics`. `cluster` is null without a cluster.
     """
-    cluster = sources.cluster()
+    report = sources.cluster()
+    cluster = None if report is None else await report.describe()
+    await trio.lowlevel.checkpoint()
     server = sources.server()
     reasons = list(sources.health())
     started_at = datetime.fromtimestamp(server.started_at_s, UTC)
@@ -384,7 +384,7 @@ def status_document(sources: HttpSources) -> dict[str, JsonValue]:
             "expired": server.keys_expired,
             "changes": server.changes,
         },
-        "cluster": None if cluster is None else cluster.describe(),
+        "cluster": cluster,
         "storage": attrs.asdict(sources.storage()),
         "slow_commands": list(sources.slow_commands()),
         "activity": sources.activity(),

@@ -19,7 +19,8 @@ def as_svg(result: RunResult) -> str:
     fastest = max(row.operations_per_s for row in result.rows) or 1
     slowest = max(row.latency.p99_ms for row in result.rows) or 1
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}"'
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}"'
+        f' width="{WIDTH}" height="{height}"'
         ' font-family="system-ui, sans-serif" font-size="13" fill="#1c2430" role="img">',
         f"<title>{escape(title)}</title>",
         '<rect width="100%" height="100%" fill="#fff"/>',

@@ -3,6 +3,7 @@
 const REFRESH_MS = 2000;
 const TIMEOUT_MS = 5000;
 const ROWS_MAX = 8;
+const MOVES_MAX = 5;
 const NONE = "–";
 
 // The states of a partition by their CSS class. The marks make them distinct without colour.
@@ -184,7 +185,7 @@ function nodes(cluster) {
     const most = Math.max(...sorted.map((node) => node[field] ?? 0));
     return (node) => (isUp(node) && node[field] != null ? [meter(node[field], most), count(node[field])] : NONE);
   };
-  const details = (node) => [node.endpoint.replace(/\d+$/, node.client_port), node.name && node.node.slice(0, 8), node.rack];
+  const details = (node) => [node.endpoint, `client port ${node.client_port}`, node.name && `id ${node.node.slice(0, 8)}`, node.rack];
   return [
     heading("Nodes", "Load includes forwarded requests. Phi rises while a node sends no heartbeats; below 1 is normal."),
     table(sorted, {
@@ -244,7 +245,7 @@ function moves(cluster) {
   const ends = (ids, others) => namesOf(cluster, without(ids, others)) || nameOf(cluster, ids[0]);
   return [
     heading("Moves", `${running} running, ${queued} queued. ${bytes(bytes_left)} left${estimate}.`),
-    table(items.slice(0, ROWS_MAX), {
+    table(items.slice(0, MOVES_MAX), {
       Partition: (move) => move.partition,
       From: (move) => ends(move.old, move.new),
       To: (move) => ends(move.new, move.old),
@@ -252,6 +253,7 @@ function moves(cluster) {
       "Left to copy": (move) => bytes(move.bytes_left),
       State: (move) => (move.waits_for.length ? `waits for ${namesOf(cluster, move.waits_for)}` : move.state),
     }),
+    items.length > MOVES_MAX && el("small", `And ${items.length - MOVES_MAX} more.`),
   ];
 }
 
@@ -332,7 +334,8 @@ async function refresh() {
     const age = latestAt ? `The figures below are from ${clock(latestAt)}. ` : "";
     banner("bad", failure, `${age}The page keeps trying.`, [error.message]);
   }
-  setTimeout(refresh, REFRESH_MS);
+  // A hidden tab gets no frames, and so causes no work on the node.
+  setTimeout(() => requestAnimationFrame(refresh), REFRESH_MS);
 }
 
 document.getElementById("partitions").addEventListener("click", ({ target }) => {

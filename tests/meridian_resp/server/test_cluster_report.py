@@ -11,12 +11,12 @@ from tests.cluster.metadata.maps import CLUSTER, first_map, node_id
 from tests.harness.told_cluster import METADATA, STATISTICS, ToldCluster, told_cluster
 
 
-def test_the_document_has_everything() -> None:
+async def test_the_document_has_everything() -> None:
     """Status, nodes, phi and all counters, as JSON."""
     cluster = told_cluster(first_map(3))
     cluster.readings = {node_id(1): PhiReading(float("inf"), Level.DEAD, 9.0)}
     report = report_of(cluster)
-    document = json.loads(json.dumps(report.describe()))
+    document = json.loads(json.dumps(await report.describe()))
     assert document["cluster"] == CLUSTER
     assert [node["node"] for node in document["nodes"]] == [node_id(n) for n in range(3)]
     assert document["phi"][0]["phi"] is None
@@ -27,10 +27,10 @@ def test_the_document_has_everything() -> None:
         METADATA,
         (),
     )
-    assert report.phi == cluster.readings
+    assert report.phi == {node_id(1): float("inf")}
 
 
-def test_an_unformed_node_has_a_report_too() -> None:
-    document = report_of(ToldCluster()).describe()
+async def test_an_unformed_node_has_a_report_too() -> None:
+    document = await report_of(ToldCluster()).describe()
     assert document["is_formed"] is False
     assert document["nodes"] == []

@@ -455,7 +455,7 @@ def document(*reasons: str) -> dict[str, object]:
         health=lambda: reasons,
         ports=lambda: {"client": 7401, "gossip": 7400, "http": 7402},
     )
-    result: dict[str, object] = json.loads(json.dumps(status_document(sources)))
+    result: dict[str, object] = json.loads(json.dumps(trio.run(status_document, sources)))
     return result
 
 
@@ -491,8 +491,8 @@ def test_a_node_of_a_cluster_shows_it() -> None:
         ports=dict,
         cluster=lambda: report,
     )
-    shown = json.loads(json.dumps(status_document(sources)))["cluster"]
-    assert shown == json.loads(json.dumps(report.describe()))
+    shown = json.loads(json.dumps(trio.run(status_document, sources)))["cluster"]
+    assert shown == json.loads(json.dumps(trio.run(report.describe)))
 
 
 def test_carries_every_number_of_the_engine() -> None:
