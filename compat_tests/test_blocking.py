@@ -151,7 +151,7 @@ def test_destination_of_another_type(both: Both) -> None:
     assert second.reply() == [b"k", b"a"]
 
 
-def test_other_types_wake_nobody(both: Both) -> None:
+def test_other_types_wake_no_client(both: Both) -> None:
     waiting = both.another()
     block(waiting, "BLPOP", "k", 0)
     both.do("SET", "k", "text")

@@ -240,7 +240,7 @@ def test_config(both: Both, arguments: tuple[Argument, ...]) -> None:
         ("maxclients", ["100", "0", "10000"]),
         ("latency-monitor-threshold", ["100", "-1", "0"]),
         ("proto-max-bulk-len", ["1048576", "1", "512mb"]),
-        ("client-output-buffer-limit", ["normal 1mb 2mb 60", "nobody 1 1 1", "normal 0 0 0"]),
+        ("client-output-buffer-limit", ["normal 1mb 2mb 60", "unknown 1 1 1", "normal 0 0 0"]),
     ],
 )
 def test_config_set_and_get(both2: Both, name: str, values: list[str]) -> None:

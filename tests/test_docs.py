@@ -15,7 +15,7 @@ import pytest
 
 from meridian_resp.config.command_line import parse_command_line
 from meridian_resp.config.loading import load_command_line
-from tests.tidy.sources import ROOT, sources_of_tests
+from tests.tidy.sources import PACKAGES, ROOT, TEST_FOLDERS, sources_of_tests
 from tools.bench.__main__ import parser as bench_parser
 from tools.ctl.__main__ import parser as ctl_parser
 
@@ -127,6 +127,18 @@ def test_document_has_one_title_and_begins_with_it(name: str) -> None:
     text = text_of(name)
     assert len(titles_of(text)) == 1, titles_of(text)
     assert text.startswith("# ")
+
+
+def test_source_files_named_in_documents_exist() -> None:
+    folders = (*PACKAGES, *TEST_FOLDERS, "docs")
+    paths = [path.as_posix() for folder in folders for path in (ROOT / folder).rglob("*.py")]
+    missing = [
+        f"{name}: {named}"
+        for name in NAMES
+        for named in re.findall(r"`([\w/]+\.py)`", text_of(name))
+        if not any(path.endswith(f"/{named}") for path in paths)
+    ]
+    assert missing == []
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -47,6 +47,22 @@ def test_modules_are_named_by_a_noun() -> None:
     check(rules.banned_module_name, product_sources())
 
 
+def test_text_uses_standard_terms() -> None:
+    texts = {source.path: source.text for source in all_sources()}
+    for pattern in ("*.md", "docs/**/*.md", "tests/scenarios/*/*.txt"):
+        texts |= {
+            str(path.relative_to(ROOT)): path.read_text("utf-8") for path in ROOT.glob(pattern)
+        }
+    # These two list the words.
+    assert rules.replaced_words("", texts.pop("docs/STYLE.md") + texts.pop("tests/tidy/rules.py"))
+    assert [found for item in texts.items() for found in rules.replaced_words(*item)] == []
+
+
+def test_no_callback_starts_as_a_placeholder() -> None:
+    """Objects are complete when constructed: collaborators are arguments."""
+    check(rules.placeholder_callbacks, product_sources())
+
+
 def test_only_tools_print() -> None:
     """A server logs; print goes to wherever stdout happens to be, without level or time."""
     server = [

@@ -40,7 +40,7 @@ CACHING_REFUSED = (
 TRACKING_REFUSED = "ERR client tracking is not supported by this version of Meridian"
 
 HELP = (
-    ("CACHING (YES|NO)", "Say whether the next command's keys are tracked (OPTIN, OPTOUT)."),
+    ("CACHING (YES|NO)", "Set whether the next command's keys are tracked (OPTIN, OPTOUT)."),
     ("GETREDIR", "Id of the client that tracking messages go to, -1 when tracking is off."),
     ("GETNAME", "Name of this connection."),
     ("ID", "Id of this connection."),
@@ -60,8 +60,8 @@ HELP = (
     ),
     ("UNPAUSE", "End a pause."),
     ("PAUSE <timeout> [WRITE|ALL]", "Hold all commands, or writes, for <timeout> milliseconds."),
-    ("REPLY (ON|OFF|SKIP)", "Say whether commands of this connection are answered."),
-    ("SETINFO (LIB-NAME|LIB-VER) <value>", "Say which client library this is."),
+    ("REPLY (ON|OFF|SKIP)", "Set whether commands of this connection are answered."),
+    ("SETINFO (LIB-NAME|LIB-VER) <value>", "Set the name or version of the client library."),
     ("SETNAME <name>", "Name this connection."),
     ("UNBLOCK <clientid> [TIMEOUT|ERROR]", "End the blocking command of a client."),
     (

@@ -146,7 +146,7 @@ def auth(context: Context, arguments: list[bytes]) -> Reply:
             Argument("clientname", token="SETNAME", optional=True),
         )),
     ],
-    history=[("6.2.0", "`protover` may be left out, which only reports what is agreed.")],
+    history=[("6.2.0", "`protover` is optional; without it, the protocol does not change.")],
 )  # fmt: skip
 def hello(context: Context, arguments: list[bytes]) -> Reply:
     """HELLO [protover [AUTH username password] [SETNAME clientname]]."""

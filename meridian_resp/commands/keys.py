@@ -107,7 +107,7 @@ def exists(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "TYPE", arity=2, flags=FAST_LOOK, group=Group.GENERIC, since="1.0.0",
-    summary="Returns the type of what is stored at a key.", complexity="O(1)",
+    summary="Returns the type of the value of a key.", complexity="O(1)",
     keys=[Keys(("RO",))], categories=["@keyspace"], arguments=[KEY],
 )  # fmt: skip
 def type_of_key(context: Context, arguments: list[bytes]) -> Reply:
@@ -167,7 +167,7 @@ def _rename(context: Context, arguments: list[bytes], *, only_if_free: bool) -> 
 
 @command(
     "COPY", arity=-3, flags=Flag.WRITE | Flag.DENYOOM, group=Group.GENERIC, since="6.2.0",
-    summary="Copies what is stored at a key, with its expiry, to another key.",
+    summary="Copies the value of a key, with its expiry, to another key.",
     complexity=REWRITING,
     keys=[READ, Keys(("OW", "update"), first=2)], categories=["@keyspace"],
     arguments=[

@@ -246,7 +246,7 @@ class Parameters:
     )
     save: tuple[SavePoint, ...] = row(
         "save", SavePointsType(), (), Section.DURABILITY,
-        "When Redis takes a snapshot: after so many seconds with so many changes.",
+        "When Redis takes a snapshot: pairs of seconds and number of changes.",
         no_effect="every write is in the log, so no snapshots are needed",
     )
     stop_writes_on_bgsave_error: bool = switch(

@@ -1,13 +1,13 @@
-"""A disk in memory that can lose power: `FileSystem` with un-synced pages, errors and crashes.
+"""A disk in memory that can lose power: `FileSystem` with unsynced pages, errors and crashes.
 
 Every file has what processes see (`content`) and what is durable; pages of 4 KB that differ are
 dirty until a sync. Directory entries are durable after `sync_dir` only. `crash_clone` gives the
-disk as a machine finds it after a power cut: of everything un-synced it keeps all, nothing, or a
+disk as a machine finds it after a power cut: of everything unsynced it keeps all, nothing, or a
 random part with pages torn at 512-byte sectors. `process_clone` gives it as the next process finds
 it after a kill: all that was written is seen, but no more of it is durable than before.
 
 Every call passes through `on_call(number, operation, name)`, which may
-* raise `SimulatedCrash`: the call has happened (as an un-synced change; a sync has not), and the
+* raise `SimulatedCrash`: the call has happened (as an unsynced change; a sync has not), and the
   process is dead;
 * raise `OSError`: a write leaves half or all of its bytes behind; a failed sync loses the dirty
   pages for durability although readers still see them and later syncs succeed, as Linux does.
@@ -70,7 +70,7 @@ class Inode:
             self.lost.difference_update(changed)
 
     def copy(self) -> Inode:
-        """Return the same file, un-synced and lost pages included."""
+        """Return the same file, unsynced and lost pages included."""
         twin = Inode()
         twin.content, twin.durable = bytearray(self.content), bytearray(self.durable)
         twin.dirty, twin.lost = set(self.dirty), set(self.lost)

@@ -28,7 +28,7 @@ from cluster.requests import (
 from cluster.slots import SlotSet
 from cluster.statistics import ClusterStatistics
 from cluster.transport.statistics import DatagramStatistics, LinkView, PeerStatistics
-from tests.harness.told_cluster import METADATA, STATISTICS
+from tests.harness.static_cluster import METADATA, STATISTICS
 
 CLUSTER = ClusterId("00000000-0000-4000-8000-00000000c1c1")
 HOST = "127.0.0.1"

@@ -48,7 +48,7 @@ def let_join(members: list[ClusterProcess], late: ClusterProcess) -> None:
     )  # fmt: skip
     identifier = late.ask("CLUSTER MYID").decode()
     assert members[0].ask(f"CLUSTER SETSLOT {empty} NODE {identifier}") == b"+OK"
-    wait_until(lambda: agree([*members, late]), 20, "the slot has moved for everybody")
+    wait_until(lambda: agree([*members, late]), 20, "the slot has moved on all nodes")
 
 
 def is_led_by(node: ClusterProcess, slot: int) -> bool:
@@ -86,7 +86,7 @@ def test_redis_py_finds_a_restarted_node_again(tmp_path: Path) -> None:
                 client.set(key, "kept")
             members[2].kill()
             members[2].start()
-            wait_until(lambda: agree(members), 30, "everybody agrees again")
+            wait_until(lambda: agree(members), 30, "all nodes agree again")
             assert {client.get(key) for key in KEYS} == {b"kept"}
 
 

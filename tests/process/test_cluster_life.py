@@ -64,7 +64,7 @@ def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> N
             lambda: all("fail" not in flags(node, victim) for node in others), 20, "its return"
         )
         assert victim.ask("CLUSTER MYID") == identity
-        wait_until(lambda: agree(nodes), 20, "everybody agrees again")
+        wait_until(lambda: agree(nodes), 20, "all nodes agree again")
         for number in range(5):
             assert nodes[3].ask(f"GET key:{number}") == str(number).encode()
 

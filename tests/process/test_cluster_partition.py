@@ -65,9 +65,11 @@ def test_a_minority_serves_its_map_and_the_halves_find_each_other_again(tmp_path
 
         hub.heal()
         wait_until(
-            lambda: all(sees_well(node, nodes) for node in nodes), 90, "everybody is well again"
+            lambda: all(sees_well(node, nodes) for node in nodes),
+            90,
+            "all nodes are healthy again",
         )
-        wait_until(lambda: agree(nodes), 30, "everybody agrees again")
+        wait_until(lambda: agree(nodes), 30, "all nodes agree again")
         assert int(nodes[0].information()["cluster_current_epoch"]) >= epoch
         # Failures are checked twice a second, and broken links are dialled again.
         wait_until(

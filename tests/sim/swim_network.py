@@ -28,7 +28,7 @@ class NetworkOptions:
     Attributes:
         loss: share of datagrams that never arrive.
         duplication: share of datagrams that arrive twice.
-        delay_s: bounds of a one-way delay, drawn anew for each packet, so packets overtake.
+        delay_s: bounds of a one-way delay, drawn for each packet, so packets overtake.
         slow_share: share of nodes that stall again and again.
         stall_s: bounds of a stall.
         run_s: bounds of the time between two stalls.

@@ -45,6 +45,11 @@ IMPURE_MODULES = frozenset(
 )
 # The words are put together here so that this file does not contain them.
 OPEN_WORK = re.compile(r"\b(" + "|".join(("TO" + "DO", "FIX" + "ME", "HA" + "CK")) + r")\b")
+# Words that docs/STYLE.md replaces, also as parts of names. A quoted user name may be one.
+REPLACED_WORDS = re.compile(
+    r'(?<![a-z])((?:no|some|any|every)body(?!")|whoever|people|anew|genesis'
+    r"|for[ _]ever|in[ _]step|hand(?:s|ed)?[ _]on)(?![a-z])"
+)
 MACHINE_PATH = re.compile(r"(?<![\w.])/(?:home|root|Users|work)/\w")
 SILENCED = re.compile(r"#\s*(?:type:\s*ignore(?:\[[\w, -]*\])?|noqa(?::\s*[A-Z]+[0-9]+)?)(.*)$")
 # An async generator need not await anything itself.
@@ -72,19 +77,24 @@ def long_functions(source: Source) -> list[str]:
     ]
 
 
+def replaced_words(path: str, text: str) -> list[str]:
+    return [f"{path}: {word}" for word in REPLACED_WORDS.findall(text.lower())]
+
+
 def long_modules(source: Source) -> list[str]:
     count = len(source.lines)
     return [f"{source.path}: {count} lines"] if count > MODULE_LINES_MAX else []
 
 
 def placeholder_callbacks(source: Source) -> list[str]:
-    """Assignments of a lambda that only returns a constant."""
+    """Attributes that are set to a lambda that only returns a constant."""
     return [
         source.at(node, "placeholder callback")
         for node in source.nodes
         if isinstance(node, ast.Assign | ast.AnnAssign)
         and isinstance(node.value, ast.Lambda)
         and isinstance(node.value.body, ast.Constant)
+        and ast.unparse(node).startswith("self.")
     ]
 
 

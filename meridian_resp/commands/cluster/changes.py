@@ -353,7 +353,7 @@ def cluster_replicate(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "SAVECONFIG", container="cluster", arity=2, flags=CHANGE, group=Group.CLUSTER,
-    since="3.0.0", summary="Nothing to do: what a node knows of its cluster is always on disk.",
+    since="3.0.0", summary="Does nothing: the cluster state of a node is always on disk.",
     complexity="O(1)",
 )  # fmt: skip
 def cluster_saveconfig(context: Context, arguments: list[bytes]) -> Reply:

@@ -60,7 +60,7 @@ HELP: Final = (
     ("REPLICAS <node-id>", "The lines of the nodes that replicate a node."),
     ("REPLICATE <node-id>", "Give this node, which must own no slots, copies but no leaderships."),
     ("RESET [HARD|SOFT]", "Let this node belong to no cluster any more."),
-    ("SAVECONFIG", "Nothing to do: what a node knows of its cluster is always on disk."),
+    ("SAVECONFIG", "Does nothing: the cluster state of a node is always on disk."),
     ("SET-CONFIG-EPOCH <epoch>", "Set the config epoch of a node that belongs to no cluster."),
     (
         "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",

@@ -47,7 +47,7 @@ HELP = (
     ("ACTIVATE <node>", "Undo DRAIN or DECOMMISSION."),
     ("DECOMMISSION <node>", "Drain a node, and remove it once it holds nothing."),
     ("LOSS <node> [<node> ...]", "Show what would be lost with nodes that are permanently lost."),
-    ("ACCEPT-LOSS <epoch> <node> [<node> ...]", "Go on without them; see LOSS for the epoch."),
+    ("ACCEPT-LOSS <epoch> <node> [<node> ...]", "Continue without them; see LOSS for the epoch."),
     ("ACCEPT-OLD-COPY <node>", "Let a node start from an older copy of its data directory."),
     ("REPLACE <old> <new>", "Move all replicas of a member to another one, then remove it."),
     ("WEIGHT <node> <weight>", "How much a member should take; 0: as the node itself says."),

@@ -146,7 +146,7 @@ def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
 @command(
     "ACCEPT-LOSS", container="meridian", arity=-4, flags=CHANGE, group=Group.CLUSTER,
     since="0.1.0",
-    summary="Goes on without nodes that are permanently lost, with the loss that LOSS showed.",
+    summary="Continues without nodes that are permanently lost, with the loss that LOSS showed.",
     complexity="A question to each member, and a round of the metadata log",
     arguments=[Argument("epoch", "integer"), Argument("node", multiple=True)],
 )  # fmt: skip

@@ -17,7 +17,7 @@ from meridian_resp.session.registry import CATEGORY_ORDER, Argument, Flag, Group
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
-EVERYBODY = Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
+ACL_FLAGS = Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
 USERS_COST = "O(N). Where N is the number of configured users."
 
 HELP = (
@@ -25,7 +25,7 @@ HELP = (
         "CAT [<category>]",
         "Names of all categories, or of the commands in one.",
     ),
-    ("GETUSER <username>", "What a user may do."),
+    ("GETUSER <username>", "The permissions of a user."),
     ("LIST", "All users in the form of an ACL file."),
     ("USERS", "Names of all users."),
     ("WHOAMI", "Name of this connection's user."),
@@ -42,7 +42,7 @@ def acl(context: Context, arguments: list[bytes]) -> Reply:
 
 
 @command(
-    "WHOAMI", container="acl", arity=2, flags=EVERYBODY, group=Group.SERVER, since="6.0.0",
+    "WHOAMI", container="acl", arity=2, flags=ACL_FLAGS, group=Group.SERVER, since="6.0.0",
     summary="Name of this connection's user.", complexity="O(1)",
 )  # fmt: skip
 def acl_whoami(context: Context, arguments: list[bytes]) -> Reply:
@@ -51,7 +51,7 @@ def acl_whoami(context: Context, arguments: list[bytes]) -> Reply:
 
 
 @command(
-    "USERS", container="acl", arity=2, flags=EVERYBODY | Flag.ADMIN, group=Group.SERVER,
+    "USERS", container="acl", arity=2, flags=ACL_FLAGS | Flag.ADMIN, group=Group.SERVER,
     since="6.0.0", summary="Names of all users.", complexity=USERS_COST,
 )  # fmt: skip
 def acl_users(context: Context, arguments: list[bytes]) -> Reply:
@@ -60,7 +60,7 @@ def acl_users(context: Context, arguments: list[bytes]) -> Reply:
 
 
 @command(
-    "LIST", container="acl", arity=2, flags=EVERYBODY | Flag.ADMIN, group=Group.SERVER,
+    "LIST", container="acl", arity=2, flags=ACL_FLAGS | Flag.ADMIN, group=Group.SERVER,
     since="6.0.0", summary="All users in the form of an ACL file.", complexity=USERS_COST,
 )  # fmt: skip
 def acl_list(context: Context, arguments: list[bytes]) -> Reply:
@@ -69,8 +69,8 @@ def acl_list(context: Context, arguments: list[bytes]) -> Reply:
 
 
 @command(
-    "GETUSER", container="acl", arity=3, flags=EVERYBODY | Flag.ADMIN, group=Group.SERVER,
-    since="6.0.0", summary="What a user may do.",
+    "GETUSER", container="acl", arity=3, flags=ACL_FLAGS | Flag.ADMIN, group=Group.SERVER,
+    since="6.0.0", summary="The permissions of a user.",
     complexity="O(N). Where N is the number of password, command and pattern rules that the "
                "user has.",
     history=[
@@ -96,7 +96,7 @@ def acl_getuser(context: Context, arguments: list[bytes]) -> Reply:
 
 
 @command(
-    "CAT", container="acl", arity=-2, flags=EVERYBODY, group=Group.SERVER, since="6.0.0",
+    "CAT", container="acl", arity=-2, flags=ACL_FLAGS, group=Group.SERVER, since="6.0.0",
     summary="Names of all categories, or of the commands in one.",
     complexity="O(1) since the categories and commands are a fixed set.",
     arguments=[Argument("categoryname", optional=True)],

@@ -24,7 +24,7 @@ HELP = (
     ("GET <pattern>", "Parameters that match the glob-like <pattern>, with their values."),
     ("SET <directive> <value>", "Give a parameter another value."),
     ("RESETSTAT", "Set the statistics that INFO reports to zero."),
-    ("REWRITE", "Make the configuration file say what is set now."),
+    ("REWRITE", "Write the current settings to the configuration file."),
 )
 
 
@@ -84,7 +84,7 @@ def config_set(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "REWRITE", container="config", arity=2, flags=ADMINISTRATION, group=Group.SERVER,
-    since="2.8.0", summary="Makes the configuration file say what is set now.",
+    since="2.8.0", summary="Writes the current settings to the configuration file.",
     complexity="O(1)",
 )  # fmt: skip
 def config_rewrite(context: Context, arguments: list[bytes]) -> Reply:

@@ -76,7 +76,7 @@ HELP = (
     ),
     (
         "RELOAD",
-        "Bring all data into tables and forget what is cached, so that all that is read from\n"
+        "Flush all data to tables and empty the caches, so that everything that is read from\n"
         "now on comes from disk.",
     ),
     (
@@ -87,7 +87,7 @@ HELP = (
         "SET-DISABLE-DENY-SCRIPTS <0|1>",
         "With 1, scripts may call commands that are otherwise refused to them.",
     ),
-    ("SLEEP <seconds>", "Stop the whole server for so long. Decimals allowed."),
+    ("SLEEP <seconds>", "Block the server for this many seconds. Decimals allowed."),
 )
 
 

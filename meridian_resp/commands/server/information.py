@@ -41,11 +41,11 @@ def info(context: Context, arguments: list[bytes]) -> Reply:
     return Verbatim(text.encode("utf-8", "surrogateescape"))
 
 
-def gather(context: Context) -> Facts:
+def gather(context: Context) -> InfoState:
     """Collects the data for INFO."""
     server = context.server
     system = os.uname()
-    return Facts(
+    return InfoState(
         now_ms=context.now_ms,
         settings=context.settings,
         server=server.statistics(),
@@ -69,7 +69,7 @@ SECONDS_PER_DAY: Final = 86400
 
 
 @attrs.frozen(kw_only=True)
-class Facts:
+class InfoState:
     """The data for INFO.
 
     `system` is the name of the operating system, `executable` what was started, `last_save` the
@@ -89,12 +89,12 @@ class Facts:
     replicas: Sequence[tuple[str, int]] = ()
 
 
-def information_text(facts: Facts, sections: Sequence[str]) -> str:
+def information_text(state: InfoState, sections: Sequence[str]) -> str:
     """The sections named (those of `SECTIONS`), in the order of that table."""
     texts = []
     for name, (title, fields) in SECTIONS.items():
         if name in sections:
-            lines = [f"{field}:{value}\r\n" for field, value in fields(facts)]
+            lines = [f"{field}:{value}\r\n" for field, value in fields(state)]
             texts.append(f"# {title}\r\n{''.join(lines)}")
     return "\r\n".join(texts)
 
@@ -111,47 +111,47 @@ def human(size: int) -> str:
     return f"{value:.2f}{unit}"
 
 
-def _server(facts: Facts) -> Fields:
-    uptime_s = int(facts.server.uptime_s)
-    file = facts.settings.config_file
+def _server(state: InfoState) -> Fields:
+    uptime_s = int(state.server.uptime_s)
+    file = state.settings.config_file
     return [
         ("redis_version", REDIS_VERSION),
         ("meridian_version", __version__),
-        ("redis_mode", "cluster" if facts.settings.cluster_enabled else "standalone"),
-        ("os", facts.system),
+        ("redis_mode", "cluster" if state.settings.cluster_enabled else "standalone"),
+        ("os", state.system),
         ("arch_bits", 64),
         ("multiplexing_api", "epoll"),
-        ("process_id", facts.process.process_id),
-        ("process_supervised", "systemd" if facts.is_supervised else "no"),
-        ("run_id", facts.server.run_id),
-        ("tcp_port", facts.settings.port),
-        ("server_time_usec", facts.now_ms * 1000),
+        ("process_id", state.process.process_id),
+        ("process_supervised", "systemd" if state.is_supervised else "no"),
+        ("run_id", state.server.run_id),
+        ("tcp_port", state.settings.port),
+        ("server_time_usec", state.now_ms * 1000),
         ("uptime_in_seconds", uptime_s),
         ("uptime_in_days", uptime_s // SECONDS_PER_DAY),
-        ("hz", facts.settings.hz),
-        ("configured_hz", facts.settings.hz),
-        ("executable", facts.executable),
+        ("hz", state.settings.hz),
+        ("configured_hz", state.settings.hz),
+        ("executable", state.executable),
         ("config_file", "" if file is None else str(file)),
         ("io_threads_active", 0),
     ]
 
 
-def _clients(facts: Facts) -> Fields:
+def _clients(state: InfoState) -> Fields:
     return [
-        ("connected_clients", facts.server.connected_clients),
+        ("connected_clients", state.server.connected_clients),
         ("cluster_connections", 0),
-        ("maxclients", facts.settings.maxclients),
-        ("blocked_clients", facts.server.blocked_clients),
+        ("maxclients", state.settings.maxclients),
+        ("blocked_clients", state.server.blocked_clients),
         ("tracking_clients", 0),
         ("clients_in_timeout_table", 0),
-        ("meridian_monitor_clients", facts.server.monitor_clients),
+        ("meridian_monitor_clients", state.server.monitor_clients),
     ]
 
 
-def _memory(facts: Facts) -> Fields:
-    process, server, storage = facts.process, facts.server, facts.storage
+def _memory(state: InfoState) -> Fields:
+    process, server, storage = state.process, state.server, state.storage
     resident, peak = process.resident_bytes, process.resident_bytes_peak
-    limit = facts.settings.maxmemory_bytes
+    limit = state.settings.maxmemory_bytes
     # What the limit applies to, so that dashboards can divide the two.
     used = server.cache_bytes if limit else resident
     cached = server.cache_bytes + storage.cache_bytes
@@ -178,7 +178,7 @@ def _memory(facts: Facts) -> Fields:
         ("number_of_libraries", 0),
         ("maxmemory", limit),
         ("maxmemory_human", human(limit)),
-        ("maxmemory_policy", facts.settings.maxmemory_policy.value),
+        ("maxmemory_policy", state.settings.maxmemory_policy.value),
         # Used memory is measured as resident memory, so there is no fragmentation.
         ("mem_fragmentation_ratio", "1.00"),
         ("mem_fragmentation_bytes", 0),
@@ -197,17 +197,17 @@ def _percent(part: int, whole: int) -> float:
     return 100 * part / whole if whole else 0.0
 
 
-def _persistence(facts: Facts) -> Fields:
+def _persistence(state: InfoState) -> Fields:
     """SAVE is a flush into tables, the append-only file is the write-ahead log."""
-    storage = facts.storage
-    last_save_s, was_good = facts.last_save
+    storage = state.storage
+    last_save_s, was_good = state.last_save
     tables = sum([level.tables for level in storage.levels])
     table_bytes = sum([level.bytes for level in storage.levels])
     return [
         ("loading", 0),
         ("async_loading", 0),
-        ("rdb_changes_since_last_save", facts.server.changes_since_save),
-        ("rdb_bgsave_in_progress", int(facts.is_saving)),
+        ("rdb_changes_since_last_save", state.server.changes_since_save),
+        ("rdb_bgsave_in_progress", int(state.is_saving)),
         ("rdb_last_save_time", last_save_s),
         ("rdb_last_bgsave_status", "ok" if was_good else "err"),
         ("rdb_saves", storage.flushes),
@@ -217,10 +217,10 @@ def _persistence(facts: Facts) -> Fields:
         ("aof_last_bgrewrite_status", "ok"),
         ("aof_last_write_status", "ok" if storage.refusal is None else "err"),
         ("aof_current_size", storage.wal_size_bytes),
-        ("meridian_read_failures", facts.server.read_failures),
-        ("meridian_last_read_failure", facts.server.last_read_failure),
+        ("meridian_read_failures", state.server.read_failures),
+        ("meridian_last_read_failure", state.server.last_read_failure),
         ("meridian_damaged_tables", ",".join(storage.damaged_tables)),
-        ("meridian_appendfsync", facts.settings.appendfsync.value),
+        ("meridian_appendfsync", state.settings.appendfsync.value),
         ("meridian_wal_segments", storage.wal_segments),
         ("meridian_wal_unsynced_bytes", storage.appended_offset - storage.synced_offset),
         ("meridian_wal_archive_waiting", storage.archive_waiting),
@@ -236,8 +236,8 @@ def _persistence(facts: Facts) -> Fields:
     ]
 
 
-def _stats(facts: Facts) -> Fields:
-    server = facts.server
+def _stats(state: InfoState) -> Fields:
+    server = state.server
     return [
         ("total_connections_received", server.connections_accepted),
         ("total_commands_processed", server.commands_processed),
@@ -253,7 +253,7 @@ def _stats(facts: Facts) -> Fields:
         ("expired_keys", server.keys_expired),
         ("expire_cycle_cpu_milliseconds", int(server.expiry_seconds * 1000)),
         # Keys leave memory, but never the data set.
-        ("evicted_keys", facts.server.keys_deleted),
+        ("evicted_keys", state.server.keys_deleted),
         ("evicted_clients", 0),
         ("keyspace_hits", server.keyspace_hits),
         ("keyspace_misses", server.keyspace_misses),
@@ -282,10 +282,10 @@ def _rates(server: ServerStatistics) -> Fields:
     ]
 
 
-def _replication(facts: Facts) -> Fields:
+def _replication(state: InfoState) -> Fields:
     replicas = [
         (f"slave{index}", f"ip={host},port={port},state=online,offset=0,lag=0")
-        for index, (host, port) in enumerate(facts.replicas)
+        for index, (host, port) in enumerate(state.replicas)
     ]
     return [
         ("role", "master"),
@@ -293,7 +293,7 @@ def _replication(facts: Facts) -> Fields:
         *replicas,
         ("master_failover_state", "no-failover"),
         # There is no replication stream, so its id is that of the process.
-        ("master_replid", facts.server.run_id),
+        ("master_replid", state.server.run_id),
         ("master_replid2", "0" * 40),
         ("master_repl_offset", 0),
         ("second_repl_offset", -1),
@@ -304,8 +304,8 @@ def _replication(facts: Facts) -> Fields:
     ]
 
 
-def _cpu(facts: Facts) -> Fields:
-    process = facts.process
+def _cpu(state: InfoState) -> Fields:
+    process = state.process
     return [
         ("used_cpu_sys", f"{process.system_s:.6f}"),
         ("used_cpu_user", f"{process.user_s:.6f}"),
@@ -314,13 +314,13 @@ def _cpu(facts: Facts) -> Fields:
     ]
 
 
-def _nothing(facts: Facts) -> Fields:
+def _nothing(state: InfoState) -> Fields:
     return []
 
 
-def _commandstats(facts: Facts) -> Fields:
+def _commandstats(state: InfoState) -> Fields:
     fields: Fields = []
-    for one in facts.server.commands:
+    for one in state.server.commands:
         calls = one.calls
         per_call = one.usec / calls if calls else 0.0
         fields.append((
@@ -331,15 +331,15 @@ def _commandstats(facts: Facts) -> Fields:
     return fields
 
 
-def _errorstats(facts: Facts) -> Fields:
+def _errorstats(state: InfoState) -> Fields:
     return [
         (f"errorstat_{code}", f"count={count}")
-        for code, count in sorted(facts.server.errors_by_code.items())
+        for code, count in sorted(state.server.errors_by_code.items())
     ]
 
 
-def _latencystats(facts: Facts) -> Fields:
-    bounds_s = facts.server.duration_bounds_s
+def _latencystats(state: InfoState) -> Fields:
+    bounds_s = state.server.duration_bounds_s
     return [
         (
             f"latency_percentiles_usec_{one.name}",
@@ -348,7 +348,7 @@ def _latencystats(facts: Facts) -> Fields:
                 for percent in ("50", "99", "99.9")
             ]),
         )
-        for one in facts.server.commands
+        for one in state.server.commands
         if any(one.duration_buckets)
     ]  # fmt: skip
 
@@ -368,20 +368,20 @@ def percentile_usec(
     return bounds_s[-1] * 1e6
 
 
-def _cluster(facts: Facts) -> Fields:
-    return [("cluster_enabled", int(facts.settings.cluster_enabled))]
+def _cluster(state: InfoState) -> Fields:
+    return [("cluster_enabled", int(state.settings.cluster_enabled))]
 
 
-def _keyspace(facts: Facts) -> Fields:
+def _keyspace(state: InfoState) -> Fields:
     return [
         (f"db{one.index}", f"keys={one.keys},expires={one.expiring},avg_ttl={one.ttl_ms_average}")
-        for one in facts.server.databases
+        for one in state.server.databases
         if one.keys
     ]
 
 
 #: Sections by name: title and fields, in the order in which they are printed.
-SECTIONS: Final[Mapping[str, tuple[str, Callable[[Facts], Fields]]]] = {
+SECTIONS: Final[Mapping[str, tuple[str, Callable[[InfoState], Fields]]]] = {
     "server": ("Server", _server),
     "clients": ("Clients", _clients),
     "memory": ("Memory", _memory),

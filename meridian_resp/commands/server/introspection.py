@@ -52,7 +52,7 @@ HELP = (
     ("INFO [<command-name> ...]", "Descriptions of the commands named, or of all."),
     ("DOCS [<command-name> ...]", "Documentation of the commands named, or of all."),
     ("GETKEYS <full-command>", "Keys among the arguments of a command."),
-    ("GETKEYSANDFLAGS <full-command>", "The same with what the command does to each key."),
+    ("GETKEYSANDFLAGS <full-command>", "The same, with the access flags of each key."),
 )
 
 

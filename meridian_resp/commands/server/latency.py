@@ -31,14 +31,14 @@ PER_NODE = ["nondeterministic_output", "request_policy:all_nodes", "response_pol
 EVENT = Argument("event")
 
 HELP = (
-    ("DOCTOR", "A report for people on the spikes that were seen."),
+    ("DOCTOR", "A readable report on latency spikes."),
     ("GRAPH <event>", "The spikes of an event as a picture of characters."),
     ("HISTORY <event>", "Unix time and duration of each spike of an event."),
     ("LATEST", "The latest spike of each event."),
     ("RESET [<event> ...]", "Forget the spikes of some events, or of all."),
     (
         "HISTOGRAM [COMMAND ...]",
-        "How many calls took at most so many microseconds, of some commands or of all.",
+        "Cumulative latency histograms in microseconds, of some commands or of all.",
     ),
 )
 
@@ -114,7 +114,7 @@ def latency_graph(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "DOCTOR", container="latency", arity=2, flags=ADMINISTRATION, group=Group.SERVER,
-    since="2.8.13", summary="A report for people on the spikes that were seen.",
+    since="2.8.13", summary="A readable report on latency spikes.",
     complexity="O(1)", tips=PER_NODE,
 )  # fmt: skip
 def latency_doctor(context: Context, arguments: list[bytes]) -> Reply:
@@ -132,7 +132,7 @@ def latency_doctor(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "HISTOGRAM", container="latency", arity=-2, flags=ADMINISTRATION, group=Group.SERVER,
-    since="7.0.0", summary="How many calls of commands took at most so long.",
+    since="7.0.0", summary="Returns cumulative latency histograms of commands.",
     complexity="O(N) where N is the number of commands with latency information being "
                "retrieved.",
     tips=PER_NODE, arguments=[Argument("command", optional=True, multiple=True)],
@@ -259,7 +259,7 @@ def _advice(events: Mapping[str, LatencyEvent], slow_log_usec: int) -> Sequence[
                 "- The slow log is off; CONFIG SET slowlog-log-slower-than 10000 makes it "
                 "remember commands that take 10 ms."
             )
-        advice.append("- SLOWLOG GET shows which commands take long, and who sends them.")
+        advice.append("- SLOWLOG GET shows which commands are slow, and their clients.")
     if "fast-command" in events:
         advice.append(
             "- Commands that should take microseconds were slow: the machine has too few free "

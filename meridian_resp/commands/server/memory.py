@@ -37,10 +37,10 @@ SEALED_MEMTABLES_MAX: Final = 4
 SMALL_PROCESS_BYTES: Final = 200 << 20
 
 HELP = (
-    ("DOCTOR", "A report for people on the use of memory."),
+    ("DOCTOR", "A readable report on memory use."),
     ("MALLOC-STATS", "Statistics of the allocator."),
     ("PURGE", "Give memory that is free back to the operating system."),
-    ("STATS", "What memory is used for."),
+    ("STATS", "Memory use by purpose."),
     (
         "USAGE <key> [SAMPLES <count>]",
         "Estimated bytes that a key and its value take in memory.",
@@ -80,7 +80,7 @@ def memory_usage(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "STATS", container="memory", arity=2, group=Group.SERVER, since="4.0.0",
-    summary="What memory is used for.", complexity="O(1)", tips=PER_SHARD,
+    summary="Memory use by purpose.", complexity="O(1)", tips=PER_SHARD,
 )  # fmt: skip
 def memory_stats(context: Context, arguments: list[bytes]) -> Reply:
     """MEMORY STATS: Redis' fields as far as they have a meaning, and our own."""
@@ -123,7 +123,7 @@ def memory_stats(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "DOCTOR", container="memory", arity=2, group=Group.SERVER, since="4.0.0",
-    summary="A report for people on the use of memory.", complexity="O(1)", tips=PER_SHARD,
+    summary="A readable report on memory use.", complexity="O(1)", tips=PER_SHARD,
 )  # fmt: skip
 def memory_doctor(context: Context, arguments: list[bytes]) -> Reply:
     """MEMORY DOCTOR."""

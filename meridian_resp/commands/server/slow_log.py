@@ -42,7 +42,7 @@ def slowlog(context: Context, arguments: list[bytes]) -> Reply:
     since="2.2.12", summary="The newest slow commands.",
     complexity="O(N) where N is the number of entries returned",
     tips=["request_policy:all_nodes", "nondeterministic_output"],
-    history=[("4.0.0", "Entries tell the client's address and name.")],
+    history=[("4.0.0", "Entries include the client's address and name.")],
     arguments=[Argument("count", "integer", optional=True)],
 )  # fmt: skip
 def slowlog_get(context: Context, arguments: list[bytes]) -> Reply:

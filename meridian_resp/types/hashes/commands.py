@@ -181,7 +181,7 @@ def hdel(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "HEXISTS", arity=3, flags=FAST_READ, group=Group.HASH, since="2.0.0",
-    summary="Tells whether a field of a hash exists.", complexity="O(1)",
+    summary="Returns whether a field of a hash exists.", complexity="O(1)",
     keys=[LOOK], categories=["@hash"], arguments=[KEY, FIELD],
 )  # fmt: skip
 def hexists(context: Context, arguments: list[bytes]) -> Reply:

@@ -98,7 +98,7 @@ def srem(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SISMEMBER", arity=3, flags=FAST_READ, group=Group.SET, since="1.0.0",
-    summary="Tells whether a set has a member.", complexity="O(1)",
+    summary="Returns whether a set has a member.", complexity="O(1)",
     keys=[LOOK], categories=["@set"], arguments=[KEY, MEMBER],
 )  # fmt: skip
 def sismember(context: Context, arguments: list[bytes]) -> Reply:
@@ -109,7 +109,7 @@ def sismember(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SMISMEMBER", arity=-3, flags=FAST_READ, group=Group.SET, since="6.2.0",
-    summary="Tells for each of several members whether a set has it.",
+    summary="Returns for each of several members whether a set has it.",
     complexity="O(N) where N is the number of members asked for.",
     keys=[READ], categories=["@set"], arguments=[KEY, MEMBERS],
 )  # fmt: skip

@@ -89,7 +89,7 @@ def zrank(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "ZREVRANK", arity=3, flags=FAST_READ, group=Group.SORTED_SET, since="2.0.0",
-    summary="Returns how many members of a sorted set are behind a member.",
+    summary="Returns the rank of a member of a sorted set, from the highest score.",
     complexity="O(log(N)) where N is the number of members.",
     keys=[READ], categories=["@sortedset"], arguments=[KEY, MEMBER],
 )  # fmt: skip

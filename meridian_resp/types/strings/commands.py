@@ -111,7 +111,7 @@ def set_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str,
 
 @command(
     "SET", arity=-3, flags=GROWTH, group=Group.STRING, since="1.0.0",
-    summary="Stores a string at a key, whatever was there.", complexity="O(1)",
+    summary="Stores a string at a key, replacing any value.", complexity="O(1)",
     keys=[SET_KEYS], categories=["@string"], arguments=SET_ARGUMENTS,
     history=[
         ("2.6.12", "Added the `EX`, `PX`, `NX` and `XX` options."),
@@ -198,7 +198,7 @@ def _set_expiring(context: Context, arguments: list[bytes], unit_ms: int, name: 
 
 @command(
     "GETSET", arity=3, flags=FAST_GROWTH, group=Group.STRING, since="1.0.0",
-    summary="Stores a string and gives the one that was there.", complexity="O(1)",
+    summary="Stores a string and returns the previous one.", complexity="O(1)",
     keys=[READ_AND_UPDATE], categories=["@string"], arguments=[KEY, VALUE],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
     replaced_by="`SET` with the `!GET` argument",

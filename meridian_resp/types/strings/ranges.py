@@ -63,13 +63,13 @@ def setrange(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "GETRANGE", arity=4, flags=Flag.READONLY, group=Group.STRING, since="2.4.0",
     summary="Returns the bytes of the string at a key between two offsets, both included.",
-    complexity="O(N) where N is the length of what is given.",
+    complexity="O(N) where N is the length of the reply.",
     keys=[READ], categories=["@string"], arguments=[KEY, integer("start"), integer("end")],
 )  # fmt: skip
 @command(
     "SUBSTR", arity=4, flags=Flag.READONLY, group=Group.STRING, since="1.0.0",
     summary="Returns the bytes of the string at a key between two offsets, both included.",
-    complexity="O(N) where N is the length of what is given.",
+    complexity="O(N) where N is the length of the reply.",
     keys=[READ], categories=["@string"], arguments=[KEY, integer("start"), integer("end")],
     documentation_flags=["deprecated"], deprecated_since="2.0.0", replaced_by="`GETRANGE`",
 )  # fmt: skip

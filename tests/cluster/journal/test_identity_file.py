@@ -55,7 +55,7 @@ def test_every_byte_is_checked() -> None:
     [
         (b"meridian-node 2\nanything\n", FormatVersionError),
         (b"", CorruptionError),
-        (b"meridian-node 1\nid nobody\n", CorruptionError),
+        (b"meridian-node 1\nid none\n", CorruptionError),
         (b"meridian-node 1\xff\n", CorruptionError),
     ],
 )

@@ -58,7 +58,7 @@ def test_what_was_synced_is_found_in_order() -> None:
 
 
 def test_a_rewrite_replaces_everything() -> None:
-    """Un-synced records go as well; the former file is removed; appending goes on."""
+    """Unsynced records go as well; the former file is removed; appending goes on."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     save(journal, ONE)

@@ -181,7 +181,7 @@ def test_a_transaction_is_complete_or_absent() -> None:
     assert results == {(), ((b"a", b"1"), (b"b", b"1"))}
 
 
-def test_a_leader_that_hears_nobody_is_replaced() -> None:
+def test_a_leader_that_receives_nothing_is_replaced() -> None:
     script = Script()
     script.elect("A")
     script.cut("BA", "CA")

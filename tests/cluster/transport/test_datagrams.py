@@ -104,10 +104,10 @@ def test_a_renewed_node_is_another_sender(pair: tuple[Node, Node]) -> None:
     first, second = pair
     former = first.sealed(b"former")
     first.datagrams.renew(identity_of(5))
-    for data in (former, first.sealed(b"anew")):
+    for data in (former, first.sealed(b"again")):
         second.accept(SOURCE, data)
     first.accept(SOURCE, former[:-1])
-    assert second.received == [(SOURCE, b"former"), (SOURCE, b"anew")]
+    assert second.received == [(SOURCE, b"former"), (SOURCE, b"again")]
     assert first.datagrams.statistics().refused == {"seal": 1}
 
 

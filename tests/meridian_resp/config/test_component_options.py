@@ -206,7 +206,6 @@ def test_the_engine_accepts_all_valid_settings(name: str) -> None:
 
 
 def test_changeable_names_are_parameters() -> None:
-    """Whoever registers hooks for these finds them in the table."""
     for name in CHANGEABLE_STORAGE_OPTIONS:
         Settings().on_change(name, lambda: None)
 

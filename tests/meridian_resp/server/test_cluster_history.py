@@ -11,14 +11,14 @@ from cluster.metadata import commands as c
 from cluster.overview import Event
 from meridian_resp.server.cluster_history import FILE_NAME, ClusterHistory
 from tests.cluster.metadata.maps import first_map, member, node_id, run
-from tests.harness.told_cluster import ToldCluster, told_cluster
+from tests.harness.static_cluster import StaticCluster, static_cluster
 
 
 async def observe(
-    autojump_clock: trio.testing.MockClock, directory: Path, *steps: tuple[ToldCluster, str]
+    autojump_clock: trio.testing.MockClock, directory: Path, *steps: tuple[StaticCluster, str]
 ) -> list[Event]:
     """Shows each state of the cluster to a new history, until its last event has the text."""
-    port = ToldCluster()
+    port = StaticCluster()
     events: list[Event] = []
 
     autojump_clock.autojump_threshold = 0.001  # leaves time for the file thread
@@ -40,22 +40,22 @@ async def test_events_survive_a_restart_and_a_damaged_line(
     before = await observe(
         autojump_clock,
         tmp_path,
-        (told_cluster(first), "this node is up"),
-        (told_cluster(joined), "17404) joined"),
-        (told_cluster(joined, node_id(1)), "17402) died"),
-        (told_cluster(joined), "17402) is back"),
-        (told_cluster(run(joined, c.AcceptLoss((node_id(1),), 9))), "took over"),
+        (static_cluster(first), "this node is up"),
+        (static_cluster(joined), "17404) joined"),
+        (static_cluster(joined, node_id(1)), "17402) died"),
+        (static_cluster(joined), "17402) is back"),
+        (static_cluster(run(joined, c.AcceptLoss((node_id(1),), 9))), "took over"),
     )
     assert before[4].text.endswith("17402) left the cluster")
     with (tmp_path / FILE_NAME).open("ab") as file:
         file.write(b'{"time_ms": \xff')
-    events = await observe(autojump_clock, tmp_path, (told_cluster(first), "this node is up"))
+    events = await observe(autojump_clock, tmp_path, (static_cluster(first), "this node is up"))
     assert events[:-1] == before
 
 
 async def test_events_are_shown_although_they_cannot_be_saved(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    steps = (told_cluster(first_map(2)), "is up"), (told_cluster(first_map(3)), "took over")
+    steps = (static_cluster(first_map(2)), "is up"), (static_cluster(first_map(3)), "took over")
     events = await observe(autojump_clock, tmp_path / "missing", *steps)
     assert events[1].text.endswith("joined")

@@ -59,7 +59,7 @@ async def started(pool, directory):
 
 
 def is_alive(pid):
-    """Whether a process exists that is not a zombie of somebody else."""
+    """Whether a process exists that is not a zombie."""
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

@@ -53,9 +53,9 @@ def test_a_change_is_a_request(command: str, request_made: Request) -> None:
     assert runner.cluster.asked == [request_made]
     runner.cluster.answer = RequestRefused("12 keys are in the way")
     assert runner.change(f"cluster {command}") == b"-ERR 12 keys are in the way\r\n"
-    runner.cluster.answer = RequestRefused("TRYAGAIN nobody leads", is_unknown=True)
+    runner.cluster.answer = RequestRefused("TRYAGAIN no leader", is_unknown=True)
     reply = runner.change(f"cluster {command}")
-    assert reply.startswith(b"-TRYAGAIN nobody leads; it may still be carried out")
+    assert reply.startswith(b"-TRYAGAIN no leader; it may still be carried out")
 
 
 @pytest.mark.parametrize(

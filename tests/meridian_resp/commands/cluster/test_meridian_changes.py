@@ -24,10 +24,10 @@ from meridian_resp.protocol.replies import encode
 from meridian_resp.session.outcomes import Later
 from tests.cluster.metadata.maps import first_map, node_id
 from tests.harness.fake_server import ServerRunner
-from tests.harness.told_cluster import ToldCluster, told_cluster
+from tests.harness.static_cluster import StaticCluster, static_cluster
 
 
-def prepared(cluster: ToldCluster) -> ServerRunner:
+def prepared(cluster: StaticCluster) -> ServerRunner:
     """A runner whose server is a node of this cluster."""
     runner = ServerRunner()
     runner.fake.cluster = cluster
@@ -73,7 +73,7 @@ FIRST, SECOND = node_id(0), node_id(1)
     ],
 )
 def test_each_change_is_one_request(command: str, request_made: r.Request) -> None:
-    cluster = told_cluster(first_map(2))
+    cluster = static_cluster(first_map(2))
     cluster.answer = lambda request: r.Done("done so", 15)
     runner = prepared(cluster)
     work = later(runner, f"MERIDIAN {command}").work
@@ -87,7 +87,7 @@ def test_each_change_is_one_request(command: str, request_made: r.Request) -> No
     [
         (r.RequestRefused("the map has moved on"), "ERR the map has moved on"),
         (r.RequestRefused("ERR Unknown node x"), "ERR Unknown node x"),
-        (r.RequestRefused("CLUSTERDOWN nobody leads"), "CLUSTERDOWN nobody leads"),
+        (r.RequestRefused("CLUSTERDOWN no leader"), "CLUSTERDOWN no leader"),
         (
             r.RequestRefused("no answer came", is_unknown=True),
             "ERR no answer came; it may still be carried out, look before you repeat it",
@@ -95,7 +95,7 @@ def test_each_change_is_one_request(command: str, request_made: r.Request) -> No
     ],
 )
 def test_a_refusal_is_an_error_reply(answer: r.RequestRefused, text: str) -> None:
-    cluster = told_cluster(first_map(2))
+    cluster = static_cluster(first_map(2))
     cluster.answer = lambda request: answer
     runner = prepared(cluster)
     with pytest.raises(CommandError) as refused:
@@ -118,14 +118,14 @@ def test_a_refusal_is_an_error_reply(answer: r.RequestRefused, text: str) -> Non
     ],
 )
 def test_wrong_arguments_ask_for_nothing(command: str) -> None:
-    cluster = told_cluster(first_map(2))
+    cluster = static_cluster(first_map(2))
     runner = prepared(cluster)
     assert runner.run(command).startswith(b"-ERR ")
     assert cluster.asked == []
 
 
 def test_an_empty_value_removes_a_setting() -> None:
-    cluster = told_cluster(first_map(2))
+    cluster = static_cluster(first_map(2))
     runner = prepared(cluster)
     container = runner.commands.find(b"meridian")
     assert container is not None

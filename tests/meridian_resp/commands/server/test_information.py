@@ -11,7 +11,7 @@ from meridian_resp import REDIS_VERSION
 from meridian_resp.commands.server.information import (
     SECTIONS,
     USUAL_SECTIONS,
-    Facts,
+    InfoState,
     ProcessFigures,
     human,
     information_text,
@@ -78,7 +78,7 @@ SERVER = ServerStatistics(
         CommandStatistics(name="get", rejected=1, duration_buckets=(0, 0, 0)),
     ),
 )
-FACTS = Facts(
+STATE = InfoState(
     now_ms=1_700_000_000_123,
     settings=Settings(),
     server=SERVER,
@@ -99,7 +99,7 @@ FACTS = Facts(
 
 def fields(section: str, **changes: Any) -> dict[str, str]:
     """The fields of a section, with some inputs changed."""
-    text = information_text(attrs.evolve(FACTS, **changes), [section])
+    text = information_text(attrs.evolve(STATE, **changes), [section])
     lines = text.split("\r\n")
     assert lines[0] == f"# {SECTIONS[section][0]}"
     assert lines[-1] == ""
@@ -107,14 +107,14 @@ def fields(section: str, **changes: Any) -> dict[str, str]:
 
 
 def test_sections_are_separated_by_a_blank_line() -> None:
-    text = information_text(FACTS, ["cluster", "foo", "modules"])
+    text = information_text(STATE, ["cluster", "foo", "modules"])
     assert text == "# Modules\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n"
-    assert information_text(FACTS, ["foo"]) == ""
+    assert information_text(STATE, ["foo"]) == ""
 
 
 @pytest.mark.parametrize("section", SECTIONS)
 def test_every_line_is_a_name_and_a_value(section: str) -> None:
-    text = information_text(FACTS, [section])
+    text = information_text(STATE, [section])
     lines = text.split("\r\n")[1:-1]
     names = [line.partition(":")[0] for line in lines]
     assert len(names) == len(set(names))

@@ -11,14 +11,14 @@ from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from cluster.metadata.metadata_log import MetadataStatus
 from tests.cluster.metadata.maps import first_map, member, node_id
-from tests.harness.told_cluster import ToldCluster, told_cluster, view_of
-from tests.tools.ctl.told_server import ran
+from tests.harness.static_cluster import StaticCluster, static_cluster, view_of
+from tests.tools.ctl.cluster_server import ran
 from tools.ctl.commands.inspection import shown
 from tools.ctl.output import Value
 
 
 def test_all_nodes_are_in_a_table(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = told_cluster(first_map(2), node_id(1))
+    cluster = static_cluster(first_map(2), node_id(1))
     cluster.views.append(view_of(replace(member(9), rack="r1", machine="m1")))
     cluster.readings = {
         node_id(1): PhiReading(float("inf"), Level.DEAD, 9.0),
@@ -44,7 +44,7 @@ def test_all_nodes_are_in_a_table(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
     """As the server answered, in one object."""
-    code, lines, _ = ran(told_cluster(first_map(2)), capsys, "nodes", "--json")
+    code, lines, _ = ran(static_cluster(first_map(2)), capsys, "nodes", "--json")
     assert code == 0
     (first, _) = json.loads("\n".join(lines))["items"]
     assert first["node"] == node_id(0)
@@ -53,7 +53,7 @@ def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_shares_stand_beside_what_is(capsys: pytest.CaptureFixture[str]) -> None:
     current = first_map(4)
-    code, lines, _ = ran(told_cluster(current), capsys, "ring")
+    code, lines, _ = ran(static_cluster(current), capsys, "ring")
     assert code == 0
     assert lines[0].startswith("NODE")
     for number in range(4):
@@ -64,22 +64,22 @@ def test_shares_stand_beside_what_is(capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_json_has_the_numbers(capsys: pytest.CaptureFixture[str]) -> None:
-    _, lines, _ = ran(told_cluster(first_map(4)), capsys, "--json", "ring")
+    _, lines, _ = ran(static_cluster(first_map(4)), capsys, "--json", "ring")
     document = json.loads("\n".join(lines))
     assert [row["share"] for row in document["nodes"]] == [0.25] * 4
 
 
 def test_a_node_without_a_map_says_what_to_do(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = told_cluster(first_map(1))
+    cluster = static_cluster(first_map(1))
     cluster.current = None
     code, _, complaint = ran(cluster, capsys, "ring")
     assert code == 1
     assert "meridian-ctl form" in complaint
 
 
-def readings() -> ToldCluster:
+def readings() -> StaticCluster:
     """A node that watches two others."""
-    cluster = told_cluster(first_map(3))
+    cluster = static_cluster(first_map(3))
     cluster.readings = {
         node_id(1): PhiReading(0.5, Level.ALIVE, 1.25),
         node_id(2): PhiReading(float("inf"), Level.DEAD, 60.0),
@@ -103,13 +103,13 @@ def test_infinity_is_null_for_programs(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_a_single_node_monitors_no_other(capsys: pytest.CaptureFixture[str]) -> None:
-    _, lines, _ = ran(told_cluster(first_map(1)), capsys, "phi")
+    _, lines, _ = ran(static_cluster(first_map(1)), capsys, "phi")
     assert lines == ["no nodes are monitored"]
 
 
-def told() -> ToldCluster:
+def told() -> StaticCluster:
     """A node that is a voter of the metadata log."""
-    cluster = told_cluster(first_map(3))
+    cluster = static_cluster(first_map(3))
     cluster.metadata_status = MetadataStatus(
         role="follower", term=4, leader=node_id(1), voters=(node_id(0), node_id(1)), commit=12
     )

@@ -54,7 +54,6 @@ def test_missing_table_is_found(tmp_path: Path, capsys: pytest.CaptureFixture[st
 
 
 def test_damaged_manifest_is_found(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Without a manifest nobody knows what the rest should be."""
     (make_directory(tmp_path) / CURRENT).write_bytes(b"nonsense\n")
     assert main(["verify", str(tmp_path), "--json"]) == 1
     (document,) = [json.loads(line) for line in capsys.readouterr().out.splitlines()]

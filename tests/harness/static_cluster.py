@@ -109,7 +109,7 @@ METADATA = MetadataStatus(
 
 
 @define(eq=False)
-class ToldCluster:
+class StaticCluster:
     """See the module."""
 
     own_id: NodeId = node_id(0)
@@ -180,7 +180,7 @@ class ToldCluster:
         raise AssertionError("there are no links")
 
     def attach(self, handler: DataHandler) -> None:
-        raise AssertionError("no data is handed on here")
+        raise AssertionError("no data is forwarded here")
 
     def send(self, endpoint: Endpoint, message: PeerMessage) -> bool:
         raise AssertionError("nothing is sent here")
@@ -203,13 +203,13 @@ def view_of(member: MapMember, status: MemberStatus = MemberStatus.ALIVE) -> Mem
     )
 
 
-def told_cluster(current: ClusterMap, *dead: NodeId) -> ToldCluster:
+def static_cluster(current: ClusterMap, *dead: NodeId) -> StaticCluster:
     """A cluster with this map, whose members are alive but for some."""
     views = [
         view_of(member, MemberStatus.DEAD if node in dead else MemberStatus.ALIVE)
         for node, member in current.members.items()
     ]
-    return ToldCluster(
+    return StaticCluster(
         figures=statistics_of(current, *dead),
         current=current,
         views=[attrs.evolve(view, cluster=current.cluster) for view in views],

@@ -15,16 +15,16 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import bulk, encode, error
 from meridian_resp.session.outcomes import Later
 from tests.harness.fake_server import ServerRunner
-from tests.harness.told_cluster import ToldCluster
+from tests.harness.static_cluster import StaticCluster
 from tests.tools.answering_server import answering_server
 from tools.connection import Address
 from tools.ctl.__main__ import main
 
 
-class ToldServer:
+class ClusterServer:
     """Answers MERIDIAN from a cluster in memory."""
 
-    def __init__(self, cluster: ToldCluster | None) -> None:
+    def __init__(self, cluster: StaticCluster | None) -> None:
         self.cluster = cluster
         self.address = Address()
         self.runner = ServerRunner()
@@ -51,19 +51,19 @@ class ToldServer:
 
 
 @contextmanager
-def told_server(cluster: ToldCluster | None) -> Iterator[ToldServer]:
+def cluster_server(cluster: StaticCluster | None) -> Iterator[ClusterServer]:
     """Serve until the block ends."""
-    told = ToldServer(cluster)
+    told = ClusterServer(cluster)
     with answering_server(told.answer) as server:
         told.address = server.address
         yield told
 
 
 def ran(
-    cluster: ToldCluster | None, capsys: pytest.CaptureFixture[str], *words: str
+    cluster: StaticCluster | None, capsys: pytest.CaptureFixture[str], *words: str
 ) -> tuple[int, list[str], str]:
     """Exit code, lines of output and complaint of the tool against such a server."""
-    with told_server(cluster) as server:
+    with cluster_server(cluster) as server:
         code = main(["--server", str(server.address), *words])
     captured = capsys.readouterr()
     return code, captured.out.splitlines(), captured.err
