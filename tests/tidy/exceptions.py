@@ -23,6 +23,7 @@ SLEEPS: Mapping[str, str] = {
     "compat_tests/both.py": "polls what a server shows of its own time, with a deadline",
     "compat_tests/servers.py": "polls a starting process until it answers, with a deadline",
     "tests/harness/slow_thread.py": "a disk that takes its time, for tests in virtual time",
+    "tests/meridian_resp/routing/test_large_collections.py": "its callers use a virtual clock",
     "tests/storage/compaction/test_pool.py": "polls worker processes, with a deadline",
 }
 
