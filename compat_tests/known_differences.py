@@ -324,10 +324,26 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "every command with keys, on a node of a cluster",
         "answers MOVED for keys of other nodes",
         "forwards the request to the other node, also transactions, WATCH and blocking "
-        "commands, whose time starts again if the keys move meanwhile; with "
+        "commands; with "
         "cluster-redirects yes it answers MOVED. If the other node does not answer a write, the "
-        "error begins with UNKNOWN",
+        "error begins with UNKNOWN; a blocked client is disconnected instead",
         "Any client can use any node. Cluster clients connect to the right node by CLUSTER SLOTS.",
+    ),
+    KnownDifference(
+        "cluster-several-slots",
+        "MGET, MSET, DEL, UNLINK, EXISTS, TOUCH with keys of several slots; KEYS, SCAN, RANDOMKEY",
+        "CROSSSLOT; the last three cover one node",
+        "cover the whole cluster and are atomic per slot only. As in Redis with cluster-redirects "
+        "yes",
+        "Clients without cluster support can use them.",
+    ),
+    KnownDifference(
+        "cluster-scripts",
+        "SCRIPT LOAD, SCRIPT FLUSH and undeclared keys on a node of a cluster",
+        "change the cache of one node; a script may use any key of its node",
+        "also sent to the connected nodes, without waiting for them; undeclared keys must have "
+        "the slot of the declared ones",
+        "Clients may use any node. Other slots may move to other nodes at any time.",
     ),
     KnownDifference(
         "cluster-pubsub",

@@ -32,16 +32,25 @@ Connect = Callable[[], RawClient]
 FAR_MS = 4_102_444_800_000
 
 
-@pytest.fixture
-def server(tmp_path: Path) -> Iterator[Server]:
-    """A server of the test's own, to be killed and started again in the same directory."""
+@pytest.fixture(scope="module")
+def own_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A server that these tests may kill and restart."""
     if meridian_address() is not None or meridian_command() is None:
         pytest.skip("a server that these tests may kill is needed")
     options = ("--appendonly", "yes") if is_redis_under_test() else ()
-    found = meridian_server(tmp_path, *options)
-    found.start()
+    found = meridian_server(tmp_path_factory.mktemp("durability"), *options)
     yield found
     found.kill()
+
+
+@pytest.fixture
+def server(own_server: Server) -> Server:
+    """That server, running and empty."""
+    if own_server.process is None:
+        own_server.start()
+    with closing(RawClient(own_server.address)) as client:
+        client.do("FLUSHALL")
+    return own_server
 
 
 @pytest.fixture
@@ -183,6 +192,18 @@ def test_deleted_keys_do_not_return_after_a_kill(server: Server, connect: Connec
     assert client.value("MGET", "changed", "saved") == [b"new", b"old"]
 
 
+def test_a_second_process_is_refused(server: Server, connect: Connect) -> None:
+    """The data directory is locked, and the first process keeps serving."""
+    if is_redis_under_test():
+        pytest.skip("redis-server does not lock its directory")
+    assert shutil.which(server.command[0])
+    other = meridian_server(server.directory)
+    finished = subprocess.run(other.command, capture_output=True, timeout=30, check=False)
+    assert finished.returncode != 0
+    client = connect()
+    assert client.do("SET", "key", "1") == b"+OK\r\n"
+
+
 def test_a_redis_conf_starts_it(server: Server, connect: Connect, tmp_path: Path) -> None:
     """A redis.conf as first argument is obeyed; with it the limits are those of Redis."""
     server.kill()
@@ -214,15 +235,3 @@ def _with_file(command: list[str], path: str) -> list[str]:
     for name, value in zip(options[::2], options[1::2], strict=True):
         kept += [] if name in drop else [name, value]
     return [*command[:first], path, *kept]
-
-
-def test_a_second_process_is_refused(server: Server, connect: Connect) -> None:
-    """The data directory is locked, and the first process keeps serving."""
-    if is_redis_under_test():
-        pytest.skip("redis-server does not lock its directory")
-    assert shutil.which(server.command[0])
-    other = meridian_server(server.directory)
-    finished = subprocess.run(other.command, capture_output=True, timeout=30, check=False)
-    assert finished.returncode != 0
-    client = connect()
-    assert client.do("SET", "key", "1") == b"+OK\r\n"

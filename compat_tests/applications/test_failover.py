@@ -31,6 +31,10 @@ from compat_tests.servers import Server, is_redis_under_test, meridian_address, 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.slow, pytest.mark.timeout(180)]
 
 DEADLINE_S = 60
+OPTIONS = (
+    "--cluster-enabled", "yes", "--busy-reply-threshold", "2500",
+    "--quorum-timeout", "20000", "--cluster-forward-timeout", "30000",
+)  # fmt: skip
 JOBS: list[Callable[..., None]] = [
     test_caches.test_flask_session,
     test_models_and_messages.test_redis_om,
@@ -71,7 +75,7 @@ def nodes(tmp_path: Path) -> Iterator[list[Server]]:
     try:
         for name in "abc":
             (tmp_path / name).mkdir()
-            started.append(meridian_server(tmp_path / name, "--cluster-enabled", "yes"))
+            started.append(meridian_server(tmp_path / name, *OPTIONS))
             started[-1].spawn()
         for node in started:
             node.wait_ready()
@@ -86,22 +90,26 @@ def nodes(tmp_path: Path) -> Iterator[list[Server]]:
             node.kill()
 
 
-def run_long_script(leader: Server, other: Server) -> None:
-    """A script that runs for several election timeouts must not cause an election."""
-    ask(leader, "CONFIG", "SET", "busy-reply-threshold", 2500)
-    with closing(RawClient(leader.address, timeout_s=DEADLINE_S)) as client:
+def run_long_script(nodes: list[Server]) -> None:
+    """A script that runs for longer than the election timeout must not cause an election."""
+
+    def busy() -> list[Server]:
+        return [node for node in nodes if ask(node, "PING") != b"PONG"]
+
+    with closing(RawClient(nodes[0].address, timeout_s=DEADLINE_S)) as client:
         client.send_bytes(b"SET {app}before 1\r\nEVAL 'while true do end' 1 {app}\r\n")
-        wait_until(lambda: ask(leader, "PING") != b"PONG", DEADLINE_S, "BUSY")
-        assert leader_port(other) == leader.address.port
+        wait_until(lambda: bool(busy()), DEADLINE_S, "BUSY")
+        (leader,) = busy()
+        assert {leader_port(node) for node in nodes if node is not leader} == {leader.address.port}
         assert ask(leader, "SCRIPT", "KILL") == b"OK"
         assert client.read_reply() == b"+OK\r\n"
         assert b"Script killed" in client.read_reply()
 
 
 def test_applications_continue_after_their_leader_has_died(nodes: list[Server]) -> None:
+    run_long_script(nodes)
     port = leader_port(nodes[0])
     leader, entry, _ = sorted(nodes, key=lambda node: node.address.port != port)
-    run_long_script(leader, entry)
     url = f"redis://{entry.address}/0"
 
     def run(jobs: list[Callable[..., None]]) -> None:

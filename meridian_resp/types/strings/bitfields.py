@@ -116,7 +116,7 @@ def bitfield(context: Context, arguments: list[bytes]) -> Reply:
     check_grown_value(context, length)
     value = bytearray((old or b"").ljust(length, b"\0"))
     replies = [operation.run(value) for operation in operations]
-    if value != old:
+    if bytes(value) != old:
         context.effects.put_string(context.database, arguments[1], bytes(value), expire_at_ms)
     return Array(replies)
 
