@@ -20,6 +20,7 @@ from typing import Final
 import attrs
 import trio
 
+from cluster.repairs import Repairs
 from cluster.replication import copies
 from cluster.replication.copies import Need
 from cluster.replication.group import Group
@@ -93,7 +94,7 @@ class Transfers:
     Attributes:
         sending: by receiver and group.
         receiving: by group.
-        sent_bytes, received_bytes, installed: totals since the start.
+        sent_bytes, received_bytes, installed, repaired: totals since the start.
     """
 
     def __init__(
@@ -103,15 +104,18 @@ class Transfers:
         wakeup: Wakeup,
         request_tick: Callable[[], None],
         bytes_per_s: Callable[[], int],
+        compare_interval_s: Callable[[], float],
     ) -> None:
         """Args:
         wakeup: the `Replicator` rings it (`on_background_work`).
         request_tick: makes the server call `Replicator.finish` soon.
         bytes_per_s: the limit for all that is sent and received; 0 for none.
+        compare_interval_s: see `Repairs`.
         """
         self.sending: dict[tuple[str, int], Transfer] = {}
         self.receiving: dict[int, Transfer] = {}
-        self.sent_bytes = self.received_bytes = self.installed = 0
+        self.sent_bytes = self.received_bytes = self.installed = self.repaired = 0
+        self.repairs = Repairs(state, engine.snapshots, request_tick, compare_interval_s)
         self._state = state
         self._engine = engine
         self._snapshots = engine.snapshots
@@ -130,9 +134,9 @@ class Transfers:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._count_keys)
             nursery.start_soon(self._reclaim)
+            nursery.start_soon(self.repairs.run)
             while True:
-                while state.inbox:
-                    self._dispatch(nursery, *state.inbox.popleft())
+                self._read_inbox(nursery)
                 self._cancel_obsolete()
                 if state.needing and len(self.receiving) < TRANSFERS_MAX:
                     self._start_receiving(nursery)
@@ -142,6 +146,18 @@ class Transfers:
                 self._reclaim_wakeup.ring()
                 is_busy = self.sending or self.receiving or state.needing
                 await self._wakeup.wait(_POLL_S if is_busy else None)
+
+    def _read_inbox(self, nursery: trio.Nursery) -> None:
+        state = self._state
+        while state.inbox:
+            peer, message = state.inbox.popleft()
+            if isinstance(message, TransferMessage):
+                self._dispatch(nursery, peer, message)
+            elif peer in state.links:
+                self.repairs.receive(nursery, state.links[peer], message)
+        if state.is_apply_paused:
+            state.is_apply_paused = False
+            self._request_tick()
 
     def _dispatch(self, nursery: trio.Nursery, peer: str, message: TransferMessage) -> None:
         for transfer in (*self.sending.values(), *self.receiving.values()):
@@ -334,6 +350,11 @@ class Transfers:
             while state.saved_number < save:
                 await transfer.wakeup.wait()
             await self._snapshots.install(need.group.number, snapshot)
+            if need.group.is_damaged:
+                self.repaired += 1
+                logger.warning(
+                    "The copy of partition %d was repaired from %s", transfer.group, transfer.peer
+                )
         finally:
             copies.end_install(state, need.group)
             self._request_tick()

@@ -1,4 +1,4 @@
-"""Work on all records of a partition: snapshots, counting its keys, and freeing its space.
+"""Work on all records of a partition: snapshots, digests, counting its keys, and freeing its space.
 
 A partition snapshot is the committed data of a partition as a few tables. The leader's node makes
 one (`make`). The receiver copies the files into its own directory and exchanges them for what it
@@ -8,7 +8,7 @@ crash the next start removes them.
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
@@ -16,12 +16,13 @@ import trio
 from attrs import evolve, frozen
 from msgspec.structs import replace
 
-from storage.compaction.job import CompactionJob, InputTable
+from storage.compaction.job import CompactionJob, InputTable, JobResult
 from storage.compaction.merge import KeyRanges
 from storage.compaction.picker import clear
 from storage.entry_format import KeyCounts
 from storage.errors import CorruptionError, WriteRefusedError
 from storage.filenames import table_name
+from storage.files import FileSystem
 from storage.group_log import GroupLog
 from storage.group_logs import value_name
 from storage.group_state import (
@@ -33,9 +34,13 @@ from storage.group_state import (
     other_slots,
 )
 from storage.iterators import merge_chunks
-from storage.keys import PREFIX_BYTES, is_metadata_key
+from storage.keys import PREFIX_BYTES, SLOT_COUNT, is_metadata_key
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
+from storage.manifest.version import Version
+from storage.manifest.version_set import Pin
+from storage.memtable import Memtable
 from storage.records import HAS_EXPIRY, TOMBSTONE
+from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 
 if TYPE_CHECKING:
@@ -46,7 +51,6 @@ if TYPE_CHECKING:
     from storage.compaction.installer import Installer
     from storage.groups import Groups
     from storage.keys import KeyRange
-    from storage.sstable.metadata import TableMetadata
     from storage.store import Store
     from storage.table_set import TableSet
 
@@ -76,6 +80,15 @@ class Checkpoint:
 
     state: GroupState
     inputs: tuple[InputTable, ...]
+
+
+@frozen
+class FrozenCopy:
+    """The records of a group at `state.applied`: those of the memtables, and all tables."""
+
+    state: GroupState
+    recent: Memtable
+    pin: Pin
 
 
 class Snapshots:
@@ -109,6 +122,8 @@ class Snapshots:
         self._flush_log = flush
         self._sync = sync
         self._on_waiters = on_waiters
+        #: The unreadable slots of damaged tables, by file number.
+        self._lost: dict[int, Slots] = {}
 
     def size_bytes(self, slots: Slots) -> int:
         """Returns about how much the tables have of some slots. Memtables are left out."""
@@ -139,14 +154,7 @@ class Snapshots:
             state = find(manifest.values.get(name))
             if state is None:
                 raise WriteRefusedError(f"partition {log.group} has changed during the flush")
-            ranges = KeyRanges(key_ranges(state.slots))
-            inputs = [
-                InputTable(level, table)
-                for level, tables in enumerate(pin.version.levels)
-                for table in tables
-                if ranges.overlaps(table.smallest, table.end)
-            ]
-            yield Checkpoint(state, tuple(inputs))
+            yield Checkpoint(state, _inputs(pin.version, state.slots))
         finally:
             pin.release()
 
@@ -169,6 +177,56 @@ class Snapshots:
                             expiring -= bool(record[0] & HAS_EXPIRY)
                     await trio.lowlevel.checkpoint()
         return KeyCounts(keyspace, -keys, -expiring)
+
+    def freeze(self, log: GroupLog) -> FrozenCopy:
+        """Keeps the records of a group as they are now. It must be passed to `digest`."""
+        state, recent = log.state(), Memtable()
+        shards = {n for first, last in state.slots for n in range(first >> 8, (last >> 8) + 1)}
+        for memtable in (
+            *[seal.memtable for seal in self._store.seals],
+            self._store.memtables()[0],
+        ):
+            for shard in shards:
+                recent.shards[shard].update(memtable.shards[shard])
+        return FrozenCopy(state, recent, self._tables.pin())
+
+    async def digest(self, copy: FrozenCopy) -> dict[int, bytes]:
+        """Returns a hash for each slot that has records.
+
+        It covers what a snapshot would contain, so it does not depend on compactions.
+        """
+        state, recent, pin = copy.state, copy.recent, copy.pin
+        written = PartitionSnapshot(state, ())
+        try:
+            written = PartitionSnapshot(state, await self._compactor.flush_memtable(recent))
+            inputs = (
+                *[InputTable(0, t) for t in written.tables],
+                *_inputs(pin.version, state.slots),
+            )
+            if not inputs:
+                return {}
+            job = evolve(self._job(Checkpoint(state, inputs)), is_digest=True)
+            async with self._worker():
+                return dict((await self._compactor.merge(job)).digest)
+        finally:
+            pin.release()
+            await self.remove(written)
+
+    async def find_lost_slots(self) -> Slots:
+        """Returns the slots in which the tables that are known to be damaged cannot be read."""
+        numbers = self._tables.damaged_numbers()
+        self._lost = {number: slots for number, slots in self._lost.items() if number in numbers}
+        tables = [self._tables.table(number).metadata for number in numbers]
+        return other_slots([other_slots([await self._lost_slots(table) for table in tables])])
+
+    async def _lost_slots(self, table: TableMetadata) -> Slots:
+        lost = self._lost.get(table.number)
+        if lost is None:
+            lost = await self._run_blocking(_read_lost_slots, self._store.files, table)
+            if table.number not in self._tables.damaged_numbers():
+                return ()  # it was replaced meanwhile
+            self._lost[table.number] = lost
+        return lost
 
     # The sender.
 
@@ -224,7 +282,8 @@ class Snapshots:
         store, tables = self._store, snapshot.tables
         keys = key_ranges(snapshot.state.slots)
         if any(one.end > other.smallest for one, other in pairwise(tables)) or not all(
-            any(part.start <= table.smallest < table.end <= part.end for part in keys)
+            table.size
+            and any(part.start <= table.smallest < table.end <= part.end for part in keys)
             for table in tables
         ):
             raise CorruptionError("", None, "the tables of a snapshot do not fit its slots")
@@ -266,6 +325,7 @@ class Snapshots:
         if group_logs.reshaped_offset > self._flushed_offset or self._is_in_memory(keys):
             await self._flush()
         async with self._worker():
+            await self._compactor.set_damaged_aside()
             self._groups.mark()
             old = group_logs.replaced = group_logs.logs.get(number)
             if old is not None:
@@ -290,9 +350,9 @@ class Snapshots:
         try:
             for job in jobs:
                 if job.output_level >= deepest or self._has_records(job, keys):
-                    result = await self._compactor.merge(job)
+                    tables = await self._rewrite(job, log.slots)
                     removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
-                    added += [AddedTable(job.output_level, table) for table in result.tables]
+                    added += [AddedTable(job.output_level, table) for table in tables]
             await self._sync()
         except BaseException:
             with trio.CancelScope(shield=True):
@@ -316,7 +376,9 @@ class Snapshots:
         if self._is_in_memory(key_ranges(other_slots(log.slots for log in logs.values()))):
             await self._flush()
         async with self._compactor.lock:
-            keys = key_ranges(other_slots(log.slots for log in logs.values()))
+            await self._compactor.set_damaged_aside()
+            slots = other_slots(log.slots for log in logs.values())
+            keys = key_ranges(slots)
             jobs = clear(
                 self._tables.version, store.options, keys, self._compactor.live_keyspaces()
             )
@@ -326,9 +388,35 @@ class Snapshots:
                     break
             else:
                 return False
-            edit = job.edit(await self._compactor.merge(job))
+            edit = job.edit(JobResult(tables=await self._rewrite(job, slots)))
             await self._installer.install(lambda: edit, self._compactor.wakeup.ring)
             return True
+
+    async def _rewrite(self, job: CompactionJob, slots: Slots) -> tuple[TableMetadata, ...]:
+        """Runs a job that removes slots from its inputs; returns the new tables.
+
+        A damaged table may have lost records of other partitions, too. Tables without a file take
+        their place until these are repaired, so that reads fail and find no older records.
+        """
+        table = job.inputs[0].table
+        if len(job.inputs) > 1 or table.number not in self._tables.damaged_numbers():
+            return (await self._compactor.merge(job)).tables
+        lost = await self._lost_slots(table)
+        self._lost.pop(table.number, None)  # if the job fails, there may be more damage by now
+        unowned = other_slots(log.slots for log in self._store.group_logs.logs.values())
+        holes = key_ranges(other_slots([other_slots([lost]), slots, unowned]))
+        holes = tuple([part for part in holes if table.overlaps(part.start, part.end)])
+        first = await self._installer.new_numbers(len(holes) + 1)
+        tables = []
+        for number, part in enumerate(holes, first):
+            last_key = (int.from_bytes(part.end) - 1).to_bytes(2) + b"\xff" * 8
+            smallest, largest = max(part.start, table.smallest), min(last_key, table.largest)
+            tables.append(evolve(table, number=number, size=0, smallest=smallest, largest=largest))
+        readable = key_ranges(other_slots([lost, slots]))
+        if any(table.overlaps(part.start, part.end) for part in readable):
+            job = evolve(job, keys=readable, outputs_max=job.outputs_max + len(readable))
+            tables += (await self._compactor.merge(job)).tables
+        return tuple(sorted(tables, key=lambda table: table.smallest))
 
     @property
     def _flushed_offset(self) -> int:
@@ -357,9 +445,35 @@ class Snapshots:
 
     def _has_records(self, job: CompactionJob, keys: Sequence[KeyRange]) -> bool:
         """Returns whether an input has records in key ranges, and does not just span them."""
-        return any(
+        return bool(job.numbers & self._tables.damaged_numbers()) or any(
             next(self._tables.table(source.table.number).chunks(part.start, part.end), None)
             for source in job.inputs
             for part in keys
             if source.table.overlaps(part.start, part.end)
         )
+
+
+def _inputs(version: Version, slots: Slots) -> tuple[InputTable, ...]:
+    ranges = KeyRanges(key_ranges(slots))
+    return tuple(
+        InputTable(level, table)
+        for level, tables in enumerate(version.levels)
+        for table in tables
+        if ranges.overlaps(table.smallest, table.end)
+    )
+
+
+def _read_lost_slots(files: FileSystem, table: TableMetadata) -> Slots:
+    """Returns the slots whose reading meets damage in a table (blocking). They may overlap."""
+    lost = [(table.smallest, table.largest)]
+    with suppress(CorruptionError):
+        loss = Table(files, table_name(table.number), table, None).loss()
+        lost = [(part.start, part.end) for part in loss.ranges]
+
+    def slot(key: bytes) -> int:
+        # A bound of one byte is before the first key of its slot.
+        return min(
+            max(0, int.from_bytes(key[:2].ljust(2, b"\0")) - (len(key) < 2)), SLOT_COUNT - 1
+        )
+
+    return tuple([(slot(start), slot(end)) for start, end in lost])

@@ -156,19 +156,23 @@ class TableSet:
         number, self._next_number = self._next_number, self._next_number + count
         return number
 
-    def open_tables(self, added: Iterable[TableMetadata]) -> dict[int, Table]:
+    def open_tables(self, added: Iterable[TableMetadata]) -> dict[int, Table | UnreadableTable]:
         """Opens table files (blocking) that are not part of the layout yet.
 
         Raises:
             CorruptionError: a file does not match its metadata.
             OSError: a file cannot be opened.
         """
-        return {
-            metadata.number: Table(
-                self.files, table_name(metadata.number), metadata, self.cache, self.damage
-            )
-            for metadata in added
-        }
+        return {metadata.number: self._open_table(metadata) for metadata in added}
+
+    def _open_table(self, metadata: TableMetadata) -> Table | UnreadableTable:
+        name = table_name(metadata.number)
+        if metadata.size:
+            return Table(self.files, name, metadata, self.cache, self.damage)
+        # It has no file, and stands for what a damaged table has lost (`Snapshots._rewrite`).
+        problem = CorruptionError(name, None, "its records are lost, and not yet copied again")
+        self.damage.tables[name] = problem
+        return UnreadableTable(metadata, problem)
 
     def append(self, edit: VersionEdit) -> ManifestState:
         """Makes an edit durable, and reserves file numbers (blocking, one call at a time).
@@ -179,7 +183,7 @@ class TableSet:
         wanted = max(edit.next_file_number or 0, self._next_number)
         return self.manifest.append(evolve(edit, next_file_number=wanted + _NUMBERS_RESERVED))
 
-    def install(self, version: Version, opened: dict[int, Table]) -> list[str]:
+    def install(self, version: Version, opened: dict[int, Table | UnreadableTable]) -> list[str]:
         """Changes to a new layout; returns the names of files that can be removed."""
         levels = {
             number: level
@@ -188,6 +192,8 @@ class TableSet:
         }
         self._tables.update(opened)
         self._versions.install(version)
+        for number in levels.keys() - version.numbers():
+            self.damage.tables.pop(table_name(number), None)
         gone, self._unreferenced = self._unreferenced, []
         for number in gone:
             table = self._tables.pop(number)

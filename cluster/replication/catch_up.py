@@ -179,7 +179,10 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     index = log.find_match(probe.terms, probe.last) if is_usable else None
     if index is not None and index >= log.applied:
         group.matched, group.next = link, index + 1
-        state.needing.pop(group, None)
+        if group.is_damaged:
+            state.review()
+        else:
+            state.needing.pop(group, None)
     else:
         index, group.next = None, log.last + 1
         state.needing[group] = None

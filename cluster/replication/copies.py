@@ -17,6 +17,7 @@ from cluster.replication.configuration import (
 )
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
+from cluster.replication.messages import Damaged
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.entry_format import KeyCounts
@@ -132,6 +133,20 @@ def save_floor(state: NodeState, group: Group) -> None:
     state.save(group)
 
 
+def repair_copies(state: NodeState) -> None:
+    """Ask for snapshots of damaged copies, and keep the peers from handing these over."""
+    damaged = [group for group in state.copies.values() if group.is_damaged]
+    for group in damaged:
+        if group.leader not in (None, state.name):
+            state.needing[group] = None
+            state.wake_background()
+    numbers = frozenset([group.number for group in damaged])
+    if numbers != state.damaged:
+        state.damaged = numbers
+        for link in state.links.values():
+            link.messages.append(Damaged(numbers))
+
+
 def find_needs(state: NodeState) -> list[Need]:
     """Return the groups that need a snapshot, voters first: they have too few copies."""
     groups = sorted(state.needing, key=lambda group: state.name not in group.target.reported)
@@ -152,7 +167,9 @@ def has_room(state: NodeState, need: Need) -> bool:
 def may_send(state: NodeState, peer: str, number: int, term: int) -> bool:
     """Whether this node leads a group in a term, and the peer should have a copy."""
     group = state.copies.get(number)
-    return group is not None and group.first > 0 and group.term == term and peer in group.members
+    if group is None or group.is_damaged:
+        return False
+    return group.first > 0 and group.term == term and peer in group.members
 
 
 def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | None:
@@ -172,8 +189,12 @@ def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | N
     is_same = partition and partition.slots & slots and snapshot.cluster == state.layout.cluster
     if not is_same or snapshot.terms[-1][1] > need.term:
         raise CorruptionError("", None, f"this is no snapshot of partition {group.number}")
+    if group.has_copy and slots & group.slots != slots:
+        return None  # the copy has applied a split meanwhile
     if not is_needed(state, need) or state.is_occupied(group.number, slots):
         return None
+    state.append_received()
+    state.stop_following(group)  # a damaged copy follows until now
     state.installing[group.number] = slots
     save_floor(state, group)
     return state.save_number + 1

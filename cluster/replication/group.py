@@ -28,6 +28,8 @@ class Group:
     """Empty, and unknown to the store, while there is no copy."""
     target: Target
     has_copy: bool = False
+    is_damaged: bool = False
+    """Records of the copy are wrong or unreadable. Its log is intact and still counts."""
     slots: SlotSet = attrs.field(factory=SlotSet)
     """Those of the copy."""
     configuration: Configuration = attrs.field(init=False)
@@ -98,6 +100,7 @@ class Group:
         self.use_log(self.log, has_copy=False)
 
     def use_log(self, log: GroupLog, *, has_copy: bool) -> None:
+        self.is_damaged &= log is self.log
         self.log, self.has_copy = log, has_copy
         self.slots, self.next = SlotSet(log.slots), log.last + 1
         self.configure()

@@ -23,6 +23,9 @@ class Link:
     acked: int = 0
     acked_fsynced: int = 0
 
+    damaged: frozenset[int] = frozenset()
+    """Groups whose copy on the peer waits for its repair."""
+
     # Ticks of the peer.
     received: int = 0
     """Newest tick whose entries are appended here, at the end of a tick."""

@@ -167,9 +167,68 @@ class TransferEnd(msgspec.Struct, frozen=True, array_like=True, tag=15):
     transfer: Index
 
 
+class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag=16):
+    """The leader asks for the hashes of a copy at a committed index."""
+
+    number: Index
+    """Random; it is returned in the answer."""
+    group: GroupNumber
+    index: Index
+
+
+class Digest(msgspec.Struct, frozen=True, array_like=True, tag=17):
+    """A hash for each slot that has records; None if they could not be computed."""
+
+    number: Index
+    hashes: dict[int, bytes] | None
+    is_damaged: bool = False
+
+
+class Differs(msgspec.Struct, frozen=True, array_like=True, tag=18):
+    """The receiver's copy is not that of the majority."""
+
+    group: GroupNumber
+
+
+class Damaged(msgspec.Struct, frozen=True, array_like=True, tag=19):
+    """All groups whose copy on the sender waits for its repair. It should not lead them."""
+
+    groups: frozenset[GroupNumber]
+
+
+class CompareRequest(msgspec.Struct, frozen=True, array_like=True, tag=20):
+    """An operator wants the leader to compare the copies of a group."""
+
+    number: Index
+    group: GroupNumber
+
+
+class Comparison(msgspec.Struct, frozen=True):
+    """What was found about the copies of a group, by node."""
+
+    equal: tuple[str, ...] = ()
+    """They are right: they agree with a majority, or with all others that can be read."""
+    wrong: tuple[str, ...] = ()
+    """They are damaged or differ from the right ones. A right one replaces them."""
+    disputed: tuple[str, ...] = ()
+    """They differ, and none has a majority."""
+    missing: tuple[str, ...] = ()
+    """They are not in sync, or did not answer."""
+
+
+class Compared(msgspec.Struct, frozen=True, array_like=True, tag=21):
+    """The answer to a `CompareRequest`. It names no node if the sender does not lead the group."""
+
+    number: Index
+    comparison: Comparison
+
+
+RepairMessage = Union[DigestRequest, Digest, Differs, CompareRequest, Compared]
 GroupMessage = Union[VoteRequest, Vote, LaterTerm, Probe, Match, TakeOver, Release]
 TransferMessage = Union[SnapshotRequest, SnapshotOffer, FileRequest, FileData, TransferEnd]
-Message = Union[Replicate, LogTail, Leaderships, GroupMessage, TransferMessage]
+Message = Union[
+    Replicate, LogTail, Leaderships, Damaged, GroupMessage, TransferMessage, RepairMessage
+]
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[Message])

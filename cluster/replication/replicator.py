@@ -29,8 +29,8 @@ from cluster.replication.layout import Layout
 from cluster.replication.leaders import Leaders
 from cluster.replication.link import Link
 from cluster.replication.messages import (
-    FileData,
-    FileRequest,
+    Damaged,
+    DigestRequest,
     JournalRecord,
     LaterTerm,
     Leaderships,
@@ -40,10 +40,7 @@ from cluster.replication.messages import (
     Probe,
     Release,
     Replicate,
-    SnapshotOffer,
-    SnapshotRequest,
     TakeOver,
-    TransferEnd,
     Vote,
     VoteRequest,
 )
@@ -198,8 +195,9 @@ class Replicator:
 
     def _review(self, layout: Layout) -> None:
         state = self.state
-        state.review_at = float("inf")
+        state.review_at, state.reviewed_at = float("inf"), state.now
         copies.drop_copies(state, layout)
+        copies.repair_copies(state)
         copies.create_copies(state, layout, self._adopted)
         for group in state.copies.values():
             if group.role is Role.LEADER:
@@ -286,6 +284,8 @@ class Replicator:
         led = [group for group in state.groups.values() if group.role is Role.LEADER]
         terms = [(group.number, group.term) for group in led]
         link.messages.append(Leaderships(True, terms, [], state.declining_since is not None))
+        if state.damaged:
+            link.messages.append(Damaged(state.damaged))
         for group in led:
             if peer in group.members:
                 link.start_probe(group.number)
@@ -361,7 +361,12 @@ class Replicator:
                 elections.take_leaderships(state, link, message)
             case Release():
                 elections.take_release(state, link, message)
-            case SnapshotRequest() | SnapshotOffer() | FileRequest() | FileData() | TransferEnd():
+            case Damaged():
+                link.damaged = message.groups
+            case _:
+                assert not isinstance(message, Replicate)
+                if isinstance(message, DigestRequest):
+                    state.is_apply_paused = True
                 state.inbox.append((link.peer, message))
                 state.wake_background()
 
@@ -444,7 +449,7 @@ class Replicator:
             failed += waits.expire(state)
         # From here on, no replica stops following: what is reported below remains true.
         sender.note_sync(state)
-        if state.commits:
+        if state.commits and not state.is_apply_paused:
             sender.apply_commits(state)
         if state.uncommitted:
             sender.commit(state)

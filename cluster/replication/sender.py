@@ -155,6 +155,7 @@ def _open_children(state: NodeState, group: Group) -> None:
     for link in group.receivers:
         link.is_ack_wanted = True  # they learn of the commit before the new leaders probe them
     for child in state.attach_all():
+        child.is_damaged = group.is_damaged
         if child.leader is not None:
             continue
         if group.first and child.term == child.log.last_term:

@@ -18,13 +18,23 @@ from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.leaders import Leaders
 from cluster.replication.link import Link
-from cluster.replication.messages import CLEAN, RECOVERING, JournalRecord, Message, TransferMessage
+from cluster.replication.messages import (
+    CLEAN,
+    RECOVERING,
+    JournalRecord,
+    Message,
+    RepairMessage,
+    TransferMessage,
+)
 from cluster.replication.options import ReplicationOptions
 from cluster.replication.store import GroupStore
 from cluster.slots import SLOT_COUNT, SlotSet
 from storage.entry_format import KeyCounts
 from storage.errors import StorageError
 from storage.group_log import GroupLog
+
+#: Per group. A review takes about 5 us for each, so reviews get a twentieth of the time at most.
+_REVIEW_PAUSE_S = 100e-6
 
 
 @attrs.frozen
@@ -103,6 +113,7 @@ class NodeState:
     # Changes of copies, voters and slots.
     review_at: float = float("inf")
     """When the groups are compared with the map next."""
+    reviewed_at: float = float("-inf")
     reports: dict[int, VoterReport] = attrs.field(factory=dict)
     reported: dict[int, tuple[int, float]] = attrs.field(factory=dict)
     """By group: the configuration that was last reported, and when."""
@@ -114,8 +125,14 @@ class NodeState:
     """Groups that need a snapshot from their leader."""
     installing: dict[int, SlotSet] = attrs.field(factory=dict)
     """Groups whose snapshot the store is installing, with its slots."""
-    inbox: deque[tuple[str, TransferMessage]] = attrs.field(factory=lambda: deque(maxlen=256))
-    """Messages about transfers, with their senders. Those that are lost are sent again."""
+    inbox: deque[tuple[str, TransferMessage | RepairMessage]] = attrs.field(
+        factory=lambda: deque(maxlen=4096)
+    )
+    """Messages for the background task, with their senders."""
+    is_apply_paused: bool = False
+    """Followers must not pass the index of a `DigestRequest` in the inbox."""
+    damaged: frozenset[int] = frozenset()
+    """The damaged copies, as the peers know them."""
 
     # What waits for an fsync of the log.
     is_sync_wanted: bool = False
@@ -186,8 +203,9 @@ class NodeState:
         return bool(self.dropping) or any((slots & other).ranges for other in taken.values())
 
     def review(self, after_s: float = 0.0) -> None:
-        """Compare the groups with the map at the end of this tick, or after some time."""
-        self.review_at = min(self.review_at, self.now + after_s)
+        """Compare the groups with the map soon, or after some time."""
+        due = max(self.now + after_s, self.reviewed_at + _REVIEW_PAUSE_S * len(self.groups))
+        self.review_at = min(self.review_at, due)
         self.timers_at = min(self.timers_at, self.review_at)
 
     def wake_background(self) -> None:
@@ -336,10 +354,11 @@ class NodeState:
         """Campaign soon: replicas in the order of the list, those with a complete log first."""
         others = [name for name in group.replicas if name != group.leader]
         rank = others.index(self.name) if self.name in others else len(others)
-        if not group.was_in_sync:
+        if group.is_damaged or not group.was_in_sync:
             rank += len(group.replicas)
         interval = self.options.campaign_interval_s
         self.leaderless[group] = self.now + rank * interval * (1 + self.random.random() / 4)
         group.leader = None
         self.needing.pop(group, None)
+        self.timers_at = min(self.timers_at, self.leaderless[group])
         self.review()

@@ -69,7 +69,7 @@ def _hand_back(state: NodeState) -> None:
         if not group.in_sync or not group.is_serving:
             continue
         is_removed = state.name not in group.replicas and not group.fsync_tick
-        if is_refusing or is_removed or state.is_resigning:
+        if is_refusing or is_removed or state.is_resigning or group.is_damaged:
             successors = group.replicas
         elif now >= group.in_sync_at + options.hand_back_after_s and group.is_settled:
             successors = group.members[:1]
@@ -77,7 +77,7 @@ def _hand_back(state: NodeState) -> None:
             continue
         for link in map(state.links.get, successors):
             if link in group.in_sync and state.is_alive(link.peer):
-                if link.is_declining and not is_removed:
+                if (link.is_declining or group.number in link.damaged) and not is_removed:
                     continue
                 hand_over(state, group, link)
                 break

@@ -510,6 +510,11 @@ class Parameters:
         "Limit for the copies of partitions that this node sends and receives, per second. 0 means"
         " no limit.", unit="MB",
     )
+    repair_interval_s: int = integer(
+        "repair-interval", 7 * 86400, 0, 1 << 30, Section.CLUSTER,
+        "How often the copies of each partition are read and compared. A copy that is damaged or"
+        " differs is replaced. 0 means only by meridian-ctl repair.", unit="s",
+    )
     auto_rebalance: bool = switch(
         "auto-rebalance", True, Section.CLUSTER,
         "Move partitions automatically after nodes have joined or left. With no, they move after"

@@ -203,6 +203,7 @@ class Replicas:
             wakeup,
             self._output.request_tick,
             lambda: self._settings.transfer_throughput_mb * MEGABYTE,
+            lambda: self._settings.repair_interval_s,
         )
 
     async def run(self) -> None:
@@ -309,7 +310,8 @@ class Replicas:
         group = None if number is None else self.core.groups.get(number)
         if group is None or self._port.own_id not in group.replicas or slot not in group.slots:
             return None
-        return None if group.number in self.core.state.installing else group
+        is_avoided = group.is_damaged and group.follows is not None
+        return None if is_avoided or group.number in self.core.state.installing else group
 
     def key_count(self) -> int:
         """Returns the number of keys in all replicas on this node."""

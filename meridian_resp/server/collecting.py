@@ -95,6 +95,8 @@ def _with_replication(statistics: ServerStatistics, node: Node) -> ServerStatist
     return evolve(
         statistics,
         replicas_stale=node.serving.replicas.core.state.stale_total,
+        replicas_repaired=node.serving.replicas.transfers.repaired,
+        partitions_compared=node.serving.replicas.transfers.repairs.compared,
         partitions_led=len(node.serving.replicas.served),
         partitions_without_leader=len(status.leaderless),
         partitions_under_replicated=len(status.degraded),

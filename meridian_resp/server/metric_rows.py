@@ -50,6 +50,18 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
         lambda server: server.replicas_stale,
     ),
     _Server(
+        "meridian_replicas_repaired_total",
+        _COUNTER,
+        "Copies on this node that were replaced because they were damaged or differed.",
+        lambda server: server.replicas_repaired,
+    ),
+    _Server(
+        "meridian_partitions_compared_total",
+        _COUNTER,
+        "Times that this node has compared the copies of a partition that it leads.",
+        lambda server: server.partitions_compared,
+    ),
+    _Server(
         "meridian_partitions_led",
         _GAUGE,
         "Partitions that this node leads.",

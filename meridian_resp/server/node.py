@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 import trio
 
 from cluster.overview import Event
+from cluster.replication.messages import Comparison
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.component_options import CHANGEABLE_STORAGE_OPTIONS, storage_options
 from meridian_resp.config.settings import Settings
@@ -478,6 +479,14 @@ class Node:
     def replication(self) -> ReplicationStatus | None:
         """See `ServerPort.replication`."""
         return None if self.serving is None else self.serving.health.status(self.io.monotonic())
+
+    async def compare_copies(self, partition: int) -> Comparison:
+        """See `ServerPort.compare_copies`."""
+        assert self.serving is not None
+        replicas = self.serving.replicas
+        if replicas.map is not None and partition in replicas.map.partitions:
+            self.serving.routing.wanted.update(replicas.map.partitions[partition].voters)
+        return await replicas.transfers.repairs.compare(partition)
 
     async def wait_copies(
         self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool

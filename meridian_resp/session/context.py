@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from cluster.overview import Event
 
 if TYPE_CHECKING:
+    from cluster.replication.messages import Comparison
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
@@ -100,6 +101,9 @@ class ServerPort(Protocol):
 
     def replication(self) -> ReplicationStatus | None:
         """Returns the state of all partitions; None without a cluster."""
+
+    async def compare_copies(self, partition: int) -> Comparison:
+        """Compares the copies of a partition in a cluster, and starts the repair of wrong ones."""
 
     async def wait_copies(
         self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool

@@ -167,6 +167,8 @@ class ServerStatistics:
     last_read_failure: str = ""
     slow_commands: int = 0
     replicas_stale: int = 0
+    replicas_repaired: int = 0
+    partitions_compared: int = 0
     partitions_led: int = 0
     partitions_without_leader: int = 0
     partitions_under_replicated: int = 0

@@ -19,12 +19,15 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from storage.compaction.job import CompactionJob, JobResult
+from storage.compaction.flush import flush_memtables
+from storage.compaction.job import CompactionJob, FlushJob, JobResult
 from storage.compaction.picker import pick
 from storage.compaction.salvage import doubtful, salvage
 from storage.compaction.set_aside import close_gaps, set_aside
 from storage.errors import CorruptionError, StorageError
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
+from storage.memtable import Memtable
+from storage.sstable.metadata import TableMetadata
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
@@ -121,7 +124,6 @@ class Compactor:
             await self._compact(job)
         except (StorageError, OSError) as error:
             if isinstance(error, CorruptionError) and error.name in job.names:
-                self._tables.damage.note(error)
                 return True
             self.failures += 1
             logger.error("a compaction into level %d failed: %s", job.output_level, error)
@@ -180,6 +182,11 @@ class Compactor:
         )
         await self._installer.install(lambda: edit, _installed)
 
+    async def set_damaged_aside(self) -> None:
+        """Gives each damaged table a level of its own. The caller holds `lock`."""
+        while self._way_around() is not None:
+            await self._step()
+
     def _way_around(self) -> VersionEdit | None:
         """Returns an edit that sets a damaged table aside, or undoes that after a repair."""
         version, levels_max = self._tables.version, self._options.levels_max
@@ -204,7 +211,23 @@ class Compactor:
         """
         await self._sync_log()
         numbers = await self._installer.new_numbers(job.outputs_max)
-        return await self._executor.run(job.started(numbers, self._unix_ms()))
+        try:
+            return await self._executor.run(job.started(numbers, self._unix_ms()))
+        except CorruptionError as error:
+            if error.name in job.names:
+                self._tables.damage.note(error)
+            raise
+
+    async def flush_memtable(self, memtable: Memtable) -> tuple[TableMetadata, ...]:
+        """Writes a small memtable to a table that the caller removes; none if it is empty."""
+        job = FlushJob(
+            directory=self._options.directory,
+            segments=(),
+            output_number=await self._installer.new_numbers(),
+            options=self._options.table_options(0),
+        )
+        slices = flush_memtables(self._tables.files, job, [memtable])
+        return (await self._executor.run_slices(slices)).tables
 
 
 def _installed() -> None:

@@ -100,6 +100,7 @@ class CompactionJob:
         now_ms: wall clock, ms since 1970. Keys that have expired by then are reported.
         keys: only these key ranges are written, and no output spans two of them. They are sorted
             and disjoint. Empty for all keys.
+        is_digest: the records are hashed instead of written.
     """
 
     directory: str
@@ -118,6 +119,7 @@ class CompactionJob:
     outputs_max: int = 1
     now_ms: int = 0
     keys: tuple[KeyRange, ...] = ()
+    is_digest: bool = False
 
     def started(self, first_output_number: int, now_ms: int) -> CompactionJob:
         """Returns the job with the values that are known when it starts.
@@ -187,6 +189,7 @@ class JobResult:
         bytes_written: size of the outputs.
         duration_s: elapsed time, including throttling.
         cpu_s: CPU time.
+        digest: (slot, hash) of each slot that has records, if the job asks for that.
     """
 
     tables: tuple[TableMetadata, ...] = ()
@@ -197,6 +200,7 @@ class JobResult:
     bytes_written: int = 0
     duration_s: float = 0.0
     cpu_s: float = 0.0
+    digest: tuple[tuple[int, bytes], ...] = ()
 
 
 def encode_job(job: Job) -> bytes:

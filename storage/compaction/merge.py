@@ -16,6 +16,8 @@ into C. Records are checked one by one only in batches that need it.
 
 from __future__ import annotations
 
+import hashlib
+import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -26,7 +28,7 @@ from storage.errors import CorruptionError
 from storage.filenames import table_name
 from storage.files import FileSystem
 from storage.iterators import Chunk, merge_chunks
-from storage.keys import DRAFT_MARKER, KeyRange, owner_of
+from storage.keys import DRAFT_MARKER, KeyRange, owner_of, slot_range
 from storage.records import (
     HAS_EXPIRY,
     TOMBSTONE,
@@ -89,13 +91,15 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
     spans: list[tuple[bytes, bytes | None]] = [(part.start, part.end) for part in job.keys]
     records = _RecordFilter(job, _Generations(files, job))
     outputs = _Outputs(files, job)
+    digest = _Digest()
+    write = digest.write if job.is_digest else outputs.write
     entries_read = 0
     try:
         for start, end in spans or [(b"", None)]:
             chunks = merge_chunks([source.chunks(start, end, keep=False) for source in sources])
             for keys, values in _batches(chunks, min(_BATCH_BYTES, job.table_bytes // 8)):
                 entries_read += len(keys)
-                yield from outputs.write(*records.apply(keys, values))
+                yield from write(*records.apply(keys, values))
             yield from outputs.finish()
         files.sync_dir()
     except BaseException:
@@ -104,6 +108,7 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
     return JobResult(
         tables=tuple(outputs.finished),
         expired=tuple(records.expired),
+        digest=digest.result(),
         entries_read=entries_read,
         entries_written=sum(table.entries for table in outputs.finished),
         bytes_read=job.input_bytes,
@@ -232,6 +237,33 @@ class _RecordFilter:
             return
         if len(self.expired) < self._job.expired_max:
             self.expired.append(ExpiredKey(key, version_of(record)))
+
+
+class _Digest:
+    """Hashes the records of each slot. The result does not depend on where the batches end."""
+
+    def __init__(self) -> None:
+        self._slots: dict[int, list[hashlib._Hash]] = {}
+
+    def write(self, keys: list[bytes], records: list[bytes]) -> Generator[int, None, None]:
+        start = 0
+        while start < len(keys):
+            slot = int.from_bytes(keys[start][:2])
+            end = bisect_left(keys, slot_range(slot)[1], start)
+            columns = []
+            for items in (keys[start:end], records[start:end]):
+                columns += [b"".join(items), struct.pack(f">{len(items)}I", *map(len, items))]
+            hashes = self._slots.setdefault(slot, [hashlib.sha256() for _ in columns])
+            for running, column in zip(hashes, columns, strict=True):
+                running.update(column)
+            start = end
+        yield 0
+
+    def result(self) -> tuple[tuple[int, bytes], ...]:
+        return tuple(
+            (slot, hashlib.sha256(b"".join([one.digest() for one in hashes])).digest()[:16])
+            for slot, hashes in self._slots.items()
+        )
 
 
 class _Outputs:

@@ -67,7 +67,7 @@ class Node:
             on_background_work=wakeup.ring,
         )  # fmt: skip
         self.transfers = Transfers(
-            self.core.state, engine, wakeup, request_tick, lambda: BYTES_PER_S
+            self.core.state, engine, wakeup, request_tick, lambda: BYTES_PER_S, lambda: 0
         )
         self.writes: list[Write] = []
         self.epoch = 0

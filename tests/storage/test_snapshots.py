@@ -13,6 +13,7 @@ import trio.testing
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import KeyCounts, encode_effects
+from storage.errors import CorruptionError
 from storage.filenames import table_name
 from storage.group_state import GroupState, key_ranges
 from storage.keys import PACK_SHORT_KEY
@@ -181,3 +182,23 @@ async def test_a_crash_leaves_one_of_both_copies(
             assert live(engine, 1) | live(engine, 3) == others
             found.add(log.start > 0)
     assert found == {False, True}
+
+
+async def test_other_partitions_stay_unreadable_when_a_lost_table_is_replaced_for_one(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [1, 2, 3], 12)
+        await engine.flush()
+        snapshot, contents = await make(engine)
+        expected = live(engine, 2)
+    for name in files.names():
+        if name.endswith(".sst"):
+            files.unlink(name)
+    await run_install(files, snapshot, contents)
+    async with running(files) as engine:
+        assert live(engine, 2) == expected
+        assert await engine.snapshots.find_lost_slots() == ((0, 2), (4, 4), (7, 7))
+        with pytest.raises(CorruptionError):
+            live(engine, 1)

@@ -14,6 +14,7 @@ from tools.ctl.commands import (
     configuration,
     demo,
     inspection,
+    repair,
     sstable,
     status,
     verify,
@@ -26,6 +27,7 @@ EXAMPLES = """\
 if something is wrong:
   meridian-ctl status                          problems first, then figures
   meridian-ctl nodes                           which nodes of the cluster are alive
+  meridian-ctl repair                          compare the copies in a cluster, replace wrong ones
   meridian-ctl verify data                     check every byte of a stopped server's directory
   meridian-ctl sstable repair data/table_0000000012.sst
   meridian-ctl recover --accept-loss 8c6f      continue without a node whose disk is lost
@@ -41,7 +43,7 @@ examples:
 COMMAND --help describes a command.
 """
 
-MODULES = (status, configuration, inspection, changes, wal, sstable, verify, demo)
+MODULES = (status, configuration, inspection, changes, repair, wal, sstable, verify, demo)
 
 NO_PASSWORD = f" Use --password or the variable {PASSWORD_VARIABLE}"
 

@@ -233,12 +233,14 @@ class Cluster:
 
 
 @contextmanager
-def cluster_of(options: argparse.Namespace) -> Iterator[Cluster]:
+def cluster_of(
+    options: argparse.Namespace, timeout_s: float = CHANGE_TIMEOUT_S
+) -> Iterator[Cluster]:
     """Connects to the server of the command line for the duration of the block.
 
     Raises:
         ConnectionLost: it cannot be reached.
         ErrorReply: the password is wrong.
     """
-    with connect(options, timeout_s=CHANGE_TIMEOUT_S) as connection:
+    with connect(options, timeout_s=timeout_s) as connection:
         yield Cluster(connection)

@@ -54,6 +54,7 @@ HELP = (
     ("SETTING <name> <value>", "Set a setting of the whole cluster; an empty value removes it."),
     ("UNPIN <slots> ...", "Let the planner decide again about slots that were placed by hand."),
     ("ABORT <partition>", "Cancel the move of a partition."),
+    ("REPAIR <partition>", "Compare the copies of a partition, and replace wrong ones."),
     ("FORCE-SYNC", "Exchange membership tables with every live node now."),
     ("PHI", "The suspicion level of each monitored node."),
     ("METADATA", "State of the metadata log."),

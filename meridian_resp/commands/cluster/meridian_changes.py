@@ -33,7 +33,7 @@ from meridian_resp.commands.cluster.meridian_arguments import (
     slots_argument,
     weight_argument,
 )
-from meridian_resp.commands.cluster.meridian_values import encode
+from meridian_resp.commands.cluster.meridian_values import encode, plain
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import Reply, bulk
 from meridian_resp.session.outcomes import Later
@@ -229,6 +229,25 @@ def meridian_abort(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN ABORT partition."""
     number = bounded_integer_argument(arguments[2], 0, NUMBER_MAX, _NO_PARTITION)
     return ask(context, CancelMove(number))
+
+
+@command(
+    "REPAIR", container="meridian", arity=3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
+    summary="Compares the copies of a partition, and starts to replace wrong ones.",
+    complexity="O(N) where N is the size of the partition",
+    arguments=[Argument("partition", "integer")],
+)  # fmt: skip
+def meridian_repair(context: Context, arguments: list[bytes]) -> Later:
+    """MERIDIAN REPAIR partition."""
+    number = bounded_integer_argument(arguments[2], 0, NUMBER_MAX, _NO_PARTITION)
+    if number not in map_of(cluster_of(context)).partitions:
+        raise CommandError(f"ERR there is no partition {number}")
+    server = context.server
+
+    async def work() -> Reply:
+        return bulk(encode(plain(await server.compare_copies(number))))
+
+    return Later(work)
 
 
 @command(

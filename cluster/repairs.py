@@ -1,0 +1,258 @@
+"""Finds copies of partitions that are damaged or differ from the others.
+
+The leader and its followers hash their records at the same index of the log. The majority is
+right. A wrong copy is only marked here: it hands over if it leads, and gets a snapshot
+(transfers.py). Damage that a read or a compaction has met needs no comparison.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import trio
+
+from cluster.raft.quorum import majority_of
+from cluster.replication.group import Group
+from cluster.replication.link import Link
+from cluster.replication.messages import (
+    Compared,
+    CompareRequest,
+    Comparison,
+    Differs,
+    Digest,
+    DigestRequest,
+    Message,
+    RepairMessage,
+)
+from cluster.replication.sender import apply_commits
+from cluster.replication.state import NodeState
+from cluster.slots import SlotSet
+from storage.errors import CorruptionError, StorageError
+from storage.snapshots import FrozenCopy, Snapshots
+from storage.wakeup import Wakeup
+
+logger = logging.getLogger(__name__)
+
+_CHECK_S: Final = 2.0
+_ANSWER_S: Final = 3600.0
+#: Digests and comparisons that a node works on for others at the same time.
+_TASKS_MAX: Final = 128
+_SLOTS_SHOWN: Final = 8
+
+
+class _Question:
+    """A request to a peer, and its answer."""
+
+    def __init__(self, link: Link) -> None:
+        self.link = link
+        self.answer: Digest | Compared | None = None
+        self.wakeup = Wakeup()
+
+
+class Repairs:
+    """Compares the copies of the groups led here, and answers the leaders of the others.
+
+    Args:
+        interval_s: how often each group is compared; 0 for never.
+
+    Attributes:
+        compared: number of comparisons that this node has led.
+    """
+
+    def __init__(
+        self,
+        state: NodeState,
+        snapshots: Snapshots,
+        request_tick: Callable[[], None],
+        interval_s: Callable[[], float],
+    ) -> None:
+        self.compared = 0
+        self._state = state
+        self._snapshots = snapshots
+        self._request_tick = request_tick
+        self._interval_s = interval_s
+        self._questions: dict[int, _Question] = {}
+        self._comparing = trio.Lock()
+        self._tasks = 0
+
+    async def run(self) -> None:
+        """Look for damage, and compare on the schedule, until cancelled."""
+        state = self._state
+        #: The share of the interval that is left for each group. It begins at random, so that the
+        #: work is spread and restarts do not put it off forever.
+        left: dict[Group, float] = {}
+        async with trio.open_nursery() as nursery:
+            while True:
+                await trio.sleep(_CHECK_S)
+                await self._find_damage()
+                interval_s = self._interval_s()
+                led = [group for group in state.copies.values() if group.first and interval_s]
+                left = {
+                    g: (left.get(g) or state.random.random()) - _CHECK_S / interval_s for g in led
+                }
+                due = min(left, key=left.__getitem__, default=None)
+                if due is not None and left[due] < 0 and not self._comparing.locked():
+                    left[due] = 1.0
+                    nursery.start_soon(self._compare_here, due.number)
+
+    async def _find_damage(self) -> None:
+        try:
+            lost = SlotSet(await self._snapshots.find_lost_slots())
+        except (StorageError, OSError) as error:
+            logger.error("A damaged table cannot be examined: %s", error)
+            return
+        for group in self._state.copies.values() if lost else ():
+            if lost & group.slots and group.number not in self._state.installing:
+                self._mark(group, "cannot be read completely")
+
+    def _mark(self, group: Group, why: str) -> None:
+        if not group.is_damaged:
+            logger.warning(
+                "The copy of partition %d %s. An intact one will replace it", group.number, why
+            )
+            group.is_damaged = True
+            self._state.review()
+            self._request_tick()
+
+    # Messages.
+
+    def receive(self, nursery: trio.Nursery, link: Link, message: RepairMessage) -> None:
+        if isinstance(message, Digest | Compared):
+            question = self._questions.get(message.number)
+            if question is not None and question.link is link:
+                question.answer = message
+                question.wakeup.ring()
+            return
+        group = self._state.copies.get(message.group)
+        has_room = self._tasks < _TASKS_MAX
+        if isinstance(message, Differs):
+            if group is not None and group.follows is link:
+                self._mark(group, "differs from the others")
+        elif isinstance(message, CompareRequest):
+            if has_room:
+                self._tasks += 1
+                nursery.start_soon(self._compare_for, link, message)
+            else:
+                self._post(link, Compared(message.number, Comparison()))
+        elif has_room and group and group.follows is link and self._apply(group, message.index):
+            self._tasks += 1
+            copy = self._snapshots.freeze(group.log)
+            nursery.start_soon(self._hash_for, link, message.number, copy)
+        else:
+            self._post(link, Digest(message.number, None))
+
+    def _apply(self, group: Group, index: int) -> bool:
+        """Apply a group up to exactly this index; return whether that was possible."""
+        state = self._state
+        later, state.commits = state.commits, {group: index}
+        apply_commits(state)
+        state.commits = later
+        return group.log.applied == index
+
+    async def _hash_for(self, link: Link, number: int, copy: FrozenCopy) -> None:
+        self._post(link, await self._hash(number, copy))
+        self._tasks -= 1
+
+    async def _compare_for(self, link: Link, request: CompareRequest) -> None:
+        self._post(link, Compared(request.number, await self._compare_here(request.group)))
+        self._tasks -= 1
+
+    async def _hash(self, number: int, copy: FrozenCopy) -> Digest:
+        try:
+            return Digest(number, await self._snapshots.digest(copy))
+        except (StorageError, OSError) as error:
+            logger.warning("A copy cannot be compared: %s", error)
+            return Digest(number, None, is_damaged=isinstance(error, CorruptionError))
+
+    def _post(self, link: Link, message: Message) -> None:
+        link.messages.append(message)
+        self._request_tick()
+
+    def _ask(self, link: Link, make: Callable[[int], Message]) -> int:
+        number = self._state.random.getrandbits(62)
+        self._questions[number] = _Question(link)
+        self._post(link, make(number))
+        return number
+
+    async def _wait(self, number: int) -> Digest | Compared | None:
+        question, links = self._questions[number], self._state.links
+        with trio.move_on_after(_ANSWER_S):
+            while question.answer is None and links.get(question.link.peer) is question.link:
+                await question.wakeup.wait(_CHECK_S)
+        return question.answer
+
+    # Comparing.
+
+    async def compare(self, group: int) -> Comparison:
+        """Let the leader of any group compare its copies. Without one, the result is empty."""
+        link = self._state.links.get(self._state.leaders[group][1] or "")
+        if link is None:
+            return await self._compare_here(group)
+        number = self._ask(link, lambda number: CompareRequest(number, group))
+        try:
+            answer = await self._wait(number)
+        finally:
+            del self._questions[number]
+        return answer.comparison if isinstance(answer, Compared) else Comparison()
+
+    async def _compare_here(self, number: int) -> Comparison:
+        state = self._state
+        async with self._comparing:
+            group = state.copies.get(number)
+            if group is None or not group.is_settled:
+                return Comparison()
+            log, voters = group.log, group.replicas
+            digests = await self._collect(group)
+        self.compared += 1
+        comparison = judge(voters, digests)
+        if comparison.disputed:
+            names = ", ".join(comparison.disputed)
+            logger.error(
+                "The copies of partition %d on %s differ, and none has a majority", number, names
+            )
+        for name in comparison.wrong:
+            hashes = digests[name].hashes
+            if hashes is None or not comparison.equal:
+                continue  # that node has noticed the damage itself
+            right = digests[comparison.equal[0]].hashes or {}
+            slots = sorted({slot for slot, _ in hashes.items() ^ right.items()})
+            text = "The copy of partition %d on %s differs in %d slots, beginning with %s"
+            logger.warning(text, number, name, len(slots), slots[:_SLOTS_SHOWN])
+            if name in state.links:
+                self._post(state.links[name], Differs(number))
+            elif name == state.name and group.log is log:
+                self._mark(group, "differs from the others")
+        return comparison
+
+    async def _collect(self, group: Group) -> dict[str, Digest]:
+        """Return the digests of the voters in sync. None has applied more than its leader."""
+        index = group.log.applied
+        asked = {
+            link.peer: self._ask(link, lambda number: DigestRequest(number, group.number, index))
+            for link in group.in_sync
+        }
+        try:
+            digests = {self._state.name: await self._hash(0, self._snapshots.freeze(group.log))}
+            for peer, number in asked.items():
+                answer = await self._wait(number)
+                if isinstance(answer, Digest):
+                    digests[peer] = answer
+        finally:
+            for number in asked.values():
+                del self._questions[number]
+        return digests
+
+
+def judge(voters: Sequence[str], digests: Mapping[str, Digest]) -> Comparison:
+    """Decide which copies are right."""
+    damaged = tuple([name for name, digest in digests.items() if digest.is_damaged])
+    hashes = {n: d.hashes for n, d in digests.items() if d.hashes is not None and not d.is_damaged}
+    missing = tuple([name for name in voters if name not in hashes and name not in damaged])
+    for own in hashes.values():
+        equal = tuple([name for name, other in hashes.items() if other == own])
+        if len(equal) >= min(majority_of(len(voters)), len(hashes)):
+            wrong = damaged + tuple([name for name in hashes if name not in equal])
+            return Comparison(equal=equal, wrong=wrong, missing=missing)
+    return Comparison(wrong=damaged, disputed=tuple(hashes), missing=missing)

@@ -1,0 +1,127 @@
+"""Copies that are damaged or differ are found and replaced."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from storage.keys import metadata_key
+from storage.records import encode_string, encode_tombstone
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
+
+A = KEYS[1]
+MANY = [f"key:{number}" for number in range(300)]
+
+
+async def compare(servers: JoinedServers, partition: int = 1) -> dict[str, int]:
+    found = json.loads(await servers.ask(2, f"MERIDIAN REPAIR {partition}"))
+    return {finding: len(nodes) for finding, nodes in found.items() if nodes}
+
+
+def corrupt(servers: JoinedServers, number: int, record: bytes) -> None:
+    engine = servers[number].engine
+    engine.store.apply(
+        [(metadata_key(engine.groups.logs[1].counts.keyspace, A.encode()), record)], 1
+    )
+
+
+def repaired(servers: JoinedServers) -> list[int]:
+    return [servers[number].serving.replicas.transfers.repaired for number in (1, 2, 3)]
+
+
+async def wait_until(condition: Callable[[], object]) -> None:
+    with trio.fail_after(60):
+        while not condition():
+            await trio.sleep(0.5)
+    await trio.sleep(2)
+
+
+async def test_equal_copies_agree_whatever_was_flushed_or_is_being_written(
+    autojump_clock: Clock,
+) -> None:
+    async with joined() as servers:
+        fields = " ".join(f"f{number} v" for number in range(600))
+        await servers.ask(1, f"HSET {{{A}}}h {fields}", f"SET {{{A}}}s 1", "SAVE")
+        await servers.ask(3, f"DEL {{{A}}}h {{{A}}}s", f"HSET {{{A}}}h {fields}", "SAVE")
+
+        async def write() -> None:
+            client = servers.connect(1)
+            while True:
+                client.send(f"INCR {A}")
+                await trio.lowlevel.checkpoint()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            found = await servers[2].node.compare_copies(1)
+            nursery.cancel_scope.cancel()
+        assert len(found.equal) == 3
+
+
+@pytest.mark.parametrize("number", [1, 3], ids=["leader", "follower"])
+@pytest.mark.parametrize(
+    "record", [encode_string(1, b"old"), encode_tombstone(1)], ids=["old", "gone"]
+)
+async def test_a_copy_that_differs_is_replaced(
+    number: int, record: bytes, autojump_clock: Clock
+) -> None:
+    async with joined() as servers:
+        await servers.ask(1, f"SET {A} right")
+        await trio.sleep(1)
+        corrupt(servers, number, record)
+        assert await compare(servers) == {"equal": 2, "wrong": 1}
+        await wait_until(lambda: repaired(servers)[number - 1])
+        assert await compare(servers) == {"equal": 3}
+        assert await servers.ask(number, f"CONSISTENCY ONE GET {A}") == "right"
+
+
+async def test_nothing_is_replaced_without_a_majority(autojump_clock: Clock) -> None:
+    async with joined() as servers:
+        corrupt(servers, 1, encode_string(1, b"invented"))
+        servers.kill(3)
+        await trio.sleep(2)
+        assert await compare(servers) == {"disputed": 2, "missing": 1}
+        await trio.sleep(5)
+        assert repaired(servers) == [0, 0, 0]
+
+
+async def test_copies_are_compared_on_a_schedule(autojump_clock: Clock) -> None:
+    async with joined() as servers:
+        corrupt(servers, 2, encode_string(1, b"invented"))
+        assert await servers.ask(1, "CONFIG SET repair-interval 5") == "OK"
+        await wait_until(lambda: repaired(servers) == [0, 1, 0])
+
+
+@pytest.mark.parametrize("damage", ["blocks", "file"])
+async def test_a_damaged_table_of_several_partitions_is_replaced(
+    damage: str, autojump_clock: Clock
+) -> None:
+    async with joined() as servers:
+        for value in ("old", "new"):
+            await servers.ask(1, *[f"SET {key} {value * 100}" for key in MANY])
+            await trio.sleep(1)
+            await servers.ask(1, "SAVE")
+        servers.kill(1)
+        files = servers[1].files
+        name = max(name for name in files.names() if name.endswith(".sst"))
+        if damage == "file":
+            files.unlink(name)
+        else:
+            files.open_append(name).write_at(files.size(name) // 8, bytes(files.size(name) // 3))
+        await servers.start(1)
+        engine = servers[1].engine
+        await servers.settle()
+        await compare(servers)
+        assert engine.statistics().damaged_tables or repaired(servers)[0]
+        await wait_until(lambda: not engine.statistics().damaged_tables)
+        assert repaired(servers)[0] > 1
+        servers.kill(1)
+        await servers.start(1)
+        await servers.settle()
+        for partition in KEYS:
+            assert await compare(servers, partition) == {"equal": 3}
+        reads = await servers.connect(1).pipeline(*[f"CONSISTENCY ONE GET {key}" for key in MANY])
+        assert set(reads) == {"new" * 100}

@@ -1,0 +1,86 @@
+"""`meridian-ctl repair`: compares the copies of partitions, and waits until they are equal."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from cluster.replication.messages import Comparison
+from tools.ctl.cluster import Cluster, ClusterMap, cluster_of
+from tools.ctl.commands import add_command
+from tools.ctl.output import Failure, Line
+from tools.ctl.progress import Pace
+from tools.ctl.tables import plural
+
+if TYPE_CHECKING:
+    from tools.ctl.commands import Commands
+
+#: A comparison reads the whole partition on each replica.
+COMPARE_TIMEOUT_S = 3600.0
+#: How long a leader or a replica may be missing before a partition is given up.
+MISSING_S = 5.0
+
+
+def add(commands: Commands) -> None:
+    command = add_command(
+        commands, "repair", run_repair, "compare all copies, and replace wrong ones"
+    )
+    command.add_argument(
+        "partitions", nargs="*", type=int, metavar="PARTITION", help="default: all"
+    )
+
+
+def run_repair(options: argparse.Namespace) -> Iterator[Line]:
+    """Reads all copies while clients are served. The exit code is 0 if they end up equal."""
+    with cluster_of(options, COMPARE_TIMEOUT_S) as cluster:
+        yield from repair(cluster, options.partitions, Pace())
+
+
+def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Line]:
+    held = cluster.document("MAP").shaped(ClusterMap)
+    numbers = numbers or [state.partition for state in held.partitions]
+    unfinished = dict.fromkeys(numbers, Comparison())
+    repairing: set[int] = set()
+    changed_at = pace.clock()
+    while True:
+        for number, before in list(unfinished.items()):
+            found = unfinished[number] = cluster.document("REPAIR", number).shaped(Comparison)
+            if found != before:
+                changed_at = pace.clock()
+            if found.equal and not (found.wrong or found.missing):
+                del unfinished[number]
+            elif found.equal and found.wrong and number not in repairing:
+                repairing.add(number)
+                yield _line(number, found, held.names)
+        patience_s = pace.stuck_s if repairing & unfinished.keys() else MISSING_S
+        if not unfinished or pace.clock() > changed_at + patience_s:
+            break
+        pace.sleep(pace.interval_s + (pace.clock() - changed_at) / 2)
+    for number, found in unfinished.items():
+        yield _line(number, found, held.names)
+    if unfinished:
+        raise Failure(
+            f"the copies of {plural(len(unfinished), 'partition')} are not known to be equal"
+        )
+    yield Line(
+        f"all copies of {plural(len(numbers), 'partition')} are equal; {len(repairing)} repaired",
+        {"partitions": len(numbers), "repaired": len(repairing)},
+    )
+
+
+def _line(number: int, found: Comparison, names: Mapping[str, str]) -> Line:
+    findings = {
+        "damaged or different on": found.wrong,
+        "different without a majority on": found.disputed,
+        "not compared on": found.missing,
+    }
+    parts = [
+        f"{text} {' '.join([names.get(node) or node[:8] for node in nodes])}"
+        for text, nodes in findings.items()
+        if nodes
+    ]
+    text = "; ".join(parts) or "has no leader, or is changing its replicas"
+    return Line(f"partition {number}: {text}", {"partition": number, **msgspec.to_builtins(found)})
