@@ -1,4 +1,4 @@
-"""Work on all records of a partition: snapshots, digests, counting its keys, and freeing its space.
+"""Work on all records of a partition: snapshots, digests, counting keys, and freeing space.
 
 A partition snapshot is the committed data of a partition as a few tables. The leader's node makes
 one (`make`). The receiver copies the files into its own directory and exchanges them for what it

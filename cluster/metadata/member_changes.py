@@ -90,7 +90,9 @@ def set_weight(current: ClusterMap, command: SetWeight) -> ClusterMap:
 
 def accept_old_copy(current: ClusterMap, command: AcceptOldCopy) -> ClusterMap:
     member = known_member(current, command.node)
-    return with_member(current, replace(member, start=0, is_set_back=True))
+    return with_member(
+        current, replace(member, start=0, is_set_back=True, set_backs=member.set_backs + 1)
+    )
 
 
 def remove_member(current: ClusterMap, command: RemoveMember) -> ClusterMap:

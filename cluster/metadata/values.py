@@ -66,6 +66,7 @@ class MapMember(Value, frozen=True):
         start: the nonce of its newest known generation; 0 for none.
         is_set_back: an operator accepted an older copy of its data directory. It has lost votes,
             so it must leave the metadata log before it is accepted again.
+        set_backs: how often an older copy was accepted. Its replicas are recovering after each.
     """
 
     node: NodeId
@@ -84,6 +85,7 @@ class MapMember(Value, frozen=True):
     is_set_back: bool = False
     name: Name = ""
     protocol_max: Version = 1
+    set_backs: Number = 0
 
     @property
     def weight(self) -> float:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import attrs
 
+from cluster.identity import NodeId
 from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.slots import SlotSet
 
@@ -30,6 +31,7 @@ class Layout:
     Attributes:
         cluster: the id that the cluster had at first. It stays when a cluster is recovered.
         own: the partitions in which the node votes or should vote.
+        set_backs: how often its data directory was set back to an older copy.
     """
 
     def __init__(self, cluster_map: ClusterMap, name: str) -> None:
@@ -38,6 +40,8 @@ class Layout:
         former = cluster_map.continues
         self.cluster = str(former[0].cluster if former else cluster_map.cluster)
         self.removed = frozenset(map(str, cluster_map.removed))
+        member = cluster_map.members.get(NodeId(name))
+        self.set_backs = 0 if member is None else member.set_backs
         self.own: list[MapPartition] = []
         self._children: dict[int, list[MapPartition]] = {}
         home = cluster_map.home_datacenter

@@ -225,7 +225,7 @@ class Compared(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 RepairMessage = Union[DigestRequest, Digest, Differs, CompareRequest, Compared]
 GroupMessage = Union[VoteRequest, Vote, LaterTerm, Probe, Match, TakeOver, Release]
-TransferMessage = Union[SnapshotRequest, SnapshotOffer, FileRequest, FileData, TransferEnd]
+TransferMessage = SnapshotRequest | SnapshotOffer | FileRequest | FileData | TransferEnd
 Message = Union[
     Replicate, LogTail, Leaderships, Damaged, GroupMessage, TransferMessage, RepairMessage
 ]
@@ -260,6 +260,8 @@ class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     """As in `Layout`."""
     floor: tuple[int, int] = (0, 0)
     """As in `Group`."""
+    set_backs: int = 0
+    """As in `Layout`. With a lower number, this record is from an old copy of the directory."""
 
 
 #: Nothing acknowledged can be missing, whatever happened to the machine since.

@@ -162,6 +162,8 @@ class NodeState:
         if record is not None and record.cluster == layout.cluster:
             group.term, group.vote, group.floor = record.term, record.vote, record.floor
             group.is_recovering = record.boot not in (CLEAN, self.boot)
+        # Without a record, too: the node may have joined the group after the copy was made.
+        group.is_recovering |= layout.set_backs > (record.set_backs if record else 0)
         self.groups[number] = group
         return group
 
@@ -246,7 +248,9 @@ class NodeState:
         assert self.layout is not None
         boot = RECOVERING if group.is_recovering else CLEAN if is_clean else self.boot
         cluster = self.layout.cluster
-        return JournalRecord(group.number, group.term, group.vote, boot, cluster, group.floor)
+        return JournalRecord(
+            group.number, group.term, group.vote, boot, cluster, group.floor, self.layout.set_backs
+        )
 
     def save(self, group: Group) -> None:
         """Save term, vote and boot with the next journal record."""

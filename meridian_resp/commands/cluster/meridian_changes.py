@@ -240,7 +240,7 @@ def meridian_abort(context: Context, arguments: list[bytes]) -> Later:
 def meridian_repair(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN REPAIR partition."""
     number = bounded_integer_argument(arguments[2], 0, NUMBER_MAX, _NO_PARTITION)
-    if number not in map_of(cluster_of(context)).partitions:
+    if number not in map_of(context).partitions:
         raise CommandError(f"ERR there is no partition {number}")
     server = context.server
 

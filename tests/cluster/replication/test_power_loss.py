@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import pytest
 
+from cluster.identity import Endpoint
+from cluster.metadata.values import MapMember
 from tests.sim.replication.script import Script
 
 NEEDS = {"ONE": 1, "QUORUM": 0, "ALL": 3, "LINEARIZABLE": -1}
@@ -57,3 +61,20 @@ def test_a_majority_is_enough_after_a_reboot_that_can_have_lost_nothing(case: st
     script.cut_power("AB")
     has_leader = script.run_ticks(until=lambda: bool(script.leader()), seconds=1)
     assert has_leader == (case != "no longer always")
+
+
+def test_an_old_copy_of_a_directory_does_not_elect_a_leader_without_the_data() -> None:
+    script = start(is_always=True)
+    backup = deepcopy(script.disks["B"])
+    script.stop("C")
+    script.write(b"new")
+    script.stop("A")
+    script.stop("B")
+    script.maps.change(members={"B": MapMember("B", Endpoint("127.0.0.1", 1), set_backs=1)})
+    script.disks["B"], backup.epoch = backup, script.maps.newest.epoch
+    script.start("B")
+    script.start("C")
+    assert not script.run_ticks(until=lambda: bool(script.leader()), seconds=1)
+    script.start("A")
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"new"}] * 3

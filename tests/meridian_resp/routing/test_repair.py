@@ -34,9 +34,11 @@ def repaired(servers: JoinedServers) -> list[int]:
 
 
 async def wait_until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(60):
-        while not condition():
-            await trio.sleep(0.5)
+    for _ in range(100):
+        if condition():
+            break
+        await trio.sleep(0.5)
+    assert condition()
     await trio.sleep(2)
 
 
@@ -104,13 +106,13 @@ async def test_a_damaged_table_of_several_partitions_is_replaced(
             await servers.ask(1, *[f"SET {key} {value * 100}" for key in MANY])
             await trio.sleep(1)
             await servers.ask(1, "SAVE")
-        servers.kill(1)
         files = servers[1].files
         name = max(name for name in files.names() if name.endswith(".sst"))
         if damage == "file":
             files.unlink(name)
         else:
             files.open_append(name).write_at(files.size(name) // 8, bytes(files.size(name) // 3))
+        servers.kill(1)
         await servers.start(1)
         engine = servers[1].engine
         await servers.settle()
