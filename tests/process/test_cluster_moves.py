@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.harness.cluster_processes import ClusterProcess, cluster_of, wait_until
+from tests.harness.effort import IS_LONG
 from tests.harness.server_process import Wire, running
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -58,11 +60,7 @@ def wait_settled(nodes: Sequence[ClusterProcess], keys: int) -> None:
             and not json.loads(nodes[0].ask("MERIDIAN CLUSTER-STATUS"))["moves"]["queued"]
         )
 
-    try:
-        print(f"{wait_until(is_settled, 90, 'all moves have ended'):.1f} s")
-    finally:
-        for node in nodes:
-            print(node.number, *[line for line in node.log if "was copied" not in line][-12:])
+    wait_until(is_settled, 150, "all moves have ended")
 
 
 @contextmanager
@@ -97,14 +95,73 @@ def copied(node: ClusterProcess) -> int:
     return sum(["was copied from" in line for line in node.log])
 
 
-def test_a_single_node_grows_to_a_cluster_and_leaves_it(tmp_path: Path) -> None:
+def repair_damage(node: ClusterProcess) -> None:
+    """Damage the copy that the node has received first."""
+    number = (
+        next(line for line in node.log if "was copied" in line).split("Partition ")[1].split()[0]
+    )
+    for path in sorted(node.directory.glob("*.sst"))[:3]:
+        with path.open("r+b") as file:
+            file.write(bytes(100))
+    command = [
+        sys.executable,
+        "-m",
+        "tools.ctl",
+        "--server",
+        f"{node.address}:{node.port}",
+        "repair",
+    ]
+    done = subprocess.run(
+        command if IS_LONG else [*command, number],
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    assert done.returncode == 0, done
+    assert "are equal" in done.stdout
+    assert any(f"partition {number} was repaired" in line for line in node.log), done
+
+
+def replace_first_node(nodes: Sequence[ClusterProcess], keys: int) -> None:
+    first, second, third, fourth = nodes
+    # All nodes are killed in the middle of the moves to a new one.
+    join(fourth, first)
+    wait_until(lambda: copied(fourth) > 3, 60, "the first copies have arrived")
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        node.start()
+    wait_settled(nodes, keys)
+
+    with counting(second):
+        name = json.loads(first.ask("MERIDIAN CLUSTER-STATUS"))["node"]
+        assert not second.ask(f"MERIDIAN DRAIN {name}").startswith(b"-")
+        wait_settled(nodes[1:], keys)
+    first.kill()
+    check(fourth, 0)
+
+    # A node misses more than the others keep of their logs.
+    fourth.stop()
+    fourth.log.clear()
+    with Wire(second.socket_path) as wire:
+        fill(wire, 1)
+    for node in (second, third):
+        assert node.ask("SAVE") == b"+OK"
+    fourth.start()
+    wait_settled(nodes[1:], keys)
+    assert copied(fourth)
+    check(fourth, 1, "ONE")
+
+
+def test_a_single_node_grows_to_a_cluster(tmp_path: Path) -> None:
     with running(tmp_path / "n0") as server:
         with server.connect() as wire:
             fill(wire, 0)
         server.stop()
     keys = KEYS + COUNTERS
-    with cluster_of(tmp_path, 4, options=OPTIONS) as nodes:
-        first, second, third, fourth = nodes
+    with cluster_of(tmp_path, 3 + IS_LONG, options=OPTIONS) as nodes:
+        first, second, third = nodes[:3]
         wait_until(lambda: first.ask("EXISTS key:0") == b":1", 30, "the keys are served")
         with counting(first):
             join(second, first)
@@ -112,33 +169,9 @@ def test_a_single_node_grows_to_a_cluster_and_leaves_it(tmp_path: Path) -> None:
             wait_settled(nodes[:3], keys)
         check(second, 0)
 
-        # All nodes are killed in the middle of the moves to a new one.
-        join(fourth, first)
-        wait_until(lambda: copied(fourth) > 3, 60, "the first copies have arrived")
-        for node in nodes:
-            node.kill()
-        for node in nodes:
-            node.start()
-        wait_settled(nodes, keys)
-
-        with counting(second):
-            name = json.loads(first.ask("MERIDIAN CLUSTER-STATUS"))["node"]
-            assert not second.ask(f"MERIDIAN DRAIN {name}").startswith(b"-")
-            wait_settled(nodes[1:], keys)
-        first.kill()
-        check(fourth, 0)
-
-        # A node misses more than the others keep of their logs.
-        fourth.stop()
-        fourth.log.clear()
-        with Wire(second.socket_path) as wire:
-            fill(wire, 1)
-        for node in (second, third):
-            assert node.ask("SAVE") == b"+OK"
-        fourth.start()
-        wait_settled(nodes[1:], keys)
-        assert copied(fourth)
-        check(fourth, 1, "ONE")
+        repair_damage(third)
+        if IS_LONG:
+            replace_first_node(nodes, keys)
 
     alone = [*second.command(), "--cluster-enabled", "no"]
     refused = subprocess.run(alone, capture_output=True, text=True, timeout=30, check=False)

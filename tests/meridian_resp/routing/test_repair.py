@@ -30,10 +30,12 @@ def corrupt(servers: JoinedServers, number: int, record: bytes) -> None:
 
 
 def repaired(servers: JoinedServers) -> list[int]:
-    return [servers[number].serving.replicas.transfers.repaired for number in (1, 2, 3)]
+    return [
+        servers[number].serving.replicas.transfers.repaired for number in sorted(servers.running)
+    ]
 
 
-async def wait_until(condition: Callable[[], object]) -> None:
+async def wait_until(autojump_clock: Clock, condition: Callable[[], object]) -> None:
     for _ in range(100):
         if condition():
             break
@@ -75,7 +77,7 @@ async def test_a_copy_that_differs_is_replaced(
         await trio.sleep(1)
         corrupt(servers, number, record)
         assert await compare(servers) == {"equal": 2, "wrong": 1}
-        await wait_until(lambda: repaired(servers)[number - 1])
+        await wait_until(autojump_clock, lambda: repaired(servers)[number - 1])
         assert await compare(servers) == {"equal": 3}
         assert await servers.ask(number, f"CONSISTENCY ONE GET {A}") == "right"
 
@@ -87,14 +89,14 @@ async def test_nothing_is_replaced_without_a_majority(autojump_clock: Clock) -> 
         await trio.sleep(2)
         assert await compare(servers) == {"disputed": 2, "missing": 1}
         await trio.sleep(5)
-        assert repaired(servers) == [0, 0, 0]
+        assert repaired(servers) == [0, 0]
 
 
 async def test_copies_are_compared_on_a_schedule(autojump_clock: Clock) -> None:
     async with joined() as servers:
         corrupt(servers, 2, encode_string(1, b"invented"))
         assert await servers.ask(1, "CONFIG SET repair-interval 5") == "OK"
-        await wait_until(lambda: repaired(servers) == [0, 1, 0])
+        await wait_until(autojump_clock, lambda: repaired(servers) == [0, 1, 0])
 
 
 @pytest.mark.parametrize("damage", ["blocks", "file"])
@@ -118,7 +120,7 @@ async def test_a_damaged_table_of_several_partitions_is_replaced(
         await servers.settle()
         await compare(servers)
         assert engine.statistics().damaged_tables or repaired(servers)[0]
-        await wait_until(lambda: not engine.statistics().damaged_tables)
+        await wait_until(autojump_clock, lambda: not engine.statistics().damaged_tables)
         assert repaired(servers)[0] > 1
         servers.kill(1)
         await servers.start(1)
@@ -127,3 +129,21 @@ async def test_a_damaged_table_of_several_partitions_is_replaced(
             assert await compare(servers, partition) == {"equal": 3}
         reads = await servers.connect(1).pipeline(*[f"CONSISTENCY ONE GET {key}" for key in MANY])
         assert set(reads) == {"new" * 100}
+
+
+async def test_a_node_that_missed_more_than_the_backlog_gets_snapshots(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(replication_backlog_mb=0) as servers:
+        await servers.ask(1, f"SET {A} deleted")
+        servers.kill(3)
+        await trio.sleep(2)
+        await servers.ask(1, f"DEL {A}", *[f"SET {key} new" for key in MANY])
+        await trio.sleep(1)
+        for number in (1, 2):
+            await servers.ask(number, "SAVE")
+        await servers.start(3)
+        transfers = servers[3].serving.replicas.transfers
+        await wait_until(autojump_clock, lambda: transfers.installed == 3)
+        for partition in KEYS:
+            assert await compare(servers, partition) == {"equal": 3}

@@ -62,6 +62,13 @@ class _Cluster:
             self.now = max(self.now, self._due[name]) + 1e-6
             self._tick(name, self.cores[name])
 
+    def scatter(self) -> None:
+        """Let the nodes send at different times, as if they had not started together."""
+        for name, core in self.cores.items():
+            for link in core.state.links.values():
+                link.sent_at = self.now + self._random.uniform(-0.3, 0.1)
+            self._due[name] = core.deadline
+
     def _tick(self, name: str, core: Replicator) -> None:
         inbox, self._inboxes[name] = self._inboxes[name], []
         core.state.store.finish_sync()
@@ -87,6 +94,8 @@ def measure(nodes: int = 500, partitions: int = 8192, seconds: float = 20) -> Id
     cluster.run(8)
     core = cluster.cores[NODE]
     assert all(group.follows or len(group.in_sync) == 2 for group in core.groups.values())
+    cluster.scatter()
+    cluster.run(2)
     cluster.cpu_s, cluster.ticks, cluster.sent = 0.0, 0, Counter()
     cluster.run(seconds)
     return IdleCost(

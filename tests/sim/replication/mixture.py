@@ -36,6 +36,8 @@ class Mixture:
     splits: float = 0.0
     trims: float = 0.0
     """A node forgets its backlog, so that replicas which lag need snapshots."""
+    repairs: float = 0.0
+    """A copy is marked as damaged."""
     skew: float = 0.02
     """By how much a clock may run faster or slower."""
     background: float = 0.3
@@ -75,6 +77,7 @@ class Mixture:
             moves=choice((0, 0.01, 0.03)),
             splits=rate(0.005, 0.02),
             trims=rate(0.01, 0.05),
+            repairs=rate(0.02),
             skew=choice((0.02, 0.3)),
             background=choice((0.1, 0.5, 1)),
             syncs=choice((0.1, 0.3, 1)),

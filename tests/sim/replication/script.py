@@ -26,6 +26,7 @@ CALM: dict[str, object] = {
     "moves": 0.0,
     "splits": 0.0,
     "trims": 0.0,
+    "repairs": 0.0,
     "skew": 0.0,
     "background": 1.0,
     "tail_bytes_max": 10_000,

@@ -94,6 +94,7 @@ class World:
             (self.move, drawn.moves),
             (self.split, drawn.splits),
             (self.trim, drawn.trims),
+            (self.damage, drawn.repairs),
         )
 
     def _place_groups(self) -> dict[int, tuple[str, ...]]:
@@ -399,6 +400,13 @@ class World:
         self.log(f"group {number} should be split")
         self.maps.split(number)
 
+    def damage(self, one: str, _: str) -> None:
+        if one in self.processes:
+            state = self.processes[one].core.state
+            for group in state.copies.values():
+                group.is_damaged = True
+            state.review()
+
     def trim(self, one: str, _: str) -> None:
         for log in self.stores[one].logs.values():
             log.forget(log.applied)
@@ -422,6 +430,10 @@ class World:
         self.mixture = attrs.evolve(
             self.mixture, reads=(99,), syncs=1.0, background=1.0, requests=0.1
         )
+        for process in self.processes.values():
+            for group in process.core.groups.values():
+                group.is_damaged = False  # there may be no intact copy
+            process.core.state.review()
         for disk in self.disks.values():
             disk.is_full, disk.kill_chance = False, 0.0
         difference = ""
