@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tests.sim.replication import idle
 from tests.sim.replication.planted_bugs import BUGS, planted
 from tests.sim.replication.simulation import run_seed
 from tests.sim.replication.world import World
@@ -46,3 +47,7 @@ def test_planted_bugs_are_found(name: str) -> None:
                 print(f"{name}: seed {seed}, {time.process_time() - started:.1f} s")
                 return
     pytest.fail(f"{BUGS[name].seeds} histories passed without this rule: {BUGS[name].rule}")
+
+
+def test_an_idle_node_sends_each_peer_at_most_four_messages_a_second() -> None:
+    assert 1 < idle.measure(nodes=10, partitions=100, seconds=3).messages_per_s <= 4

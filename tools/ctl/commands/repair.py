@@ -11,9 +11,8 @@ import msgspec
 from cluster.replication.messages import Comparison
 from tools.ctl.cluster import Cluster, ClusterMap, cluster_of
 from tools.ctl.commands import add_command
-from tools.ctl.output import Failure, Line
+from tools.ctl.output import Failure, Line, plural
 from tools.ctl.progress import Pace
-from tools.ctl.tables import plural
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
