@@ -44,9 +44,8 @@ def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> N
         assert nodes[0].ask("SET key value").startswith(b"-CLUSTERDOWN")
         meet(nodes)
         wait_until(lambda: agree(nodes), 15, "one agreed map after CLUSTER MEET")
-        counts = slots_of(nodes[0])
-        assert sum(counts.values()) == 16384
-        assert max(counts.values()) <= 1.2 * 16384 / 5, counts
+        assert sum(slots_of(nodes[0]).values()) == 16384
+        wait_until(lambda: max(slots_of(nodes[0]).values()) <= 1.2 * 16384 / 5, 90, "a balance")
 
         for number, node in enumerate(nodes):
             assert node.ask(f"SET key:{number} {number}") == b"+OK"

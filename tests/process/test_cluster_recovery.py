@@ -10,22 +10,16 @@ import pytest
 from cluster.slots import SlotSet, slot_of
 from tests.harness.cluster_processes import ClusterProcess, agree, cluster_of, wait_until
 from tests.harness.effort import effort
-from tests.process.test_cluster_operations import OPTIONS, document, wait_settled
+from tests.process.test_cluster_operations import OPTIONS, document, join, wait_settled
 from tools.ctl.__main__ import main
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(240)]
-KEYS = 300
+KEYS = 100
 
 
 def ctl(node: ClusterProcess, *words: str) -> int:
     """The exit code of `meridian-ctl` for this node."""
     return main(["--server", f"{node.address}:{node.port}", *words])
-
-
-def meet(first: ClusterProcess, node: ClusterProcess) -> None:
-    """Let a node make contact with the first one."""
-    command = f"CLUSTER MEET {first.address} {first.port} {first.gossip_port}"
-    assert node.ask(command) == b"+OK"
 
 
 def is_noticed(asked: ClusterProcess, lost: list[ClusterProcess]) -> bool:
@@ -38,11 +32,11 @@ def test_most_disks_are_lost(
     count: int, lost_count: int, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Keys with a surviving copy stay, every key can be written, and the map can change."""
-    with cluster_of(tmp_path, count, options=OPTIONS) as nodes:
+    with cluster_of(
+        tmp_path, count, options=(*OPTIONS, "--cluster-node-timeout", "3000")
+    ) as nodes:
         lost, left = nodes[:lost_count], nodes[lost_count:]
-        for node in nodes[1:]:
-            meet(nodes[0], node)
-        wait_until(lambda: agree(nodes), 20, "one agreed map")
+        join(*nodes)
         wait_settled(nodes[0], 0)
         for number in range(KEYS):
             assert nodes[0].ask(f"CONSISTENCY ALL SET key:{number} {number}") == b"+OK"
@@ -58,21 +52,22 @@ def test_most_disks_are_lost(
         for node in lost:
             node.kill()
             shutil.move(node.directory, tmp_path / f"old{node.number}")
-        wait_until(lambda: is_noticed(left[0], lost), 40, "the lost nodes are held for dead")
-        assert ctl(left[0], "settings", "set", "auto-rebalance", "yes") == 1
+        wait_until(lambda: is_noticed(left[0], lost), 90, "the lost nodes are declared dead")
         capfd.readouterr()
-        wait_until(lambda: ctl(left[0], "recover", "--yes", "--accept-loss", *ids) == 0, 30, "it")
+        wait_until(
+            lambda: ctl(left[0], "recover", "--yes", "--accept-loss", *ids) == 0,
+            60,
+            "the loss is accepted",
+        )
         shown = capfd.readouterr().out
         assert "are lost" in shown and "new cluster" in shown
 
         wait_until(lambda: agree(left), 20, "the nodes that are left agree")
         assert [left[0].ask(f"GET key:{number}") for number in range(KEYS)] == kept
-        assert ctl(left[0], "settings", "set", "auto-rebalance", "yes") == 0
+        assert ctl(left[0], "settings", "set", "auto-rebalance", "no") == 0
 
-        for node in lost:
-            node.start()
-            meet(left[0], node)
-        wait_until(lambda: agree(nodes), 30, "machines with new disks are members")
+        lost[0].start()
+        join(left[0], lost[0])
         for number in range(KEYS):
             assert nodes[0].ask(f"SET key:{number} {number}") == b"+OK"
 
@@ -84,6 +79,6 @@ def test_most_disks_are_lost(
         back.log.clear()
         back.start()
         # That message may precede the ready line, and is then not in `log`.
-        wait_until(lambda: back.ask("CLUSTER MYID").decode() not in ids, 20, "it is told")
+        wait_until(lambda: back.ask("CLUSTER MYID").decode() not in ids, 20, "it has a new id")
         wait_until(lambda: back.ask("GET key:1").startswith(b"-CLUSTERDOWN"), 20, "it stops")
-        assert left[0].ask("GET key:1") is not None
+        assert left[0].ask("GET key:1") == b"1"

@@ -142,10 +142,7 @@ def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
 def test_the_only_voter_of_the_metadata_log_hands_over_before_it_is_removed() -> None:
     world = CalmWorld(2, options=ControlOptions(rebalance_settle_s=0))
     world.meet()
-    other, voter = sorted(
-        world.machines,
-        key=lambda m: bool(m.process and m.process.plane.metadata_status().role == "leader"),
-    )
+    other, voter = sorted(world.machines, key=lambda m: m.state.log.is_leader)
     node = voter.node
     assert node is not None
     world.must(other, SetMemberState(node, MemberState.LEAVING))
