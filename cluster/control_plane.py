@@ -165,6 +165,8 @@ class ControlPlane:
     def _on_request(self, request_id: int, request: requests.Request) -> None:
         state = self.state
         match request:
+            case requests.Meet() if state.is_detached and state.data.key_count():
+                state.outbox.refuse(request_id, f"ERR {_ORPHANED_KEYS}")
             case requests.Meet(endpoints):
                 self._others.meet(request_id, endpoints)
             case requests.Form():
@@ -267,7 +269,9 @@ class ControlPlane:
             return
         if state.is_detached:
             # An empty digest is a join. Other packets are meant for this node's former id.
-            if not any(isinstance(m, gossip.SyncDigest) and not m.digests for m in messages):
+            is_join = any(isinstance(m, gossip.SyncDigest) and not m.digests for m in messages)
+            # With keys, this node would be added to the map but could never join.
+            if not is_join or state.data.key_count():
                 state.outbox.counts["packets_uninvited"] += 1
                 return
             state.is_detached = False

@@ -7,6 +7,7 @@ that was released is never written again: it shows that its bytes are still unde
 
 from __future__ import annotations
 
+import enum
 import types
 import typing
 from functools import cache
@@ -26,6 +27,7 @@ from cluster.transport.handshake import Handshake
 from cluster.transport.messages import PeerMessage, encode_message
 from cluster.transport.seal import Sealer, seal_key
 from cluster.versions import PROTOCOL_MAX
+from meridian_resp.routing.messages import TickMessage
 from tests.cluster.metadata.maps import initial_of, member, node_id
 from tests.harness.memory_peers import identity_of
 
@@ -33,6 +35,7 @@ _ROOT = Path(__file__).resolve().parents[2]
 DIRECTORY = _ROOT / "tests" / "golden" / "peer"
 DOCUMENT = _ROOT / "docs" / "protocols" / "peer.md"
 _TABLE_HEAD = "| tag | message | fields |\n|---|---|---|\n"
+SCHEMA = DIRECTORY / f"schema-{PROTOCOL_MAX}.txt"
 SECRET = b"secret"
 PAYLOAD = b"a packet of gossip"
 
@@ -88,6 +91,31 @@ def table() -> str:
     return "".join(rows)
 
 
+def schema() -> str:
+    """Lists the tag and fields of every struct that nodes exchange, and the values of enums."""
+    lines: dict[type, str] = {}
+
+    def describe(hint: Any) -> str:
+        if arguments := get_args(hint):
+            origin = get_origin(hint)
+            name = "union" if origin in (Union, types.UnionType) else origin.__name__
+            return f"{name}[{', '.join(map(describe, arguments))}]"
+        if not isinstance(hint, type):
+            return repr(hint)
+        if issubclass(hint, msgspec.Struct):
+            fields = [f"{name}: {describe(part)}" for name, part in get_type_hints(hint).items()]
+            lines[hint] = f"tag {hint.__struct_config__.tag}; " + "; ".join(fields)
+        elif issubclass(hint, enum.Enum):
+            lines[hint] = "; ".join(f"{each.name} = {each.value}" for each in hint)
+        return hint.__name__
+
+    describe(PeerMessage)
+    describe(TickMessage)
+    return "".join(
+        sorted(f"{kind.__name__}: {text}".rstrip("; ") + "\n" for kind, text in lines.items())
+    )
+
+
 def captures() -> list[tuple[str, bytes]]:
     """All captures of the newest version: (name, bytes)."""
     found = [
@@ -115,6 +143,7 @@ def write() -> None:
     head = f"# Version {PROTOCOL_MAX} of the protocol between nodes; see docs/protocols/peer.md.\n"
     lines = [f"{name} {data.hex()}\n" for name, data in captures()]
     path_of(PROTOCOL_MAX).write_text(head + "".join(lines), encoding="ascii")
+    SCHEMA.write_text(schema(), encoding="ascii")
     before, rest = DOCUMENT.read_text(encoding="utf-8").split(_TABLE_HEAD)
     behind = rest[rest.index("\n\n") + 1 :]
     DOCUMENT.write_text(before + _TABLE_HEAD + table() + behind, encoding="utf-8")

@@ -262,3 +262,16 @@ def test_only_the_survey_keeps_two_nodes_from_recovering_separately(
     world.run(10.0)
     clusters = {map_of(machine).cluster for machine in left}
     assert clusters == {former} if is_asked else len(clusters - {former}) == 2
+
+
+def test_a_lost_node_that_still_has_keys_is_not_added_again() -> None:
+    world = with_keys(3)
+    member, _, lost = world.machines
+    nodes = lose(world, [lost])
+    accept(world, member, nodes)
+    world.world.start(lost)
+    world.run_until(lambda: lost.node not in nodes)
+    world.must(member, r.Meet((lost.port.endpoint,)))
+    world.run(5.0)
+    assert len(map_of(member).members) == 2
+    assert "empty directory" in world.refused(lost, r.Meet((member.port.endpoint,)))

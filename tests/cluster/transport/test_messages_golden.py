@@ -52,3 +52,8 @@ def test_a_captured_datagram_is_opened(version: int) -> None:
     opener = Opener(seal_key("test", peer_captures.SECRET), NodeId(identity_of(2).node))
     opened = opener.open(peer_captures.load(version)["datagram"])
     assert (opened.sender, opened.payload) == (identity_of(1).node, peer_captures.PAYLOAD)
+
+
+def test_no_struct_changes_within_a_protocol_version() -> None:
+    advice = "raise PROTOCOL_MAX if it was released; run python -m tests.harness.peer_captures"
+    assert peer_captures.schema() == peer_captures.SCHEMA.read_text(encoding="ascii"), advice
