@@ -22,8 +22,8 @@ from meridian_resp.keyspace.value_records import live_of
 from meridian_resp.keyspace.values import (
     ABSENT,
     NEVER,
+    NO_KIND,
     Entry,
-    Kind,
     Live,
     is_living,
     live_bytes,
@@ -120,7 +120,7 @@ class Database:
             live = self.load(key)
         if isinstance(live, bytes):
             return live
-        if live.kind == Kind.ABSENT:
+        if live.kind == NO_KIND:
             return None
         if live.expire_at_ms and live.expire_at_ms <= self.keyspace.now_ms:
             if self.keyspace.may_log and not self.keyspace.is_paused:
@@ -169,7 +169,8 @@ class Database:
         Transactions and scripts call it before their first command, because they cannot wait
         later. Their commands report errors of storage.
         """
-        if self.hot[hash(key) & SHARD_MASK].get(key).__class__ is bytes:
+        live = self.hot[hash(key) & SHARD_MASK].get(key)
+        if live.__class__ is bytes or (live.__class__ is Entry and not live.kind):
             return
         try:
             live = self.peek(key)
@@ -200,7 +201,7 @@ class Database:
     def is_absent(self, key: bytes) -> bool:
         """Returns whether the key does not exist. An expired key exists until it is deleted."""
         live = self.peek(key)
-        return not isinstance(live, bytes) and live.kind == Kind.ABSENT
+        return not isinstance(live, bytes) and live.kind == NO_KIND
 
     def cache(self, key: bytes) -> None:
         """Loads a key that is only in storage. It counts as one that was not used recently."""

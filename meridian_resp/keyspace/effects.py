@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Union
 import attrs
 
 from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
-from meridian_resp.keyspace.values import ABSENT, Entry, Kind, Live
+from meridian_resp.keyspace.values import ABSENT, NO_KIND, Entry, Kind, Live
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
@@ -125,7 +125,7 @@ def value_after(
     """
     if isinstance(change, (bytes, Entry)):
         return change
-    exists = isinstance(old, bytes) or old.kind != Kind.ABSENT
+    exists = isinstance(old, bytes) or old.kind != NO_KIND
     if isinstance(change, Elements):
         if not exists:
             value = collections[change.kind]()

@@ -43,9 +43,9 @@ from meridian_resp.keyspace.value_records import write_entry
 from meridian_resp.keyspace.values import (
     ABSENT,
     NEVER,
+    NO_KIND,
     OVERHEAD_BYTES,
     Entry,
-    Kind,
     Live,
     live_bytes,
 )
@@ -301,7 +301,7 @@ class Keyspace:
         pending.clear()
 
     def _tell(self, database: Database, key: bytes, change: Change, old: Live) -> None:
-        is_new = not isinstance(old, bytes) and old.kind == Kind.ABSENT
+        is_new = not isinstance(old, bytes) and old.kind == NO_KIND
         for observer in self.observers or ():
             observer.changed(database, key, change, is_new=is_new)
 
@@ -372,6 +372,13 @@ class Keyspace:
                 self._change_value(database, key, old, None)
             elif value.changes is None and value.content_bytes > _LONG_RECORD_BYTES:
                 self.long_bytes += 0 if key in database.changed else value.content_bytes
+        elif change is None and old.__class__ is Entry and not old.kind:
+            # A string that expires is deleted, such as a lock.
+            database.cache_bytes -= len(old.value)
+            database.count -= 1
+            database.expiring -= old.expire_at_ms != 0
+            self.numbered.has_new_counts = True
+            database.hot[hash(key) & SHARD_MASK][key] = ABSENT
         elif not self._change_value(database, key, old, change):
             return False
         if key not in database.changed:
@@ -411,8 +418,8 @@ class Keyspace:
 
     def _replace(self, database: Database, key: bytes, old: Live, new: Live) -> None:
         """Replaces a cached value and updates the counts."""
-        before = isinstance(old, bytes) or old.kind != Kind.ABSENT
-        after = isinstance(new, bytes) or new.kind != Kind.ABSENT
+        before = isinstance(old, bytes) or old.kind != NO_KIND
+        after = isinstance(new, bytes) or new.kind != NO_KIND
         expires_before = isinstance(old, Entry) and old.expire_at_ms != 0
         expires_after = isinstance(new, Entry) and new.expire_at_ms != 0
         if before != after or expires_before != expires_after:

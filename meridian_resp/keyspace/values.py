@@ -77,6 +77,8 @@ class Entry:
 
 Live = Union[bytes, Entry]
 
+#: `Kind.ABSENT` for hot paths. Looking up a member of an enum takes 0.15 us.
+NO_KIND: Final = int(Kind.ABSENT)
 #: A deleted key, which stays cached until its tombstone is in storage.
 ABSENT: Final = Entry(Kind.ABSENT, b"")
 #: A key without a record in storage. It is never cached, so reading missing keys evicts nothing.
@@ -100,4 +102,4 @@ def is_living(live: Live, now_ms: int) -> bool:
     """Returns whether a cached key exists and has not expired."""
     if isinstance(live, bytes):
         return True
-    return live.kind != Kind.ABSENT and not 0 < live.expire_at_ms <= now_ms
+    return live.kind != NO_KIND and not 0 < live.expire_at_ms <= now_ms

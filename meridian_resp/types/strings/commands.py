@@ -98,6 +98,9 @@ def get(context: Context, arguments: list[bytes]) -> Reply:
     if type(live) is bytes:
         context.keyspace.counters.hits += 1
         return b"$%d\r\n%b\r\n" % (len(live), live)
+    if type(live) is Entry and live.expire_at_ms > context.now_ms and type(live.value) is bytes:
+        context.keyspace.counters.hits += 1
+        return b"$%d\r\n%b\r\n" % (len(live.value), live.value)
     value = read_string(context, key)
     return None if value is None else bulk(value)
 
