@@ -396,9 +396,15 @@ class Transfers:
                 continue
             await trio.sleep(RECLAIM_AFTER_S)
             try:
-                while offset == group_logs.reshaped_offset and not self.sending:
+                while offset == group_logs.reshaped_offset and self._may_reclaim():
                     if not await self._snapshots.reclaim():
                         reclaimed = offset
                         break
             except (StorageError, OSError) as error:
                 logger.error("The space of dropped partitions cannot be freed: %s", error)
+
+    def _may_reclaim(self) -> bool:
+        """Transfers come first. And records without a group may be waiting to be adopted."""
+        state = self._state
+        alone = [g for g in state.groups.values() if g.target.reported == (state.name,)]
+        return not (self.sending or self.receiving) and all(group.has_copy for group in alone)

@@ -56,6 +56,8 @@ if TYPE_CHECKING:
 
 #: With more of the log outside of tables, a flush is cheaper than searching it for a log tail.
 _TAIL_BYTES_MAX: Final = 4 << 20
+#: Other partitions may add keys as fast as they are sorted.
+_SORT_STEPS_MAX: Final = 100
 
 
 @frozen
@@ -322,7 +324,7 @@ class Snapshots:
         group_logs = self._store.group_logs
         keys = key_ranges(snapshot.state.slots)
         # A start skips the group's earlier records in the log, so no split may be among them.
-        if group_logs.reshaped_offset > self._flushed_offset or self._is_in_memory(keys):
+        if group_logs.reshaped_offset > self._flushed_offset or await self._is_in_memory(keys):
             await self._flush()
         async with self._worker():
             await self._compactor.set_damaged_aside()
@@ -344,15 +346,18 @@ class Snapshots:
         log = GroupLog(number, replace(snapshot.state, offset=store.log.appended_offset))
         log.forget(log.applied)
         deepest = store.options.levels_max - 1
-        jobs = clear(version, store.options, keys, self._compactor.live_keyspaces())
+        numbers = set()
+        for source in _inputs(version, log.slots):
+            if source.level >= deepest or await self._has_records(source.table, keys):
+                numbers.add(source.table.number)
+        jobs = self._clear(keys, numbers)
         removed: list[RemovedTable] = []
         added: list[AddedTable] = []
         try:
             for job in jobs:
-                if job.output_level >= deepest or self._has_records(job, keys):
-                    tables = await self._rewrite(job, log.slots)
-                    removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
-                    added += [AddedTable(job.output_level, table) for table in tables]
+                tables = await self._rewrite(job, log.slots)
+                removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
+                added += [AddedTable(job.output_level, table) for table in tables]
             await self._sync()
         except BaseException:
             with trio.CancelScope(shield=True):
@@ -373,24 +378,27 @@ class Snapshots:
     async def reclaim(self) -> bool:
         """Removes records of dropped groups from some tables; returns whether there were any."""
         store, logs = self._store, self._store.group_logs.logs
-        if self._is_in_memory(key_ranges(other_slots(log.slots for log in logs.values()))):
+        if await self._is_in_memory(key_ranges(other_slots(log.slots for log in logs.values()))):
             await self._flush()
         async with self._compactor.lock:
             await self._compactor.set_damaged_aside()
             slots = other_slots(log.slots for log in logs.values())
-            keys = key_ranges(slots)
-            jobs = clear(
-                self._tables.version, store.options, keys, self._compactor.live_keyspaces()
-            )
-            for job in jobs:
-                await trio.lowlevel.checkpoint()
-                if self._has_records(job, keys):
+            keys, reshaped_offset = key_ranges(slots), store.group_logs.reshaped_offset
+            for source in _inputs(self._tables.version, slots):
+                if await self._has_records(source.table, keys):
                     break
             else:
                 return False
+            if reshaped_offset != store.group_logs.reshaped_offset:
+                return True  # a new group may have flushed records of these slots meanwhile
+            job = self._clear(keys, {source.table.number})[0]
             edit = job.edit(JobResult(tables=await self._rewrite(job, slots)))
             await self._installer.install(lambda: edit, self._compactor.wakeup.ring)
             return True
+
+    def _clear(self, keys: Sequence[KeyRange], numbers: set[int]) -> list[CompactionJob]:
+        live = self._compactor.live_keyspaces()
+        return clear(self._tables.version, self._store.options, keys, live, numbers)
 
     async def _rewrite(self, job: CompactionJob, slots: Slots) -> tuple[TableMetadata, ...]:
         """Runs a job that removes slots from its inputs; returns the new tables.
@@ -437,20 +445,28 @@ class Snapshots:
             self.waiters -= 1
             self._on_waiters()
 
-    def _is_in_memory(self, keys: Sequence[KeyRange]) -> bool:
-        """Returns whether a memtable has records in key ranges."""
-        return any(
-            memtable.has_slots(part) for memtable in self._store.memtables() for part in keys
-        )
+    async def _is_in_memory(self, keys: Sequence[KeyRange]) -> bool:
+        """Returns whether a memtable has records in key ranges, which get no new ones."""
+        for part in keys:
+            for _ in range(_SORT_STEPS_MAX):
+                if not self._store.prepare_scan(part.start):
+                    break
+                await trio.lowlevel.checkpoint()
+            if any(next(one.scan(part.start, part.end), None) for one in self._store.memtables()):
+                return True
+        return False
 
-    def _has_records(self, job: CompactionJob, keys: Sequence[KeyRange]) -> bool:
-        """Returns whether an input has records in key ranges, and does not just span them."""
-        return bool(job.numbers & self._tables.damaged_numbers()) or any(
-            next(self._tables.table(source.table.number).chunks(part.start, part.end), None)
-            for source in job.inputs
-            for part in keys
-            if source.table.overlaps(part.start, part.end)
-        )
+    async def _has_records(self, table: TableMetadata, keys: Sequence[KeyRange]) -> bool:
+        """Returns whether a table may have records in key ranges, and does not just span them."""
+        if table.number in self._tables.damaged_numbers():
+            return True
+        for part in keys:
+            if table.overlaps(part.start, part.end):
+                await trio.lowlevel.checkpoint()
+                chunks = self._tables.table(table.number).chunks(part.start, part.end, keep=False)
+                if next(chunks, None):
+                    return True
+        return False
 
 
 def _inputs(version: Version, slots: Slots) -> tuple[InputTable, ...]:

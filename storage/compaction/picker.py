@@ -31,7 +31,6 @@ from attrs import evolve, frozen
 
 from storage.codec import U64_MAX
 from storage.compaction.job import CompactionJob, InputTable
-from storage.compaction.merge import KeyRanges
 from storage.keys import SYSTEM_PREFIX, KeyRange, owner_of
 from storage.manifest.version import Version
 from storage.options import CompactionStrategy, StorageOptions
@@ -86,24 +85,23 @@ def clear(
     options: StorageOptions,
     keys: Sequence[KeyRange],
     live_keyspaces: frozenset[int] | None,
+    numbers: Collection[int],
 ) -> list[CompactionJob]:
-    """Returns the jobs that together remove key ranges from all tables.
+    """Returns the jobs that remove key ranges from the tables with these numbers.
 
-    Each job rewrites the tables that overlap the ranges, without these keys, and splits those that
-    span them. The edits of all jobs must be installed as one. `keys` is sorted and disjoint.
+    No output spans one of the ranges. `keys` is sorted and disjoint.
     """
     planner = _Planner(version, options, frozenset())
-    ranges = KeyRanges(keys)
     jobs = []
     merged: tuple[TableMetadata, ...] = ()
-    if any(ranges.overlaps(table.smallest, table.end) for table in version.level(0)):
+    if any(table.number in numbers for table in version.level(0)):
         job = planner.merge_level0()
         merged = tuple(source.table for source in job.inputs)
         jobs.append(job)
     for level in range(1, len(version.levels)):
         # One job for each table, so that no output spans another table of the level.
         for table in version.level(level):
-            if ranges.overlaps(table.smallest, table.end) and table not in merged:
+            if table.number in numbers and table not in merged:
                 jobs.append(planner.make_job([InputTable(level, table)], level, pointer=None))
     starts = [b"", *[part.end for part in keys]]
     ends = [*[part.start for part in keys], SYSTEM_PREFIX]
