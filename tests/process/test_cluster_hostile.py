@@ -15,6 +15,7 @@ from random import Random
 
 import pytest
 
+from cluster.events import Outbox
 from cluster.identity import Endpoint
 from cluster.journal.journal import newest_content
 from cluster.metadata.metadata_log import MetadataLog
@@ -114,7 +115,9 @@ def map_on_disk(node: ClusterProcess) -> ClusterMap:
     content = newest_content(OsFileSystem(str(node.directory / "cluster")), None)
     assert content is not None
     recovered = recover(content.records)
-    log = MetadataLog(content.header.owner, MetadataOptions(), recovered, rng=Random(1), now=0.0)
+    log = MetadataLog(
+        content.header.owner, MetadataOptions(), recovered, outbox=Outbox(), rng=Random(1), now=0.0
+    )
     assert log.map is not None
     return log.map
 
