@@ -61,7 +61,7 @@ class DataPort(Protocol):
     """The data of this node. Calls must not block."""
 
     def key_count(self) -> int:
-        """Return the number of keys in all copies on this node."""
+        """Returns the number of keys in all copies on this node."""
 
     def report(self) -> NodeReport:
-        """Return the current state of the partitions on this node."""
+        """Returns the current state of the partitions on this node."""

@@ -122,7 +122,7 @@ class Overview:
         ]
 
     def moves(self, throttle_bytes_per_s: int = 0) -> Moves:
-        """Return the unfinished moves, the running ones first. A throttle of 0 means none."""
+        """Returns the unfinished moves, the running ones first. A throttle of 0 means none."""
         current, items = self._map, []
         splitting, wished = current.splitting(), SlotSet.union(current.wanted_owners.values())
         for partition, state in zip(current.partitions.values(), self.partitions, strict=True):

@@ -64,7 +64,7 @@ class Rebalancing:
                 self._propose(self._next_command(state.map, now))
 
     def commit(self, request_id: int, request: r.CommitPlan) -> None:
-        """Commit the plan that an operator has seen."""
+        """Commits the plan that an operator has seen."""
         state, current = self._state, self._state.map
         assert current is not None
         if current.epoch != request.at_epoch:
@@ -113,7 +113,7 @@ class Rebalancing:
             return swap
         endpoints = [member.endpoint for node, member in current.members.items() if node in live]
         if len(set(endpoints)) < len(endpoints):
-            return None  # one of them is about to be declared dead, and will be replaced
+            return None  # a member is about to be declared dead, and will be replaced
         # Each finished move makes a new map, and planning for all of them would be wasted.
         if current.moves() and self._planned_for == self._members.since:
             return None

@@ -186,7 +186,7 @@ class Repairs:
     # Comparing.
 
     async def compare(self, group: int) -> Comparison:
-        """Let the leader of any group compare its copies. Without one, the result is empty."""
+        """Lets the leader of any group compare its copies. Without one, the result is empty."""
         link = self._state.links.get(self._state.leaders[group][1] or "")
         if link is None:
             return await self._compare_here(group)
@@ -227,7 +227,7 @@ class Repairs:
         return comparison
 
     async def _collect(self, group: Group) -> dict[str, Digest]:
-        """Return the digests of the voters in sync. None has applied more than its leader."""
+        """Returns the digests of the voters in sync. None has applied more than its leader."""
         index = group.log.applied
         asked = {
             link.peer: self._ask(link, lambda number: DigestRequest(number, group.number, index))

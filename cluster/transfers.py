@@ -49,7 +49,7 @@ _PIECES_IN_FLIGHT: Final = 4
 TRANSFERS_MAX: Final = 2
 _POLL_S: Final = 0.25
 _REPEAT_S: Final = 2.0
-#: The sender gives up a transfer whose receiver was silent for so long.
+#: The sender gives up a transfer whose receiver was silent for this long.
 _SILENCE_S: Final = 15.0
 #: How long the sender keeps its log after the last piece, at most.
 _CATCH_UP_S: Final = 300.0

@@ -27,7 +27,7 @@ VOTERS_MAX = 64
 
 
 class AddMember(Value, frozen=True, tag=1):
-    """Add a node to the cluster, unless it is a member already."""
+    """Adds a node to the cluster, unless it is a member already."""
 
     member: MapMember
 
@@ -53,7 +53,7 @@ class SetWeight(Value, frozen=True, tag=4):
 
 
 class RemoveMember(Value, frozen=True, tag=5):
-    """Remove a member that has no replicas."""
+    """Removes a member that has no replicas."""
 
     node: NodeId
 
@@ -107,7 +107,7 @@ class SetReplicates(Value, frozen=True, tag=10):
 
 
 class SetConfigEpoch(Value, frozen=True, tag=11):
-    """Give a member a config epoch that no other has."""
+    """Gives a member a config epoch that no other has."""
 
     node: NodeId
     config_epoch: ConfigEpoch
@@ -127,7 +127,7 @@ class PlannedChange(Value, frozen=True):
 
 
 class PlanMoves(Value, frozen=True, tag=13):
-    """Commit a plan: halve the partitions in `splits`, then queue the moves."""
+    """Commits a plan: halve the partitions in `splits`, then queue the moves."""
 
     changes: tuple[PlannedChange, ...]
     at_epoch: Number
@@ -164,7 +164,7 @@ class ReportVoters(Value, frozen=True, tag=26):
 
 
 class SplitPartitions(Value, frozen=True, tag=16):
-    """Give the upper half of each partition's slots to a new partition on the same nodes.
+    """Gives the upper half of each partition's slots to a new partition on the same nodes.
 
     Rejected if one of them has changed since `at_epoch`.
     """
@@ -174,7 +174,7 @@ class SplitPartitions(Value, frozen=True, tag=16):
 
 
 class Unpin(Value, frozen=True, tag=17):
-    """Let the planner decide again about the partitions of these slots."""
+    """Lets the planner decide again about the partitions of these slots."""
 
     slots: SlotSet
 

@@ -31,7 +31,7 @@ FIRST_EPOCH = 1
 
 
 def initial_map(initial: InitialCluster) -> ClusterMap:
-    """Return the map of epoch 1."""
+    """Returns the map of epoch 1."""
     epochs = {claim.node: claim.config_epoch for claim in initial.claims}
     members = {member.node: _founder(member, epochs) for member in initial.members}
     home = home_datacenter(tuple(members.values()))
@@ -72,7 +72,7 @@ def initial_map(initial: InitialCluster) -> ClusterMap:
 
 
 def home_datacenter(members: tuple[MapMember, ...]) -> str:
-    """Return the datacenter with the most members that store data, then the first by name."""
+    """Returns the datacenter with the most members that store data, then the first by name."""
     counts = Counter({member.datacenter: 0 for member in members})
     counts.update(member.datacenter for member in members if member.is_storage)
     return min(counts, key=lambda name: (-counts[name], name))
@@ -98,7 +98,7 @@ def claimed_slots(initial: InitialCluster) -> dict[NodeId, SlotSet]:
 
 
 def _founder(member: MapMember, epochs: dict[NodeId, int]) -> MapMember:
-    """Return a member as the first map has it: active, with the config epoch that it claimed."""
+    """Returns a member as the first map has it: active, with the config epoch that it claimed."""
     fresh = MapMember(
         member.node, member.endpoint, config_epoch=epochs.get(member.node, member.config_epoch)
     )

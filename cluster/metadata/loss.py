@@ -25,13 +25,13 @@ from cluster.slots import SlotSet
 
 
 def partitions_lost_with(current: ClusterMap, nodes: Collection[NodeId]) -> list[MapPartition]:
-    """Return the partitions that have no voter besides these nodes."""
+    """Returns the partitions that have no voter besides these nodes."""
     lost = set(nodes)
     return [p for p in current.partitions.values() if lost.issuperset(current.voters_of(p))]
 
 
 def describe_loss(current: ClusterMap, nodes: Collection[NodeId]) -> list[str]:
-    """Return what happens to the data if these nodes are given up, in sentences."""
+    """Returns what happens to the data if these nodes are given up, in sentences."""
     lost, total = partitions_lost_with(current, nodes), len(current.partitions)
     all_voters = [set(current.voters_of(partition)) for partition in current.partitions.values()]
     # An acknowledged write is on a majority, so it survives if at least half of the voters do.

@@ -53,7 +53,7 @@ def with_partitions(current: ClusterMap, *changed: MapPartition) -> ClusterMap:
 def with_empty_partitions(
     current: ClusterMap, pieces: Sequence[SlotSet], owner: NodeId | None = None
 ) -> ClusterMap:
-    """Create a partition for each set of unassigned slots, if any member stores data."""
+    """Creates a partition for each set of unassigned slots, if any member stores data."""
     storing = [member for member in current.members.values() if member.is_storage]
     if not storing or not pieces:
         return current
@@ -118,7 +118,7 @@ def cancel_move(current: ClusterMap, command: commands.CancelMove) -> ClusterMap
 
 
 def placed_on_voters(current: ClusterMap, partition: MapPartition) -> MapPartition:
-    """Return the partition with placements that ask for no change of its voters."""
+    """Returns the partition with placements that ask for no change of its voters."""
     voters = current.voters_of(partition)
     datacenter = current.members[voters[0]].datacenter
     placements = _with_voters(current, partition.placements, datacenter, voters)
@@ -166,7 +166,7 @@ def _with_voters(
 
 
 def splittable(current: ClusterMap) -> set[int]:
-    """Return the partitions that can be split now."""
+    """Returns the partitions that can be split now."""
     return {
         number
         for number, partition in current.partitions.items()

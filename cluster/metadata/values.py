@@ -122,7 +122,7 @@ class MapMember(Value, frozen=True):
 
 
 def replicas_in(placements: Placements, datacenter: str) -> Replicas:
-    """Return the replicas in one datacenter, the preferred leader first."""
+    """Returns the replicas in one datacenter, the preferred leader first."""
     for name, replicas in placements:
         if name == datacenter:
             return replicas
@@ -130,17 +130,17 @@ def replicas_in(placements: Placements, datacenter: str) -> Replicas:
 
 
 def leader_in(placements: Placements, home_datacenter: str) -> NodeId | None:
-    """Return the preferred leader."""
+    """Returns the preferred leader."""
     return voters_wanted(placements, home_datacenter)[0] if placements else None
 
 
 def voters_wanted(placements: Placements, home_datacenter: str) -> Replicas:
-    """Return the replicas of the home datacenter or, if it has none, of the first by name."""
+    """Returns the replicas of the home datacenter or, if it has none, of the first by name."""
     return replicas_in(placements, home_datacenter) or (placements[0][1] if placements else ())
 
 
 def nodes_in(placements: Placements) -> Replicas:
-    """Return all nodes of all datacenters."""
+    """Returns all nodes of all datacenters."""
     return tuple(node for _, replicas in placements for node in replicas)
 
 
@@ -176,11 +176,11 @@ class MapPartition(Value, frozen=True):
     parent: Number | None = None
 
     def replicas(self, datacenter: str) -> Replicas:
-        """Return the replicas in one datacenter, the preferred leader first."""
+        """Returns the replicas in one datacenter, the preferred leader first."""
         return replicas_in(self.placements, datacenter)
 
     def leader(self, home_datacenter: str) -> NodeId | None:
-        """Return the preferred leader."""
+        """Returns the preferred leader."""
         return leader_in(self.placements, home_datacenter)
 
     @property
@@ -264,7 +264,7 @@ class ClusterMap(Value, frozen=True):
         return None if partition is None else partition.leader(self.home_datacenter)
 
     def partitions_led_by(self, node: NodeId) -> tuple[MapPartition, ...]:
-        """Return the partitions whose preferred leader is this node."""
+        """Returns the partitions whose preferred leader is this node."""
         return tuple(
             partition
             for _, partition in self.partitions.items()
@@ -289,7 +289,7 @@ class ClusterMap(Value, frozen=True):
         return set(self.voters_of(partition)) != set(wanted)
 
     def moves(self) -> list[MapPartition]:
-        """Return the partitions whose move is queued or running."""
+        """Returns the partitions whose move is queued or running."""
         return [p for p in self.partitions.values() if p.planned or self.is_moving(p)]
 
     def splitting(self) -> set[int]:
@@ -302,7 +302,7 @@ class ClusterMap(Value, frozen=True):
         }
 
     def chosen_owners(self) -> dict[NodeId, SlotSet]:
-        """Return the slots that were given to each member by hand, moved or not."""
+        """Returns the slots that were given to each member by hand, moved or not."""
         pinned: dict[NodeId, list[SlotSet]] = {node: [] for node in self.members}
         for partition in self.partitions.values():
             if partition.is_pinned:
@@ -315,11 +315,11 @@ class ClusterMap(Value, frozen=True):
         }
 
     def unassigned_slots(self) -> SlotSet:
-        """Return the slots that are in no partition."""
+        """Returns the slots that are in no partition."""
         return ALL_SLOTS - SlotSet.union(p.slots for p in self.partitions.values())
 
     def published(self) -> ClusterMap:
-        """Return the map as followers hold it, without remembered results."""
+        """Returns the map as followers hold it, without remembered results."""
         return replace(self, results=()) if self.results else self
 
     def digest(self) -> bytes:
@@ -332,7 +332,7 @@ class ClusterMap(Value, frozen=True):
         assert flaw is None, flaw
 
     def flaws(self) -> Iterator[str]:
-        """Yield the violated invariants. Maps from other nodes are checked with this."""
+        """Yields the violated invariants. Maps from other nodes are checked with this."""
         if self.epoch < 1 or not self.members:
             yield "it has no epoch or no members"
         if not 1 <= self.replicas <= REPLICAS_MAX:

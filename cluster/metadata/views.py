@@ -59,7 +59,7 @@ class SlotView:
         self._slots_of = _slots_by_leader(self.ranges)
 
     def ranges_of(self, node: NodeId) -> SlotSet:
-        """Return the slots that a node leads."""
+        """Returns the slots that a node leads."""
         return self._slots_of.get(node, SlotSet())
 
 

@@ -73,7 +73,7 @@ class Domains:
         return shares
 
     def lead_shares(self, partitions: int, leaders: Collection[NodeId]) -> dict[NodeId, Fraction]:
-        """Return how many partitions each of the nodes that may lead should lead.
+        """Returns how many partitions each of the nodes that may lead should lead.
 
         Where every node has a replica of everything, a heavier node still leads more.
         """
@@ -87,7 +87,7 @@ class Domains:
 
 
 def least_cap(sizes: Iterable[int], needed: int) -> int:
-    """Return the least cap per domain with which domains of these sizes hold `needed`."""
+    """Returns the least cap per domain with which domains of these sizes hold `needed`."""
     known = list(sizes)
     cap = 1
     while sum(min(size, cap) for size in known) < needed:
@@ -99,7 +99,7 @@ def least_cap(sizes: Iterable[int], needed: int) -> int:
 def summed(
     weights: Mapping[NodeId, Fraction], domain_of: Mapping[NodeId, _Domain]
 ) -> dict[_Domain, Fraction]:
-    """Return the weight of each domain."""
+    """Returns the weight of each domain."""
     sums: dict[_Domain, Fraction] = {}
     for node, weight in weights.items():
         sums[domain_of[node]] = sums.get(domain_of[node], Fraction(0)) + weight

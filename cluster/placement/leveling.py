@@ -31,7 +31,7 @@ class Bounds:
 
     @staticmethod
     def around(share: Fraction) -> Bounds:
-        """Return the bounds of a share."""
+        """Returns the bounds of a share."""
         least = min(math.floor(share), math.ceil(share * (1 - SLACK)))
         most = max(math.ceil(share), math.floor(share * (1 + SLACK)))
         return Bounds(share, least, most)
@@ -41,10 +41,10 @@ class Holdings(Protocol):
     """The items of each node, and the allowed transfers."""
 
     def count(self, node: NodeId) -> int:
-        """Return how many items a node holds."""
+        """Returns how many items a node holds."""
 
     def item(self, giver: NodeId, taker: NodeId) -> int | None:
-        """Return the best item the giver may hand to the taker, None when there is none."""
+        """Returns the best item the giver may hand to the taker, None when there is none."""
 
     def hand_over(self, item: int, giver: NodeId, taker: NodeId) -> None:
         """Move an item."""

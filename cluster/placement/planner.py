@@ -28,7 +28,7 @@ LED_PER_NODE = 16
 
 
 def partitions_wanted(node_count: int) -> int:
-    """Return how many partitions a cluster of this size should have: a power of two."""
+    """Returns how many partitions a cluster of this size should have: a power of two."""
     wanted = max(PARTITIONS_MIN, LED_PER_NODE * node_count)
     return min(SLOT_COUNT, 1 << (wanted - 1).bit_length())
 
@@ -41,7 +41,7 @@ def place_replicas(
     pinned: Mapping[int, NodeId] | None = None,
     followers: Collection[NodeId] = (),
 ) -> dict[int, tuple[NodeId, ...]]:
-    """Return the nodes of each partition of `old`, the preferred leader first.
+    """Returns the nodes of each partition of `old`, the preferred leader first.
 
     Args:
         replicas: per partition; fewer if there are not enough nodes.
@@ -81,7 +81,7 @@ class _Layout:
         self._salts = {node.node: place_of(node.node) for node in nodes}
 
     def keep(self, old: Mapping[int, Iterable[NodeId]]) -> None:
-        """Keep the replicas that may stay, after a node that may lead."""
+        """Keeps the replicas that may stay, after a node that may lead."""
         for number, replicas in sorted(old.items()):
             kept = [node for node in replicas if node in self.of_node]
             first = self.pinned.get(number) or next((n for n in kept if n in self.leaders), None)
@@ -100,7 +100,7 @@ class _Layout:
                 self._give(number, self._best_for(number))
 
     def count(self, node: NodeId) -> int:
-        """Return how many replicas a node holds."""
+        """Returns how many replicas a node holds."""
         return len(self.of_node[node])
 
     def item(self, giver: NodeId, taker: NodeId) -> int | None:
@@ -125,7 +125,7 @@ class _Layout:
         return None if best is None else best[2]
 
     def hand_over(self, item: int, giver: NodeId, taker: NodeId) -> None:
-        """Replace the giver by the taker, at the same place of the list."""
+        """Replaces the giver by the taker, at the same place of the list."""
         held = self.held[item]
         held[held.index(giver)] = taker
         self.of_node[giver].remove(item)
@@ -160,11 +160,11 @@ class _Leads:
         self.bounds = {node: Bounds.around(share) for node, share in shares.items()}
 
     def count(self, node: NodeId) -> int:
-        """Return how many partitions a node leads."""
+        """Returns how many partitions a node leads."""
         return len(self._led[node])
 
     def item(self, giver: NodeId, taker: NodeId) -> int | None:
-        """Return a partition led by the giver that the taker holds too."""
+        """Returns a partition led by the giver that the taker holds too."""
         shared = self._led[giver] & self._layout.of_node[taker]
         return min((n for n in shared if n not in self._layout.pinned), default=None)
 

@@ -48,7 +48,7 @@ class ClusterPlan:
 
 
 def live_members(current: ClusterMap, members: Iterable[MemberView]) -> frozenset[NodeId]:
-    """Return the live nodes that have confirmed that they belong to this cluster."""
+    """Returns the live nodes that have confirmed that they belong to this cluster."""
     return frozenset(m.node for m in members if m.status.is_live and m.cluster == current.cluster)
 
 
@@ -93,7 +93,7 @@ def make_cluster_plan(
 def moves_to_start(
     current: ClusterMap, live: Collection[NodeId], moves_max: int
 ) -> tuple[int, ...]:
-    """Return the queued moves that may start, those of partitions with the fewest copies first.
+    """Returns the queued moves that may start, those of partitions with the fewest copies first.
 
     At most `moves_max` partitions are copied at a time. Moves that copy nothing do not count, nor
     do moves that wait for a node that is down.
@@ -118,7 +118,7 @@ def moves_to_start(
 
 
 def new_voters(current: ClusterMap, partition: MapPartition) -> list[NodeId]:
-    """Return the nodes to which the partition has yet to be copied."""
+    """Returns the nodes to which the partition has yet to be copied."""
     wanted = voters_wanted(partition.target, current.home_datacenter)
     return [node for node in wanted if node not in current.voters_of(partition)]
 
@@ -137,7 +137,7 @@ def awaited_nodes(
 
 
 def replacement(current: ClusterMap, live: Collection[NodeId]) -> ReplaceMember | None:
-    """Find a node that has lost its disk: a new, empty member at the address of a dead one."""
+    """Finds a node that has lost its disk: a new, empty member at the address of a dead one."""
     takers = _taking_members(current, live)
     dead = {(m.datacenter, m.endpoint): m.node for m in takers if m.node not in live}
     for member in takers:
@@ -157,7 +157,7 @@ def _taking_members(current: ClusterMap, live: Collection[NodeId]) -> list[MapMe
 
 
 def _splits(current: ClusterMap, node_count: int) -> tuple[int, ...]:
-    """Return the partitions to halve, so that there are enough for this many nodes."""
+    """Returns the partitions to halve, so that there are enough for this many nodes."""
     assigned = SLOT_COUNT - len(current.unassigned_slots())
     missing = partitions_wanted(node_count) * assigned // SLOT_COUNT - len(current.partitions)
     largest = sorted(current.partitions, key=lambda n: -len(current.partitions[n].slots))

@@ -68,7 +68,7 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
 
 
 def send_tails(state: NodeState, link: Link) -> None:
-    """Send the next part of what the peer lacks, when it has acknowledged the one before.
+    """Sends the next part of what the peer lacks, when it has acknowledged the one before.
 
     Call it after the tick's entries were appended.
     """
@@ -240,7 +240,7 @@ def take_log_tail(state: NodeState, link: Link, tail: LogTail) -> None:
 
 
 def check_entry(entry: bytes) -> None:
-    """Check an entry from a peer. Once it is in the log, it is applied at every start.
+    """Checks an entry from a peer. Once it is in the log, it is applied at every start.
 
     Raises:
         CorruptionError: it is malformed.

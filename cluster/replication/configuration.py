@@ -4,7 +4,7 @@ A configuration is the content of a log entry, and takes effect when the entry i
 the voters change, it is joint: elections, commits and quorum waits need a majority of the new
 voters and one of the former ones (section 6 of the Raft paper).
 
-Learners are in no configuration: they receive the log, but count for nothing.
+Learners are in no configuration: they receive the log, but count in no majority.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Quorum:
 
     @staticmethod
     def of(configuration: Configuration, lost: Collection[str] = ()) -> Quorum:
-        """Return the quorum without nodes that never return.
+        """Returns the quorum without nodes that never return.
 
         It stays a majority of all voters while so many are left. Then it is all that are left.
         """
@@ -56,7 +56,7 @@ class Quorum:
         return tuple(dict.fromkeys([name for voters, _ in self.sets for name in voters]))
 
     def reached(self, values: Mapping[str, int], needed: int = 0) -> int:
-        """Return the highest value that enough voters of each set have reached.
+        """Returns the highest value that enough voters of each set have reached.
 
         Args:
             values: by node; a missing one is 0.
@@ -75,12 +75,12 @@ _decoder = msgspec.msgpack.Decoder(Configuration)
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Return the content of a log entry."""
+    """Returns the content of a log entry."""
     return _encoder.encode(configuration)
 
 
 def decode_configuration(data: bytes) -> Configuration:
-    """Return the configuration in a log entry.
+    """Returns the configuration in a log entry.
 
     Raises:
         CorruptionError: there is none.

@@ -102,7 +102,7 @@ def _has_had_copies(state: NodeState, layout: Layout) -> bool:
 
 
 def _first_keyspace(layout: Layout, group: Group) -> int:
-    """Return an id that differs from those of earlier partitions with the same slots."""
+    """Returns an id that differs from those of earlier partitions with the same slots."""
     name = f"{layout.cluster}/{group.number}".encode()
     return _FIRST_KEYSPACE + zlib.crc32(name) % (_FIRST_KEYSPACE // 2)
 
@@ -148,7 +148,7 @@ def repair_copies(state: NodeState) -> None:
 
 
 def find_needs(state: NodeState) -> list[Need]:
-    """Return the groups that need a snapshot, voters first: they have too few copies."""
+    """Returns the groups that need a snapshot, voters first: they have too few copies."""
     groups = sorted(state.needing, key=lambda group: state.name not in group.target.reported)
     return [Need(group, group.term, group.leader) for group in groups if group.leader is not None]
 

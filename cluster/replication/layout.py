@@ -64,11 +64,11 @@ class Layout:
         return number not in self.partitions and number < self.map.next_partition
 
     def children(self, number: int) -> list[MapPartition]:
-        """Return the partitions that were split off one, by number."""
+        """Returns the partitions that were split off one, by number."""
         return self._children.get(number, [])
 
     def first_slots(self, partition: MapPartition) -> SlotSet:
-        """Return the slots that a partition had before all its splits."""
+        """Returns the slots that a partition had before all its splits."""
         family = [partition]
         for member in family:
             family += self.children(member.number)

@@ -235,12 +235,12 @@ _decoder = msgspec.msgpack.Decoder(list[Message])
 
 
 def encode_messages(messages: Sequence[Message]) -> bytes:
-    """Return the bytes of what a node sends to a peer in one tick."""
+    """Returns the bytes of what a node sends to a peer in one tick."""
     return _encoder.encode(messages)
 
 
 def decode_messages(data: bytes) -> list[Message]:
-    """Return the messages that `encode_messages` was given.
+    """Returns the messages that `encode_messages` was given.
 
     Raises:
         msgspec.DecodeError: these are no such messages.

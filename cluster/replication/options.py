@@ -12,7 +12,7 @@ class ReplicationOptions:
     """The same on all nodes, except for `is_fsync_always`."""
 
     election_timeout_s: float = 1.0
-    """A node that was silent for so long is considered dead: its partitions elect leaders."""
+    """A node that was silent for this long is considered dead: its partitions elect leaders."""
     keepalive_s: float = 0.25
     """Nodes that share a partition send each other a message after this time, or a bit later."""
     campaign_interval_s: float = 0.15

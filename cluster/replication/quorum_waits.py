@@ -103,7 +103,7 @@ class QuorumWaits:
         return (self._local, self._new, *self._blocked.values())
 
     def groups(self) -> set[Group]:
-        """Return the groups that replies wait for."""
+        """Returns the groups that replies wait for."""
         return {group for queue in self._queues() for wait in queue for group, _ in wait.needs}
 
     def add(self, wait: Wait, *, is_local: bool) -> None:
@@ -118,13 +118,13 @@ class QuorumWaits:
             wait.since = now
 
     def delay(self, seconds: float) -> None:
-        """Give all replies more time."""
+        """Gives all replies more time."""
         for queue in self._queues():
             for wait in queue:
                 wait.since += seconds
 
     def release(self, state: NodeState) -> list[object]:
-        """Return the places that are free now. Call it after the tick was appended."""
+        """Returns the places that are free now. Call it after the tick was appended."""
         released: list[object] = []
         if self._local:
             released += [wait.place for wait in self._local]

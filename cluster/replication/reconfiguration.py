@@ -22,7 +22,7 @@ from storage.group_state import SplitPart, encode_split
 
 
 def reconfigure(state: NodeState, layout: Layout, group: Group) -> None:
-    """Take the next step in a group led here."""
+    """Takes the next step in a group led here."""
     for name in group.members:
         link = state.links.get(name)
         if link is not None and not group.is_sent_to(link):

@@ -188,7 +188,7 @@ class Replicator:
         state.wake_background()
 
     def take_reports(self) -> list[VoterReport]:
-        """Return what must be proposed to the metadata log. It repeats until the map has it."""
+        """Returns what must be proposed to the metadata log. It repeats until the map has it."""
         reports = list(self.state.reports.values())
         self.state.reports.clear()
         return reports
@@ -383,7 +383,7 @@ class Replicator:
             elections.send_withheld(state, messages)
 
     def take_changed(self) -> list[int]:
-        """Return the groups whose leader, copy, slots or `is_serving` may have changed."""
+        """Returns the groups whose leader, copy, slots or `is_serving` may have changed."""
         changed = list(self.state.changed)
         if changed:
             self.state.changed = {}

@@ -68,7 +68,7 @@ def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | Non
 
 
 def append_change(state: NodeState, group: Group, kind: EntryKind, body: bytes) -> bool:
-    """Append an entry that changes the group itself, after the writes of the tick.
+    """Appends an entry that changes the group itself, after the writes of the tick.
 
     Returns:
         Whether it was appended. If not, the groups are reviewed again later.
@@ -89,7 +89,7 @@ def append_change(state: NodeState, group: Group, kind: EntryKind, body: bytes) 
 
 
 def require_fsync(state: NodeState, group: Group) -> None:
-    """Commit the running tick only when a majority has fsynced it.
+    """Commits the running tick only when a majority has fsynced it.
 
     Otherwise, a power loss of the former voters could undo a change that the new ones rely on.
     """
@@ -202,7 +202,7 @@ def commit(state: NodeState) -> None:
 
 
 def quorum_tick(state: NodeState, group: Group) -> int:
-    """Return the newest tick that a majority of the voters has appended."""
+    """Returns the newest tick that a majority of the voters has appended."""
     if group.is_joint:
         return group.quorum.reached(state.appended_ticks(group))
     majority = group.majority

@@ -223,7 +223,7 @@ class NodeState:
         return self.now - heard_at < self.options.election_timeout_s
 
     def appended_ticks(self, group: Group) -> dict[str, int]:
-        """Return the newest tick that each node has appended, for a group led here.
+        """Returns the newest tick that each node has appended, for a group led here.
 
         It is used in rare cases: the others do without a dict.
         """
@@ -232,7 +232,7 @@ class NodeState:
         return ticks
 
     def fsynced_ticks(self, group: Group) -> dict[str, int]:
-        """Return the newest tick that each node has fsynced, for a group led here."""
+        """Returns the newest tick that each node has fsynced, for a group led here."""
         ticks = {link.peer: link.acked_fsynced for link in group.in_sync}
         ticks[self.name] = self.fsynced_tick
         return ticks
@@ -257,11 +257,11 @@ class NodeState:
         self.unsaved[group] = None
 
     def send_after_save(self, link: Link | None, message: Message) -> None:
-        """Send a message that relies on what was saved up to now."""
+        """Sends a message that relies on what was saved up to now."""
         self.withheld.append((link, message))
 
     def take_save(self) -> Save | None:
-        """Return the records to be saved since the last call.
+        """Returns the records to be saved since the last call.
 
         Messages that rely on no unfinished save stay in `withheld`: they can be sent.
         """
@@ -278,7 +278,7 @@ class NodeState:
         return save
 
     def append_received(self) -> None:
-        """Append the entries received so far, so that the logs can be compared with others."""
+        """Appends the entries received so far, so that the logs can be compared with others."""
         if self.entries:
             logs, entries = self.logs, self.entries
             self.logs, self.entries = [], []

@@ -27,7 +27,7 @@ class GroupStore(Protocol):
         """
 
     def drop(self, log: GroupLog) -> None:
-        """Remove a group.
+        """Removes a group.
 
         Raises:
             StorageError: nothing was written, and the group is still there.
@@ -48,7 +48,7 @@ class GroupStore(Protocol):
         """
 
     def append(self, logs: Sequence[GroupLog], entries: Sequence[bytes]) -> None:
-        """Write the entries as one WAL record, then `add` each to the log at the same place.
+        """Writes the entries as one WAL record, then `add` each to the log at the same place.
 
         Afterwards, the entries survive the end of the process.
 

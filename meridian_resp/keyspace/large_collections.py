@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 #: Limits of a slice that reads or writes records.
 SLICE_ELEMENTS = 300
 _SLICE_BYTES: Final = 128 << 10
-#: Work of up to so many slices is done at once.
+#: Work of up to this many slices is done at once.
 _SLICES_AT_ONCE: Final = 4
 _FREED_ELEMENTS: Final = 2000
 #: If more collections wait to be freed, the oldest one is freed at once.

@@ -1,7 +1,7 @@
 """Data connections: one per pair of nodes, for replication and forwarded requests.
 
 The connection is the link that the node with the smaller id has opened. That node asks with
-`GroupConnection`, and the other one accepts. The other one can also ask to be asked.
+`GroupConnection`, and the other one accepts. The other one can also prompt the request.
 
 A node is also a peer of itself, without a link. A request that cannot run at once therefore takes
 the same way wherever its leader turns out to be.
@@ -39,7 +39,7 @@ MESSAGE_BYTES_MAX: Final = 4 << 30
 _LINK_BYTES_MAX: Final = 4 << 20
 #: Least time between two attempts to connect to a node.
 _ASK_INTERVAL_S: Final = 0.1
-#: A connection that is silent for so long is replaced. TCP would take longer to recover.
+#: A connection that is silent for this long is replaced. TCP would take longer to recover.
 _SILENCE_S: Final = 10.0
 
 
@@ -157,7 +157,7 @@ class Connections:
     # --- connecting ---
 
     def connect(self, nodes: Iterable[NodeId], now: float) -> None:
-        """Asks those of the nodes for a connection that have none."""
+        """Requests a connection from each of these nodes that has none."""
         for node in nodes:
             is_missing = node not in self.by_node and node != self.own.node
             if is_missing and now >= self._asked_at.get(node, now - 1) + _ASK_INTERVAL_S:

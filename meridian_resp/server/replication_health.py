@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: A partition counts as served for so long after it has lost its leader: requests only wait.
+#: A partition counts as served for this long after it has lost its leader: requests only wait.
 _ELECTION_S: Final = 1.0
 #: A trouble is logged when two looks in a row have found it.
 _LOOK_S: Final = 2.0

@@ -111,7 +111,6 @@ async def make(engine: Engine) -> tuple[PartitionSnapshot, list[bytes]]:
 async def test_a_snapshot_replaces_an_old_copy(
     seed: int, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """The receiver has the sender's records of the partition, and its own of all others."""
     rng = Random(seed)
     source_files, files = CrashableFileSystem(), CrashableFileSystem()
     async with running(source_files) as source, running(files) as target:
@@ -158,7 +157,6 @@ async def run_install(
 async def test_a_crash_leaves_one_of_both_copies(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """At many system calls of the exchange."""
     rng = Random(7)
     files = CrashableFileSystem()
     async with running(CrashableFileSystem()) as source, running(files) as target:

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 PER_SHARD = ["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]
 ALLOCATOR_COST = "Depends on how much memory is allocated, could be slow"
-#: Share of the process' memory that may be neither cached nor buffered without a remark.
+#: MEMORY DOCTOR warns if more than this share of memory is outside caches and buffers.
 OVERHEAD_SHARE_MAX: Final = 0.75
-#: A few may wait to be flushed together (storage/compaction/seal_groups.py); more are too many.
+#: MEMORY DOCTOR allows for seals that are flushed together (storage/compaction/seal_groups.py).
 SEALED_MEMTABLES_MAX: Final = 4
 #: A process smaller than this is not worth a diagnosis.
 SMALL_PROCESS_BYTES: Final = 200 << 20

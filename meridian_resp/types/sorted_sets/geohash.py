@@ -55,7 +55,7 @@ class Area(NamedTuple):
 
 
 class Cell(NamedTuple):
-    """A cell of the map: its column and row after so many divisions."""
+    """A cell of the map: its column and row after this many divisions."""
 
     column: int
     row: int

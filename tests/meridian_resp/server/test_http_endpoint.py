@@ -161,7 +161,6 @@ async def test_other_paths_and_methods() -> None:
 
 @pytest.mark.parametrize("path", ["/metrics", "/status", "/healthz", "/nothing"])
 async def test_head_is_get_without_the_body(path: str) -> None:
-    """HEAD gives GET's status and type, a length, and no body."""
     status, headers, body = await ask(path, method="HEAD")
     get_status, get_headers, get_body = await ask(path)
     assert (status, headers["content-type"]) == (get_status, get_headers["content-type"])
@@ -171,7 +170,6 @@ async def test_head_is_get_without_the_body(path: str) -> None:
 
 
 async def test_failure_of_a_page_is_500_and_logged(caplog: pytest.LogCaptureFixture) -> None:
-    """A bug in a source is answered and logged; the connection goes on."""
     with caplog.at_level(logging.ERROR):
         data = await talk(b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n", GET, given_sources=broken())
     assert [answer[::2] for answer in answers(data, ["GET", "GET"])] == [
@@ -196,7 +194,6 @@ async def test_connection_is_kept_alive() -> None:
     ],
 )
 async def test_connection_is_closed_on_request(request_bytes: bytes) -> None:
-    """HTTP/1.0 and `Connection: close` get their answer and the end of the stream."""
     endpoint = HttpEndpoint(sources())
     client, server = trio.testing.memory_stream_pair()
     async with trio.open_nursery() as nursery:
@@ -207,15 +204,13 @@ async def test_connection_is_closed_on_request(request_bytes: bytes) -> None:
 
 
 async def test_body_of_a_request_is_thrown_away() -> None:
-    """A small body does no harm, whole or in chunks."""
     request = b"GET /healthz HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello"
     coded = GET[:-2] + b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n"
     found = answers(await talk(request, coded, GET), ["GET"] * 3)
     assert [status for status, _, _ in found] == [200, 200, 200]
 
 
-async def test_a_redis_client_waited_for_ten_seconds_to_be_refused() -> None:
-    """Its first request has no end that HTTP knows, yet it is told at once where it is."""
+async def test_a_redis_client_is_refused_immediately() -> None:
     (found,) = answers(await talk(b"*1\r\n$4\r\nPING\r\n"), ["GET"])
     assert found[0] == 400
     assert b"http-port" in found[2]
@@ -249,7 +244,6 @@ HOSTILE = [
     ("request_bytes", "status"), HOSTILE, ids=[f"{data[:30]!r}" for data, _ in HOSTILE]
 )
 async def test_hostile_requests_are_refused_and_closed(request_bytes: bytes, status: int) -> None:
-    """Each wrong or oversized request gets its error, and nothing after it is answered."""
     found = answers(await talk(request_bytes, GET), ["GET"])
     assert found[0][0] == status
     assert found[0][1]["connection"] == "close"
@@ -280,7 +274,7 @@ async def test_silent_connection_is_closed(clock: trio.testing.MockClock) -> Non
 
 
 async def test_slow_request_is_refused(clock: trio.testing.MockClock) -> None:
-    """A peer that drips its request is told so after the request time, however it drips."""
+    """A request that arrives byte by byte still has a deadline."""
     client, server = trio.testing.memory_stream_pair()
     started = trio.current_time()
 
@@ -300,7 +294,6 @@ async def test_slow_request_is_refused(clock: trio.testing.MockClock) -> None:
 
 
 async def test_reader_that_never_reads_is_given_up(clock: trio.testing.MockClock) -> None:
-    """The connection is closed if its reply cannot be sent."""
     client, server = trio.testing.lockstep_stream_pair()
     endpoint = HttpEndpoint(sources())
     with trio.move_on_after(IDLE_S) as patience:
@@ -312,7 +305,6 @@ async def test_reader_that_never_reads_is_given_up(clock: trio.testing.MockClock
 
 
 async def test_a_connection_above_the_limit_replaces_the_longest_wait() -> None:
-    """So connections that send nothing, or half a request, cannot keep a health check out."""
     endpoint = HttpEndpoint(sources(), connections_max=2)
     clients = []
     async with trio.open_nursery() as nursery:
@@ -332,7 +324,6 @@ async def test_a_connection_above_the_limit_replaces_the_longest_wait() -> None:
 
 
 async def test_connections_are_refused_while_all_are_being_answered() -> None:
-    """A response that is on its way is not cut off for another request."""
     endpoint = HttpEndpoint(sources(), connections_max=0)
     client, server = trio.testing.memory_stream_pair()
     await endpoint.answer(server)
@@ -340,7 +331,6 @@ async def test_connections_are_refused_while_all_are_being_answered() -> None:
 
 
 async def test_peer_that_resets_is_forgotten() -> None:
-    """A peer that vanishes while its answer is made raises nothing."""
     endpoint = HttpEndpoint(sources())
     client, server = trio.testing.memory_stream_pair()
     await client.send_all(GET)
@@ -350,7 +340,6 @@ async def test_peer_that_resets_is_forgotten() -> None:
 
 
 async def test_cancellation_lets_an_answer_finish() -> None:
-    """Shutdown in the middle of sending completes the answer; waiting connections just end."""
     client, server = trio.testing.lockstep_stream_pair()
     idle_client, idle_server = trio.testing.memory_stream_pair()
     endpoint = HttpEndpoint(sources())
@@ -396,7 +385,6 @@ async def test_real_sockets() -> None:
 
 
 async def test_refusal_reaches_a_peer_that_goes_on_sending() -> None:
-    """Closing over unread bytes would reset the connection and lose the answer."""
 
     async def act(port: int) -> None:
         stream = await trio.open_tcp_stream("127.0.0.1", port)
@@ -426,7 +414,6 @@ async def test_abortive_close_is_survived() -> None:
 
 
 async def test_address_in_use_is_an_error() -> None:
-    """Starting on a taken port raises, so that the node can say why it does not start."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -459,8 +446,7 @@ def document(*reasons: str) -> dict[str, object]:
     return result
 
 
-def test_says_who_and_how_the_node_is() -> None:
-    """Version, node, uptime, ports, clients, memory and keyspace are there."""
+def test_status_describes_the_node() -> None:
     found = document()
     assert found["version"] == "1.2.3"
     assert found["node"] == {
@@ -477,12 +463,10 @@ def test_says_who_and_how_the_node_is() -> None:
 
 
 def test_a_server_without_a_cluster_says_so() -> None:
-    """The member is there, and null."""
     assert document()["cluster"] is None
 
 
 def test_a_node_of_a_cluster_shows_it() -> None:
-    """The same objects that MERIDIAN answers."""
     report = report_of(static_cluster(first_map(3)))
     sources = HttpSources(
         server=lambda: SERVER,
@@ -496,13 +480,11 @@ def test_a_node_of_a_cluster_shows_it() -> None:
 
 
 def test_carries_every_number_of_the_engine() -> None:
-    """Whatever the engine counts is in the document, under its own name."""
     storage = document()["storage"]
     assert storage == json.loads(json.dumps(attrs.asdict(STORAGE)))
 
 
 def test_gives_the_reasons_of_ill_health() -> None:
-    """A node that is loading or refuses writes says so."""
     assert document("the disk is full")["health"] == {
         "is_healthy": False,
         "reasons": ["the disk is full"],
