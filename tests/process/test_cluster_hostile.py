@@ -22,6 +22,7 @@ from cluster.metadata.metadata_log import MetadataLog
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.records import recover
 from cluster.metadata.values import ClusterMap
+from cluster.transport.messages import GroupConnection, GroupMessages
 from storage.os_files import OsFileSystem
 from tests.harness.cluster_processes import ClusterProcess, agree, cluster_of, wait_until
 from tests.harness.server_process import free_port
@@ -131,11 +132,16 @@ def attack(node: ClusterProcess, nodes: list[ClusterProcess], rng: Random, count
     for _ in range(0, count, _PER_VISITOR):
         first = forger.message(known)
         visitor = Visitor(node.gossip_port, first.node, first.start, rng)
+        last = first.message
         for _ in range(_PER_VISITOR):
+            message = forger.message(known, first.node).message
             if rng.random() < 0.3:
                 visitor.send_packet(forger.packet(known, first.node)[2])
+            elif isinstance(message, GroupConnection | GroupMessages):
+                last = message  # the node closes the link after it
             else:
-                visitor.send(forger.message(known, first.node).message)
+                visitor.send(message)
+        visitor.send(last)
         visitor.close()
 
 
