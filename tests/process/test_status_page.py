@@ -79,6 +79,7 @@ def test_page_follows_a_cluster_through_a_move_and_failures(
 ) -> None:
     state = page.locator("#state h2")
     options = ["--rebalance-settle", "0", "--transfer-throughput-mb", "1"]
+    options += ["--memtable-size-mb", "32"]
     with monitored_cluster(tmp_path, *options) as (first, second, third):
         assert json.loads(first.get("/status"))["ports"]["gossip"] == first.gossip_port
         page.goto(f"http://{first.http}/")
