@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -11,6 +12,13 @@ import redis
 
 if TYPE_CHECKING:
     from compat_tests.servers import Server
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _collected_garbage() -> Iterator[None]:
+    """Applications leave sockets open. Their warnings must not fail a later test."""
+    yield
+    gc.collect()
 
 
 @pytest.fixture(autouse=True)
