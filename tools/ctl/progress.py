@@ -146,11 +146,12 @@ def _summary(moves: Moves, names: Mapping[str, str]) -> str:
     if not moves.items:
         return "no moves in progress"
     awaited = sorted({names.get(node, node) for move in moves.items for node in move.waits_for})
+    verb = "move or split" if any(move.state == "splitting" for move in moves.items) else "move"
     end = f"about {duration(max(1, moves.seconds_left))}"
     if awaited:
         end = f"waiting for {', '.join(awaited)} to come back"
     return (
-        f"{plural(len(moves.items), 'partition')} to move: {plural(moves.keys, 'key')}, "
+        f"{plural(len(moves.items), 'partition')} to {verb}: {plural(moves.keys, 'key')}, "
         f"{size(moves.bytes_left)}, {end}"
     )
 
