@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import cast
 
 import attrs
 
@@ -26,6 +27,7 @@ from tools.connection import Address, Connection, ConnectionLost, ErrorReply
 
 START_SECONDS_MAX = 30.0
 STOP_SECONDS_MAX = 20.0
+LOG_NAME = "server.log"
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None, use_errno=True)
 
@@ -44,6 +46,7 @@ class Server:
         core: the core it is pinned to, if any.
         setup: how it was started, for the report.
         is_ours: it was started here and may be stopped.
+        process: its process, if it was started here.
     """
 
     name: str
@@ -53,6 +56,7 @@ class Server:
     core: int | None
     setup: str
     is_ours: bool = False
+    process: subprocess.Popen[bytes] | None = None
 
 
 @contextmanager
@@ -151,7 +155,19 @@ def started(
     with temporary_process(name, [*command, "--dir"], core) as (process, log):
         address = Address(port=port)
         facts = wait_until_it_answers(name, process, address, log)
-        yield Server(name, address, version_of(facts), process.pid, core, setup, is_ours=True)
+        yield Server(name, address, version_of(facts), process.pid, core, setup, True, process)
+
+
+@contextmanager
+def started_again(server: Server) -> Iterator[Server]:
+    """Runs a server that has ended with the same ports and data. Raises `BenchmarkError`."""
+    assert server.process is not None
+    server.process.wait()
+    command = cast("list[str]", server.process.args)
+    log = Path(command[-1]).with_name(LOG_NAME)
+    with _process(server.name, command, log, server.core) as process:
+        wait_until_it_answers(server.name, process, server.address, log)
+        yield attrs.evolve(server, pid=process.pid, process=process)
 
 
 @contextmanager
@@ -160,24 +176,32 @@ def temporary_process(
 ) -> Iterator[tuple[subprocess.Popen[bytes], Path]]:
     """Runs a command with a temporary directory as last argument; yields process and log file."""
     with tempfile.TemporaryDirectory(prefix=f"meridian-bench-{name}-") as directory:
-        log = Path(directory) / "server.log"
+        log = Path(directory) / LOG_NAME
         data = Path(directory) / "data"
         data.mkdir(mode=0o700)
-        with log.open("wb") as output:
-            try:
-                process = subprocess.Popen(
-                    [*command, str(data)],
-                    stdin=subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=subprocess.STDOUT,
-                    preexec_fn=prepared_child(core),
-                )
-            except OSError as error:
-                raise BenchmarkError(f"{name}: {command[0]}: {error.strerror}") from error
-        try:
+        with _process(name, [*command, str(data)], log, core) as process:
             yield process, log
-        finally:
-            end(process)
+
+
+@contextmanager
+def _process(
+    name: str, command: list[str], log: Path, core: int | None
+) -> Iterator[subprocess.Popen[bytes]]:
+    with log.open("ab") as output:
+        try:
+            process = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                preexec_fn=prepared_child(core),
+            )
+        except OSError as error:
+            raise BenchmarkError(f"{name}: {command[0]}: {error.strerror}") from error
+    try:
+        yield process
+    finally:
+        end(process)
 
 
 def prepared_child(core: int | None) -> Callable[[], None]:
