@@ -15,8 +15,10 @@ ARGS ?=
 # Number of histories for `make simulate`.
 SEEDS ?= 100
 MESSAGES ?= 10000
-# Duration of `make fuzz`.
+# Duration of `make fuzz` and `make failovers`.
 SECONDS ?= 60
+# Size of the data for `make moves`.
+MEGABYTES ?= 50
 
 # Many container images set this. Every process that the tests start would compile all sources.
 unexport PYTHONDONTWRITEBYTECODE
@@ -100,6 +102,13 @@ simulate: $(STAMP) ## simulate clusters under faults, SEEDS=100 histories
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --engine
 	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.sim.cluster_simulation --seeds $(SEEDS) $(ARGS)
+
+.PHONY: failovers moves
+failovers: $(STAMP) ## kill, pause and restart five nodes for SECONDS=60; check linearizability
+	$(BIN)/python -m tests.process.failovers --seconds $(SECONDS) $(ARGS)
+
+moves: $(STAMP) system-packages ## move MEGABYTES=50 between nodes under load, also with kill -9
+	$(BIN)/meridian-bench moves --megabytes $(MEGABYTES) $(ARGS)
 
 simulate-hostile: $(STAMP) ## send forged messages to a simulated cluster, MESSAGES=10000 to each node
 	$(BIN)/python -m tests.sim.hostile_simulation --messages $(MESSAGES) $(ARGS)

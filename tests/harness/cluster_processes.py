@@ -5,6 +5,8 @@ Tests talk to each node through its Unix socket, which also works across namespa
 
 from __future__ import annotations
 
+import functools
+import json
 import signal
 import subprocess
 import sys
@@ -16,10 +18,16 @@ from pathlib import Path
 
 from attrs import define, field
 
+from cluster.slots import slot_of
 from tests.harness.namespaces import Host
 from tests.harness.server_process import ServerProcess, Wire, free_port
 
 _PAUSE_S = 0.05
+#: Options with which a busy machine causes no elections and no timeouts.
+PATIENT = (
+    *("--election-timeout", "2500", "--quorum-timeout", "10000"),
+    *("--cluster-forward-timeout", "15000"),
+)
 
 
 @define(eq=False)
@@ -115,6 +123,12 @@ class ClusterProcess:
         lines = self.ask("CLUSTER NODES").decode().splitlines()
         return {line.split()[1].partition("@")[0]: line.split() for line in lines}
 
+    def led_keys(self) -> list[str]:
+        """Hash tags that this node leads: one per 128 slots, the size of an initial partition."""
+        (words,) = [words for words in self.nodes().values() if "myself" in words[2]]
+        spans = [[*map(int, word.split("-"))] for word in words[8:]]
+        return [_tag_of_slot()[slot] for s in spans for slot in range(s[0], s[-1] + 1, 128)]
+
     def slots(self) -> str:
         """The owners of all slots, as a text that is equal on nodes that agree."""
         # Others may have been heard of by some nodes only.
@@ -174,3 +188,32 @@ def agree(nodes: Sequence[ClusterProcess]) -> bool:
     return len({node.slots() for node in nodes}) == 1 and all(
         int(node.information()["cluster_known_nodes"]) >= len(nodes) for node in nodes
     )
+
+
+def form(nodes: Sequence[ClusterProcess]) -> None:
+    """Makes a cluster of fresh nodes, and waits until each leads its share."""
+    meet = [f"CLUSTER MEET {node.address} {node.port} {node.gossip_port}" for node in nodes[1:]]
+    assert nodes[0].ask(*meet) == b"+OK"
+    wait_until(lambda: agree(nodes), 60, "the cluster is formed", pause_s=0.2)
+    wait_until(lambda: all(node.led_keys() for node in nodes), 60, "all nodes lead", pause_s=0.5)
+    wait_healthy(nodes)
+
+
+def wait_healthy(nodes: Sequence[ClusterProcess]) -> None:
+    """Waits until all partitions have a leader and all their copies, in the view of each node."""
+    troubles: list[str] = []
+
+    def is_healthy(node: ClusterProcess) -> bool:
+        troubles[:] = json.loads(node.ask("MERIDIAN CLUSTER-STATUS"))["troubles"]
+        return not troubles
+
+    try:
+        wait_until(lambda: all(map(is_healthy, nodes)), 60, "no troubles", pause_s=0.5)
+    except AssertionError as error:
+        error.add_note("\n".join(troubles))
+        raise
+
+
+@functools.cache
+def _tag_of_slot() -> dict[int, str]:
+    return {slot_of(b"%d" % number): f"{{{number}}}" for number in range(110_000)}

@@ -36,6 +36,10 @@ _READS = frozenset({"GET", "MGET", "HMGET", "LRANGE"})
 class Error(str):
     """An error reply."""
 
+    @property
+    def is_of_stopped_node(self) -> bool:
+        return self == CLOSED or self.startswith("CLUSTERDOWN This node is stopping")
+
 
 #: Stands for the replies that a closed connection has not delivered.
 CLOSED = Error("CLOSED")

@@ -24,7 +24,7 @@ from cluster.metadata.commands import ReportVoters
 from meridian_resp.config.choices import AppendFsync
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
-from tests.harness.histories import CLOSED, History, ask
+from tests.harness.histories import History, ask
 from tests.harness.joined_servers import JoinedServers, joined
 from tests.sim.replication.maps import Maps, wanted
 
@@ -80,7 +80,7 @@ class _World:
             await self._check_replicas()
             background.cancel_scope.cancel()
         self.counts += self.history.check()
-        errors = [one for one in self.history.errors if one != CLOSED and "stopping" not in one]
+        errors = [one for one in self.history.errors if not one.is_of_stopped_node]
         assert not (is_planned and errors), f"a planned change has caused errors: {errors}"
 
     def trace(self, text: str) -> None:

@@ -18,6 +18,7 @@ STORED_NURSERY: Mapping[str, str] = {}
 SLEEPS: Mapping[str, str] = {
     "tests/harness/cluster_processes.py": "polls processes until they agree, with a deadline",
     "tests/harness/joined_servers.py": "waits in virtual time",
+    "tests/process/failovers.py": "lets clients work between two faults of processes",
     "tests/harness/histories.py": "paces its clients",
     "tests/sim/server_simulation.py": "waits in virtual time",
     "compat_tests/both.py": "polls what a server shows of its own time, with a deadline",
