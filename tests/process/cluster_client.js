@@ -1,12 +1,12 @@
-// Connects to a cluster with ioredis, writes keys of many slots, then does what it is told by lines
-// on its standard input: `check` reads all keys again, `write N` writes them with another value.
+// Connects to a cluster with ioredis, and runs the lines of its standard input:
+// `write N` writes keys of many slots, `check` reads them again.
 "use strict";
 const Redis = require("ioredis");
 
 const ports = process.argv.slice(2).map(Number);
 const cluster = new Redis.Cluster(
   ports.map((port) => ({ host: "127.0.0.1", port })),
-  { slotsRefreshInterval: 300, clusterRetryStrategy: (times) => Math.min(times * 50, 500), redisOptions: { maxRetriesPerRequest: 20 } },
+  { slotsRefreshInterval: 1000, slotsRefreshTimeout: 10000 },
 );
 cluster.on("error", () => {});
 const KEYS = 200;
@@ -19,15 +19,12 @@ async function write(next) {
 }
 
 async function check() {
-  let right = 0;
-  for (let n = 0; n < KEYS; n += 1) {
-    if ((await cluster.get(`key:${n}`)) === `${value}:${n}`) right += 1;
-  }
+  const found = await Promise.all(Array.from({ length: KEYS }, (_, n) => cluster.get(`key:${n}`)));
+  const right = found.filter((one, n) => one === `${value}:${n}`).length;
   return `right ${right} of ${KEYS}, ${cluster.nodes("master").length} nodes`;
 }
 
 async function main() {
-  console.log(await write("0"));
   const lines = require("readline").createInterface({ input: process.stdin });
   for await (const line of lines) {
     const [word, argument] = line.split(" ");
