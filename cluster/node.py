@@ -250,6 +250,11 @@ class ClusterNode:
     def map(self) -> ClusterMap | None:
         return self._plane.state.serving_map
 
+    @property
+    def is_starting(self) -> bool:
+        state = self._plane.state
+        return state.is_unverified and state.map is not None
+
     def slot_view(self) -> SlotView | None:
         current = self.map()
         if current is None:

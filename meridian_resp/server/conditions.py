@@ -28,6 +28,11 @@ def has_writes(session: Session) -> bool:
     return any(spec.flags & WRITING for spec, _ in session.queue or ())
 
 
+def needs_map(spec: CommandSpec) -> bool:
+    """Returns whether a cluster node can run a command only if it knows the other nodes."""
+    return bool(spec.keys or spec.flags & (WRITING | Flag.READONLY)) or spec.name == "publish"
+
+
 def needs_memory(session: Session, spec: CommandSpec) -> bool:
     """Returns whether a command may need more memory; EXEC does if a queued command does."""
     if spec.name == "exec":
@@ -44,6 +49,8 @@ class Conditions:
         self.is_out_of_memory = False
         #: A script is running for so long that other clients get BUSY.
         self.is_busy = False
+        #: A cluster node has restarted, and has no map yet.
+        self.is_starting = False
         #: Why writes are refused now, or None.
         self.refusal: str | None = None
         self.monitors: list[Session] = []
@@ -80,6 +87,11 @@ class Conditions:
     def set_busy(self, is_busy: bool) -> None:
         """Sets whether most commands are refused, because a long script is running."""
         self.is_busy = is_busy
+        self._derive()
+
+    def set_starting(self, is_starting: bool) -> None:
+        """Sets whether commands about keys wait. The caller must wake waiting sessions."""
+        self.is_starting = is_starting
         self._derive()
 
     def set_default_level(self, level: str) -> None:
@@ -152,6 +164,7 @@ class Conditions:
         self.is_plain = not (
             self.refusal is not None
             or self.is_busy
+            or self.is_starting
             or self.is_out_of_memory
             or self.monitors
             or self._pause_until_ms

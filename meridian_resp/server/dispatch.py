@@ -23,7 +23,7 @@ from meridian_resp.keyspace.values import NotInMemory
 from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
-from meridian_resp.server.conditions import Conditions, has_writes, needs_memory
+from meridian_resp.server.conditions import Conditions, has_writes, needs_map, needs_memory
 from meridian_resp.session.latency import LatencyMonitor
 from meridian_resp.session.outcomes import (
     Later,
@@ -69,7 +69,7 @@ _HTTP_WORDS: Final = frozenset({b"post", b"host:"})
 
 
 class MustWait(Exception):
-    """The command must wait, because of CLIENT PAUSE, and will be executed later."""
+    """The command must wait, for example because of CLIENT PAUSE, and will be executed later."""
 
 
 class Dispatcher:
@@ -378,6 +378,8 @@ class Dispatcher:
             return self._refuse(session, runnable, errors.wrong_arguments(runnable.name))
         if not session.is_authenticated and Flag.NO_AUTH not in spec.flags:
             return self._refuse(session, runnable, errors.NO_AUTH)
+        if self._conditions.is_starting and needs_map(spec):
+            raise MustWait
         if (
             self._conditions.is_out_of_memory
             and needs_memory(session, spec)

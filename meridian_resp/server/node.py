@@ -68,6 +68,9 @@ _TENTH_S: Final = 0.1
 
 T = TypeVar("T")
 
+#: How long commands wait for the map after a restart, at most.
+_STARTING_S = 20.0
+
 
 def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
     """Opens the databases of a recovered engine.
@@ -161,10 +164,12 @@ class Node:
             router=self._router,
         )
         self.turns = Turns(io, self.dispatcher, output, self.settings)
+        self._starting_until_s = io.monotonic() + _STARTING_S
         #: None without a cluster.
         self.serving: ClusterServing | None = None
         if cluster is not None and plane is not None:
             follow_settings(cluster.port, self.settings)
+            self.conditions.set_starting(cluster.port.is_starting)
             self.serving = ClusterServing(
                 cluster,
                 plane,
@@ -174,7 +179,7 @@ class Node:
                 self.pubsub,
                 self.settings,
                 monotonic=io.monotonic,
-                on_partitions_changed=self._follow_partitions,
+                on_partitions_changed=lambda: self._follow_partitions(cluster),
             )
 
     def _forget(self, session: Session) -> None:
@@ -182,7 +187,9 @@ class Node:
         self.long_commands.forget(session)
         self.dispatcher.blocked.remove(session)
 
-    def _follow_partitions(self) -> None:
+    def _follow_partitions(self, cluster: ClusterParts) -> None:
+        if not cluster.port.is_starting:
+            self._end_start()
         self.dispatcher.restart_orphans()
         if self.keyspace.memory_limit.bytes_max:
             self.value_loading.wake()
@@ -376,6 +383,8 @@ class Node:
         self.keyspace.trim_if_idle()
 
     def _each_second(self, now_s: float) -> None:
+        if now_s >= self._starting_until_s:
+            self._end_start()
         self.listeners.accept_again()
         self.output.close_slow(now_s)
         limit_s = self.settings.timeout_s
@@ -387,6 +396,11 @@ class Node:
         if self.output.closing:
             self.reactor.begin_tick()
             self.reactor.end_tick()
+
+    def _end_start(self) -> None:
+        if self.conditions.is_starting:
+            self.conditions.set_starting(False)
+            self._wake_waiting()
 
     def _wake_waiting(self) -> None:
         proxies = () if self.serving is None else self.serving.execution.running

@@ -48,6 +48,10 @@ class ClusterPort(Protocol):
     def map(self) -> ClusterMap | None:
         """Returns the newest map that this node has; None if it belongs to no cluster."""
 
+    @property
+    def is_starting(self) -> bool:
+        """Whether `map` is None only until the cluster has confirmed this start of the node."""
+
     def slot_view(self) -> SlotView | None:
         """Returns the newest map by slot. There is one object per epoch."""
 

@@ -123,6 +123,7 @@ class FakeCluster:
 
     def __init__(self, number: int) -> None:
         self.number = number
+        self.is_starting = False
         self.own_id = node_id(number)
         self.endpoint = gossip_endpoint(number)
         self.views = [member(number)]
@@ -144,6 +145,7 @@ class FakeCluster:
     def set_map(self, cluster_map: ClusterMap | None) -> None:
         """Let the node hold this map from now on."""
         self._map = cluster_map
+        self.is_starting &= cluster_map is None
         self._view = None if cluster_map is None else SlotView(cluster_map)
         if self.handler is not None:
             self.handler.on_map_changed()

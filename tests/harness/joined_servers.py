@@ -250,13 +250,15 @@ class JoinedServers:
 
     # --- faults ---
 
-    async def start(self, number: int) -> None:
+    async def start(self, number: int, *, is_confirmed: bool = True) -> None:
+        """Starts a server. One that is not confirmed gets its map later, from the test."""
         files, records, boot = self._disks.pop(number, (None, {}, 0))
         server = JoinedServer(self, number, files, boot)
         server.cluster.saved_groups = records
+        server.cluster.is_starting = not is_confirmed
         await self._start_task(server.run)
         self.running[number] = server
-        server.cluster.set_map(self.map)
+        server.cluster.set_map(self.map if is_confirmed else None)
 
     def kill(self, number: int, *, loses_power: bool = False) -> None:
         server = self.running.pop(number)

@@ -122,6 +122,7 @@ class StaticCluster:
     asked: list[Request] = field(factory=list)
     metadata_status: MetadataStatus = METADATA
     figures: ClusterStatistics = STATISTICS
+    is_starting: bool = False
 
     def map(self) -> ClusterMap | None:
         return self.current

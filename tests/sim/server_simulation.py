@@ -123,6 +123,7 @@ class _World:
         found = [f"{n} moves" for n, p in partitions.items() if {*p.voters} != {*wanted(p)}]
         preferred = {number: wanted(one)[0] for number, one in partitions.items()}
         for server in self.servers.running.values():
+            found += ["a server is starting"] * server.cluster.is_starting
             found += server.node.replication().troubles
             if with_leaders and server.serving.routing.leaders != preferred:
                 found.append(f"server {server.number} knows {server.serving.routing.leaders}")
@@ -166,7 +167,7 @@ class _World:
         self.trace(f"stop {number}")
         await self.servers.stop(number)
         await self._wait()
-        await self.servers.start(number)
+        await self.servers.start(number, is_confirmed=False)
 
     # --- faults; each ends by itself ---
 
@@ -175,7 +176,7 @@ class _World:
             self.servers.kill(number, loses_power=loses_power)
             await self._wait()
             self.trace(f"start {number}")
-            await self.servers.start(number)
+            await self.servers.start(number, is_confirmed=False)
 
     async def lose_power(self, number: int) -> None:
         async with trio.open_nursery() as nursery:

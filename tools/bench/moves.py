@@ -1,8 +1,8 @@
 """`meridian-bench moves`: how long partitions take to move, and what clients notice of it.
 
 All nodes run on this machine. Clients of the first node read at a fixed rate, and one of them
-writes. After each event, the number of keys, the acknowledged writes and a sample of the values are
-checked. If nodes fail in an event, times and errors count from the end of the failover.
+writes. After each event, the number of keys, the acknowledged writes and a sample of the values
+are checked. If nodes fail in an event, times and errors count from the end of the failover.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ import attrs
 
 from tools.connection import Address, Connection, ConnectionLost, ErrorReply
 
-START_SECONDS_MAX = 30.0
+START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 20.0
 LOG_NAME = "server.log"
 PR_SET_PDEATHSIG = 1

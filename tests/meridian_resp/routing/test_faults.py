@@ -105,3 +105,18 @@ async def test_nodes_that_stop_together_do_not_wait_for_successors(
         async with trio.open_nursery() as nursery:
             for server in servers.running.values():
                 nursery.start_soon(server.serving.resign)
+
+
+@pytest.mark.parametrize("number", [1, 4])
+async def test_commands_wait_until_a_restarted_node_has_its_map(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    await servers.ask(2, f"SET {A} 1")
+    await servers.stop(number)
+    await servers.start(number, is_confirmed=False)
+    reader, writer = servers.connect(number), servers.connect(number)
+    reader.send("PING", "KEYS *")
+    writer.send("MULTI", f"INCR {A}", "EXEC")
+    assert await reader.take() + await writer.take() == ["PONG", "OK"]
+    servers[number].cluster.set_map(servers.map)
+    assert await reader.replies(1) + await writer.replies(2) == [[A], "QUEUED", [2]]
