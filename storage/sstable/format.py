@@ -2,8 +2,11 @@
 
 table   := data block* | filter | index | properties | footer
 block   := payload | compression u8 | crc32c u32          (crc over payload and compression)
-footer  := section * 3 | format u32 | crc32c u32 | magic 8
+footer  := section * 4 | format u32 | crc32c u32 | magic 8
 section := offset u64 | length u64 | crc32c u32
+
+The second section is unused. The footer keeps its size in all formats, so that a table of another
+format is not mistaken for a damaged one.
 """
 
 from __future__ import annotations
@@ -27,8 +30,8 @@ BLOCK_TRAILER_BYTES = BLOCK_TRAILER.size  # 5
 
 _SECTION = struct.Struct(">QQI")
 _TAIL = struct.Struct(">II8s")
-_SECTIONS = 3
-FOOTER_BYTES = _SECTIONS * _SECTION.size + _TAIL.size  # 76
+_SECTIONS = 4
+FOOTER_BYTES = _SECTIONS * _SECTION.size + _TAIL.size  # 96
 
 
 @frozen
@@ -53,8 +56,8 @@ class Footer:
     properties: Section
 
     def encode(self) -> bytes:
-        """Returns the 76 bytes of the footer."""
-        sections = (self.filter, self.index, self.properties)
+        """Returns the 96 bytes of the footer."""
+        sections = (self.filter, Section(0, 0, 0), self.index, self.properties)
         head = b"".join(_SECTION.pack(part.offset, part.length, part.crc) for part in sections)
         head += FORMAT.to_bytes(4, "big")
         return head + checksum(head).to_bytes(4, "big") + MAGIC
@@ -78,9 +81,7 @@ def decode_footer(data: Mapped, name: str) -> Footer:
         raise CorruptionError(name, start, "the footer's checksum does not match")
     if version != FORMAT:
         raise FormatVersionError(name, version, FORMAT)
-    parts = [
-        Section(*_SECTION.unpack_from(raw, index * _SECTION.size)) for index in range(_SECTIONS)
-    ]
+    parts = [Section(*_SECTION.unpack_from(raw, index * _SECTION.size)) for index in (0, 2, 3)]
     ends = [part.end for part in parts]
     if [part.offset for part in parts[1:]] + [start] != ends:
         raise CorruptionError(name, start, "the sections do not follow one another")
