@@ -136,8 +136,8 @@ class SimulatedServer:
         await self.engine.background_step()
         self.engine.store.seal()
         before = None
-        while before != self.files.names():
-            before = self.files.names()
+        while before != (levels := self.engine.statistics().levels):
+            before = levels
             await self.engine.background_step()
 
     def sync(self) -> None:

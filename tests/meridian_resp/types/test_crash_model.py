@@ -26,7 +26,7 @@ from tests.harness.collection_model import (
 )
 from tests.harness.crashable_files import MODES, CrashableFileSystem
 from tests.harness.effort import effort
-from tests.harness.simulated_server import SimulatedServer
+from tests.harness.simulated_server import SimulatedServer, request
 
 ROUNDS = 120
 #: Collections span several tables and levels.
@@ -143,3 +143,13 @@ def test_crashes_leave_the_acknowledged_state(seed: int, monkeypatch: pytest.Mon
                 history = restarted
     history.check()
     assert crashes
+
+
+def test_elements_stay_when_they_are_merged_without_their_metadata() -> None:
+    server = SimulatedServer(storage=SMALL_TABLES).open()
+    client = server.connect()
+    for start in range(0, 900, 75):
+        server.ask(client, request("SADD", "s", *[f"{n:016}" for n in range(start, start + 75)]))
+        trio.run(server.compact)
+    server.node.keyspace.databases[0].drop_cache()
+    assert server.ask(client, "SINTERCARD 1 s") == b":900\r\n"
