@@ -24,13 +24,23 @@ from cluster.metadata.commands import ReportVoters
 from meridian_resp.config.choices import AppendFsync
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
-from tests.harness.histories import History, ask
+from tests.harness.histories import Error, History, ask
 from tests.harness.joined_servers import JoinedServers, joined
+from tests.harness.simulated_server import request
 from tests.sim.replication.maps import Maps, wanted
 
 _NUMBERS = (1, 2, 3, 4)
 _FAULTS = 8
 _SETTLE_S = 60
+#: Commands that take special ways through a cluster. Their results are not checked.
+_SPECIAL = [
+    *map(str.split, ("MSET a 1 b 2 c 3", "MGET a b c", "DEL a b c", "SET a 1 PX 300", "WATCH a")),
+    *map(str.split, ("KEYS *", "SCAN 0", "RANDOMKEY", "WAIT 1 200", "WAITAOF 1 1 200")),
+    *map(str.split, ("PUBLISH news 1", "CONSISTENCY ONE MGET a b c", "CONSISTENCY ONE SCARD s")),
+    *map(str.split, ("BLMOVE l {l}2 LEFT LEFT 0.3", "RPUSH l 1", "SUNIONSTORE {s}2 s", "SPOP s")),
+    ["SADD", "s", *range(600)],
+    ["EVAL", "return redis.call('incr', KEYS[1])", 1, "b"],
+]
 
 
 class _World:
@@ -66,6 +76,7 @@ class _World:
             async with trio.open_nursery() as nursery:
                 for number in _NUMBERS * 2:
                     nursery.start_soon(self._run_client, number, stop)
+                nursery.start_soon(self._run_special_clients, stop)
                 for fault in random.choices(faults, k=_FAULTS // (1 + is_planned)):
                     number = random.choice(_NUMBERS)
                     self.counts[fault.__name__] += 1
@@ -96,6 +107,22 @@ class _World:
                 level, client = self.random.choice(self.levels), self.servers.connect(number)
                 await self.history.run_client(client, level, 0.15, stop)
             await trio.sleep(0.2)
+
+    async def _run_special_clients(self, stop: trio.Event) -> None:
+        """Each command must get one reply. The client then disconnects with more under way."""
+        random = self.random
+        while not stop.is_set():
+            await trio.sleep(0.2)
+            if (number := random.choice(_NUMBERS)) not in self.servers.running:
+                continue
+            client, commands = self.servers.connect(number), random.choices(_SPECIAL, k=4)
+            *replies, last = await ask(client, *commands, ("ECHO", "last"))
+            assert last == "last" or isinstance(last, Error), (commands, replies, last)
+            for reply in replies:
+                assert reply != "last" and not str(reply).startswith("ERR"), (commands, replies)
+            client.send(request(*random.choice(_SPECIAL)), f"BLPOP never{number} 0")
+            await trio.sleep(random.choice((0.001, 0.1)))
+            client.socket.reset()
 
     async def _spread_maps(self) -> None:
         """Acts as the metadata log. Each server gets a new map at another time."""
@@ -133,6 +160,7 @@ class _World:
         """All replicas have the newest data, the keys are counted, and no request is left."""
         await self.history.read_all(self.servers.connect(1))
         await trio.sleep(2)
+        await ask(self.servers.connect(1), ("DEL", "a"))  # DBSIZE would count it, expired or not
         size = 0
         for number, server in self.servers.running.items():
             client = self.servers.connect(number)
@@ -140,6 +168,7 @@ class _World:
             size += (await ask(client, ("DBSIZE",)))[0]
             serving = server.serving
             assert not (serving.forwarding.statistics().waiting or serving.execution.running)
+            assert not any(session.is_busy for session in server.node.registry.all())
             for peer in (serving.connections.own, *serving.connections.by_node.values()):
                 assert peer.request_bytes == peer.reply_bytes == 0
         (keys,) = await ask(client, ("KEYS", "*"))
