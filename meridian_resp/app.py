@@ -374,7 +374,7 @@ async def _stop_on_request(node: Node, stop: trio.CancelScope) -> None:
     """Stops gracefully after SHUTDOWN or a signal."""
     await node.stop_wanted.wait()
     if node.serving is not None:
-        await node.serving.resign()
+        await node.serving.prepare_stop()
     stop.cancel()
 
 

@@ -152,6 +152,7 @@ class Forwarding:
         #: Clients whose next command waits until they have no pending request.
         self._waiting: set[Session] = set()
         self.must_retry = False
+        self._is_stopping = False
         self._last_number = 0
         self._answered = self._retried = self._unreachable = self._lost = 0
 
@@ -271,6 +272,8 @@ class Forwarding:
         if not request.is_settled:
             request.blocking = spec
             self._blocking[request.session] = request
+            if self._is_stopping:
+                self.end_wait(request.session, STOPPING)
 
     def end_wait(self, session: Session, refusal: str = "") -> bool:
         """Ends a client's blocking request with an error or null; returns False if it has none."""
@@ -382,10 +385,17 @@ class Forwarding:
         else:
             self._settle(request, error(f"CLUSTERDOWN {text}"))
 
+    def stop_blocking(self) -> list[Session]:
+        """Cancels all blocking requests from now on; returns the clients that have one."""
+        self._is_stopping = True
+        sessions = list(self._blocking)
+        for session in sessions:
+            self.end_wait(session, STOPPING)
+        return sessions
+
     def stop(self) -> None:
         """Ends the requests that could wait for long, because this server is stopping."""
-        for session in list(self._blocking):
-            self.end_wait(session, STOPPING)
+        self.stop_blocking()
         for request in list(self._parked.values()):
             self._end_parked(request, error(STOPPING))
 

@@ -119,6 +119,7 @@ class Gathering:
                 await trio.sleep(_RETRY_S)
             raise CommandError(WAS_SPLIT)
 
+        session.is_gathering = True
         return Later(work)
 
     async def _ask(

@@ -284,12 +284,6 @@ class RoutedCommands:
             partitions.end_reading()
             context.database = session.database
 
-    def is_forwarded(self, session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:
-        """Returns whether a command has keys, and this node serves none of them."""
-        commands = (session.queue or []) if spec.name == "exec" else [(spec, arguments)]
-        keys = [key for one, given in commands for key in keys_of(one, split_level(given)[1])]
-        return bool(keys) and not any(self._served[slot_of(key)] for key in keys)
-
     def confirm_read(self, session: Session, key: bytes, level: str) -> None:
         """Holds a reply back like that of a read of a served key. Raises CommandError."""
         partition = self._served[slot_of(key)]

@@ -290,6 +290,16 @@ class ClusterServing:
                 self._output.request_tick()
                 await trio.sleep_forever()
 
+    async def prepare_stop(self) -> None:
+        """Resigns, and delivers the elements that other nodes have popped for blocked clients."""
+        cancelled = self.forwarding.stop_blocking()
+        await self.resign()
+        with trio.move_on_after(_RESIGN_S):
+            for session in cancelled:
+                while session.is_blocked and not session.is_closing:
+                    self._output.request_tick()
+                    await trio.sleep(0.02)
+
     async def resign(self) -> None:
         """Hands the leaderships of this node to other replicas. The reactor must be running."""
         self.replicas.core.resign()

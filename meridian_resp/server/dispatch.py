@@ -224,7 +224,7 @@ class Dispatcher:
 
     def end_long(self, session: Session) -> None:
         """Must be called when a session's long command has ended."""
-        session.is_busy = session.is_blocked = False
+        session.is_busy = session.is_blocked = session.is_gathering = False
         self._conditions.change_state(session)
 
     def follow_memory(self) -> None:
@@ -390,7 +390,7 @@ class Dispatcher:
         if (
             would_write
             and self._conditions.refusal is not None
-            and not (self._router and self._router.is_forwarded(session, spec, arguments))
+            and not (self._router and self._router.is_elsewhere(session, spec, arguments))
         ):
             text = errors.writes_refused(self._conditions.refusal)
             return self._refuse(session, runnable, text)

@@ -209,7 +209,9 @@ class Output:
     def update_interest(self, session: Session) -> None:
         """Updates which events of the session's socket are reported."""
         wants_write = session.replies.is_sendable
-        is_held = session.backlog or session.is_closing or session.is_parked
+        is_held = (
+            session.backlog or session.is_closing or session.is_parked or session.is_gathering
+        )
         wants_read = not is_held and self.may_read(session)
         if wants_write == session.is_writing and wants_read == session.is_reading:
             return

@@ -215,7 +215,9 @@ class Reactor:
                 if event == WRITABLE:
                     continue
             if session.backlog or session.is_closing or not (session.is_reading or event & HANGUP):
-                is_droppable = session.is_waiting or session.is_blocked
+                is_droppable = session.is_blocked or (
+                    session.is_waiting and self._keyspace.is_paused
+                )
                 if event & HANGUP or (event & PEER_CLOSED and is_droppable):
                     # As in Redis, commands that wait for keys or for the end of a pause are
                     # dropped.

@@ -105,7 +105,9 @@ class Turns:
 
     def _end_of_stream(self, session: Session) -> None:
         """Handles the end of the input. Replies that only wait for the log are still sent."""
-        if session.replies.has_pending:
+        if session.is_gathering:
+            self._output.update_interest(session)  # it is reported again after the command
+        elif session.replies.has_pending:
             self._output.close_after_output(session, "client closed connection")
             self._output.update_interest(session)
         else:

@@ -91,6 +91,7 @@ class Session:
         "is_busy",
         "is_closing",
         "is_dirty",
+        "is_gathering",
         "is_gone",
         "is_monitor",
         "is_muted",
@@ -206,6 +207,8 @@ class Session:
         self.is_busy = False
         #: This command waits for elements of a key, so it is dropped if the client disconnects.
         self.is_blocked = False
+        #: Its command is running on all leaders. The end of its input must not cancel a part.
+        self.is_gathering = False
         #: The reply of this command is suppressed (CLIENT REPLY).
         self.is_muted = False
         #: The client writes much data and is slowed down by back-pressure.

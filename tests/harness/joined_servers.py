@@ -272,7 +272,7 @@ class JoinedServers:
     async def stop(self, number: int) -> None:
         """Stops a server gracefully, with the steps of `app`."""
         server = self[number]
-        await server.serving.resign()
+        await server.serving.prepare_stop()
         server.node_scope.cancel()
         await trio.testing.wait_all_tasks_blocked()
         server.node.listeners.remove_all()

@@ -120,3 +120,40 @@ async def test_commands_wait_until_a_restarted_node_has_its_map(
     assert await reader.take() + await writer.take() == ["PONG", "OK"]
     servers[number].cluster.set_map(servers.map)
     assert await reader.replies(1) + await writer.replies(2) == [[A], "QUEUED", [2]]
+
+
+async def test_a_stopping_node_delivers_an_element_that_was_popped_for_its_client(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    served, waiting = servers.connect(4), servers.connect(4)
+    for client in (served, waiting):
+        client.send(f"BLPOP {C} 0")
+        await client.take()
+    servers.held.add((3, 4))
+    assert await servers.ask(3, f"RPUSH {C} job") == 1
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(servers.stop, 4)
+        await trio.sleep(0.5)
+        servers.heal()
+    assert await served.take() + await waiting.take() == [[C, "job"]]
+    assert await servers.ask(3, f"RPUSH {C} next", f"LLEN {C}") == 1
+
+
+@pytest.mark.parametrize(
+    ("commands", "replies"),
+    [
+        ([f"SET {B} 1", "PUBLISH a b", f"DEL {B}"], ["OK", 0, 1]),
+        ([f"SET {B} 1", "KEYS *", "FLUSHALL"], ["OK", [B], "OK"]),
+        (["FLUSHALL"], ["OK"]),
+    ],
+)
+async def test_the_end_of_the_input_drops_no_command(
+    servers: JoinedServers, autojump_clock: Clock, commands: list[str], replies: list[object]
+) -> None:
+    """As in `echo FLUSHALL | nc`."""
+    servers.latency = lambda: 0.01
+    client = servers.connect(4)
+    client.send(*commands)
+    client.socket.end()
+    await trio.sleep(1)
+    assert await client.take() == replies and client.socket.is_closed
