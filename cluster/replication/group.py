@@ -155,7 +155,8 @@ class Group:
         """Whether this node may run commands for the partition.
 
         All that was ever acknowledged is applied: it is before the first entry of this
-        leadership.
+        leadership. Own entries may still wait after a failed hand-over; a server that has dropped
+        its cached values runs no command until they are applied.
         """
         return 0 < self.first <= self.log.applied and self.successor is None
 

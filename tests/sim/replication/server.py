@@ -68,8 +68,8 @@ class Cache:
         self.counts = group.log.counts
         self.cached: dict[bytes, bytes] = {}
         self.effects: dict[bytes, bytes] = {}
-        self.is_blocked = False
-        """An append has failed: wait until all earlier entries are applied."""
+        self.is_blocked = group.first <= group.log.applied < group.log.last
+        """An append or a hand-over has failed: wait until all earlier entries are applied."""
 
     def read(self, slot: int, key: bytes) -> bytes | None:
         key = PACK_SHORT_KEY[len(key)](slot, self.counts.keyspace, key)
