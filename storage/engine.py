@@ -296,8 +296,10 @@ class Engine:
 
     def delay_s(self) -> float:
         """Returns how long writers should pause per tick: 0.0 unless the workers are behind."""
-        waiting = self._flusher.waiting()
-        return pressure.delay_s(waiting, self._level0_tables(), self.store.options)
+        store, tables = self.store, self._level0_tables()
+        if not store.seals and tables <= store.options.level0_tables_slow:
+            return 0.0  # every tick asks
+        return pressure.delay_s(self._flusher.waiting(), tables, store.options)
 
     def _level0_tables(self) -> int:
         return len(self._table_set.version.level(0))

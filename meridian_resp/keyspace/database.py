@@ -226,7 +226,6 @@ class Database:
             if live is ABSENT and self.keyspace.memory_limit.bytes_max:
                 return NEVER  # reading deleted keys must not evict others
             self.cache_bytes += live_bytes(key, live)
-            self.keyspace.loads += 1
         self.hot[shard][key] = live
         return live
 

@@ -60,6 +60,9 @@ from storage.keys import (
 )
 from storage.records import encode_tombstone
 
+#: A cache with ample room is not added up in every tick: that takes a tenth of one with a GET.
+_AMPLE_ROOM_BYTES: Final = 64 << 20
+_TRIM_PERIOD_MS: Final = 5
 _LONG_RECORD_BYTES: Final = 16384
 _plain_header = struct.Struct(">BQ").pack
 _crc16 = binascii.crc_hqx
@@ -165,9 +168,7 @@ class Keyspace:
         self.key_bytes_max = 1 << 29
         #: Number of records written since the start, for SAVE and INFO.
         self.changes = 0
-        #: Number of values read from storage.
-        self.loads = 0
-        self._within_limit_at: tuple[int, int, int] | None = None
+        self._trimmed_at_ms = 0
         #: Records of this tick that do not belong to a partition.
         self.batch = WriteBatch()
         self.numbered = NumberedDatabases(self, databases)
@@ -552,7 +553,7 @@ class Keyspace:
     def trim_if_idle(self) -> None:
         """Calls `trim` if necessary while there are no ticks."""
         if self.must_trim and not self.has_changes:
-            self._within_limit_at = None
+            self._trimmed_at_ms = 0
             self.trim()
 
     def trim(self) -> None:
@@ -572,8 +573,10 @@ class Keyspace:
             self.large.free_slice()
         if self.memory_limit.bytes_max:
             self.memory_limit.forget_deleted()
-        elif self._within_limit_at == (self.changes, self.loads, self.cache_bytes_max):
-            return  # adding up the databases would take a tenth of a tick with one GET
+        elif (
+            0 <= self.now_ms - self._trimmed_at_ms < _TRIM_PERIOD_MS
+            and self.cache_bytes_max - self._eviction.trimmed_bytes > _AMPLE_ROOM_BYTES
+        ):
+            return
+        self._trimmed_at_ms = self.now_ms
         self.counters.evicted_keys += self._eviction.trim(self._trimmed_bytes_max)
-        if self._eviction.trimmed_bytes <= self.cache_bytes_max:
-            self._within_limit_at = self.changes, self.loads, self.cache_bytes_max
