@@ -106,7 +106,8 @@ class Engine:
         executor = self._executor = executor or self._make_executor()
         executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
         self._keeper = Keeper(store, run_blocking)
-        tables = self._table_set = TableSet(files, options.cache_size_mb * MEGABYTE)
+        tables = self._table_set = TableSet(files, options.cache_bytes)
+        tables.cache.releases_pages = options.data_bytes_max > 0
         installer = self._installer = Installer(store, tables, run_blocking)
         self._syncer = Syncer(store, run_blocking, installer.list_segments_soon, self._note_sync)
         archive = OsFileSystem(options.wal_archive_dir) if options.wal_archive_dir else None
@@ -317,17 +318,22 @@ class Engine:
     def reconfigure(self, options: StorageOptions) -> None:
         """Takes over the options that may change while running; others stay as they were.
 
-        Those are `fsync` and `compaction_throughput_mb`.
+        Those are `fsync`, `compaction_throughput_mb` and `data_bytes_max`.
 
         Raises:
             OptionError: an option is out of bounds; nothing is changed.
         """
         options.validate()
-        self.store.options = evolve(
+        options = self._compactor.options = evolve(
             self.store.options,
             fsync=options.fsync,
             compaction_throughput_mb=options.compaction_throughput_mb,
+            data_bytes_max=options.data_bytes_max,
         )
+        self.store.reconfigure(options)
+        self._table_set.cache.resize(options.cache_bytes)
+        self._table_set.cache.releases_pages = options.data_bytes_max > 0
+        self._compactor.wakeup.ring()
         self._executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
         self.store.log.keep_copies(self._keeps_copies())
         self.store.sync_wakeup.ring()

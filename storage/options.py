@@ -14,6 +14,8 @@ from attrs import field, frozen
 from storage.errors import OptionError
 
 MEGABYTE = 1 << 20
+#: `data_bytes_max` makes no buffer smaller than this.
+_BUFFER_MB_MIN = 4
 
 
 class FsyncPolicy(enum.Enum):
@@ -80,6 +82,8 @@ class StorageOptions:
             the serving process does both in slices.
         background_delay_s_max: maximum pause of the reactor per tick for back-pressure.
         expired_reports_max: maximum number of expired keys that one compaction reports.
+        data_bytes_max: size within which the caller keeps its data, all of it in memory; 0 if
+            there is none. Segments, block cache, backlog and garbage stay in proportion to it.
     """
 
     directory: str
@@ -108,6 +112,7 @@ class StorageOptions:
     workers: int = 1
     background_delay_s_max: float = 0.05
     expired_reports_max: int = 1000
+    data_bytes_max: int = 0
     # Sizes below one megabyte, for tests that need small segments and tables.
     segment_bytes_override: int | None = field(default=None, kw_only=True)
     table_bytes_override: int | None = field(default=None, kw_only=True)
@@ -115,7 +120,22 @@ class StorageOptions:
 
     @property
     def segment_bytes(self) -> int:
-        return self.segment_bytes_override or self.memtable_size_mb * MEGABYTE
+        return self.segment_bytes_override or self._in_proportion(self.memtable_size_mb, 20)
+
+    @property
+    def cache_bytes(self) -> int:
+        return self._in_proportion(self.cache_size_mb, 64)
+
+    @property
+    def replication_backlog_bytes(self) -> int:
+        return self._in_proportion(self.replication_backlog_mb, 1)
+
+    def _in_proportion(self, size_mb: int, divisor: int) -> int:
+        """Returns a configured size in bytes, or a fraction of `data_bytes_max` if it is less."""
+        if not self.data_bytes_max:
+            return size_mb * MEGABYTE
+        fraction_mb = self.data_bytes_max // divisor // MEGABYTE
+        return min(size_mb, max(_BUFFER_MB_MIN, fraction_mb)) * MEGABYTE
 
     @property
     def memtable_bytes_max(self) -> int:

@@ -141,6 +141,11 @@ class Store:
         self._older = ReadView(())
         self._on_change = on_change
 
+    def reconfigure(self, options: StorageOptions) -> None:
+        self.options = options
+        self._memtable_bytes_max = options.memtable_bytes_max
+        self.log.resize(options.segment_bytes)
+
     # Reads
 
     def get(self, key: bytes) -> bytes | None:

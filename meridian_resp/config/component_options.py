@@ -20,7 +20,7 @@ from meridian_resp.config.parameters import Parameters
 from storage.options import CompactionStrategy, FsyncPolicy, StorageOptions
 
 #: Options of the storage engine that can change at run time.
-CHANGEABLE_STORAGE_OPTIONS = ("appendfsync", "compaction-throughput-mb")
+CHANGEABLE_STORAGE_OPTIONS = ("appendfsync", "compaction-throughput-mb", "maxmemory")
 
 #: The `cluster-node-timeout` for which the timeouts of `SwimOptions` are meant.
 _NODE_TIMEOUT_MS = 15000
@@ -62,6 +62,7 @@ def storage_options(settings: Parameters) -> StorageOptions:
         compaction=_STRATEGIES[settings.compaction_style],
         compaction_throughput_mb=settings.compaction_throughput_mb,
         workers=settings.compaction_workers,
+        data_bytes_max=settings.maxmemory_bytes,
     )
     options.validate()
     return options

@@ -272,7 +272,8 @@ class Parameters:
 
     memtable_size_mb: int = integer(
         "memtable-size-mb", 64, 1, 2048, Section.STORAGE,
-        "Size of a log segment, and so of the memtable that is flushed as one table.",
+        "Size of a log segment, and so of the memtable that is flushed as one table. With"
+        " maxmemory at most a twentieth of it, or 4 MB.",
         unit="MB", change=Change.NEVER,
     )
     sealed_memtables_max: int = integer(
@@ -282,7 +283,8 @@ class Parameters:
     )
     block_cache_size_mb: int = integer(
         "block-cache-size-mb", 256, 0, 1 << 20, Section.STORAGE,
-        "Memory for table blocks that were read.", unit="MB", change=Change.NEVER,
+        "Memory for table blocks that were read. With maxmemory at most 1/64 of it, or 4 MB.",
+        unit="MB", change=Change.NEVER,
     )
     compaction_style: CompactionStyle = choice(
         "compaction-style", CompactionStyle.LEVELED, Section.STORAGE,
@@ -503,7 +505,8 @@ class Parameters:
     replication_backlog_mb: int = integer(
         "replication-backlog-mb", 1024, 0, 1 << 30, Section.CLUSTER,
         "Total size of the log segments that are kept for other nodes: a node that was away for"
-        " longer needs a copy of all data.", unit="MB", change=Change.NEVER,
+        " longer needs a copy of all data. With maxmemory at most that size, or 4 MB.",
+        unit="MB", change=Change.NEVER,
     )
     transfer_throughput_mb: int = integer(
         "transfer-throughput-mb", 100, 0, 1 << 20, Section.CLUSTER,

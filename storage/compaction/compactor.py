@@ -80,7 +80,7 @@ class Compactor:
         self.failures = 0
         self.is_busy = False
         self.lock = trio.Lock()
-        self._options = options
+        self.options = options
         self._tables = tables
         self._executor = executor
         self._installer = installer
@@ -111,7 +111,7 @@ class Compactor:
             return True
         job = pick(
             self._tables.version,
-            self._options,
+            self.options,
             self.live_keyspaces(),
             pointers=self._tables.state.pointers,
             busy=self._tables.damaged_numbers(),
@@ -174,7 +174,7 @@ class Compactor:
             damaged.loss().ranges,
             None if keep_doubtful else tables.below(level),
             await self._installer.new_numbers(),
-            self._options.table_options(level),
+            self.options.table_options(level),
         )
         edit = VersionEdit(
             removed=(RemovedTable(level, number),),
@@ -189,7 +189,7 @@ class Compactor:
 
     def _way_around(self) -> VersionEdit | None:
         """Returns an edit that sets a damaged table aside, or undoes that after a repair."""
-        version, levels_max = self._tables.version, self._options.levels_max
+        version, levels_max = self._tables.version, self.options.levels_max
         damaged = self._tables.damaged_numbers()
         if not damaged:
             return close_gaps(version, levels_max)
@@ -221,10 +221,10 @@ class Compactor:
     async def flush_memtable(self, memtable: Memtable) -> tuple[TableMetadata, ...]:
         """Writes a small memtable to a table that the caller removes; none if it is empty."""
         job = FlushJob(
-            directory=self._options.directory,
+            directory=self.options.directory,
             segments=(),
             output_number=await self._installer.new_numbers(),
-            options=self._options.table_options(0),
+            options=self.options.table_options(0),
         )
         slices = flush_memtables(self._tables.files, job, [memtable])
         return (await self._executor.run_slices(slices)).tables

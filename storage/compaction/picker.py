@@ -9,6 +9,9 @@ pointer, so that all take turns. Moving a table down thus costs at most rewritin
 `level_ratio` others. A table that overlaps no table below only changes its level, unless it has
 tombstones that could be dropped there.
 
+If no level is due and the tables exceed `data_bytes_max`, upper levels are merged downwards until
+they replace or delete at most a quarter of the deepest level. So evicted values leave the disk.
+
 *Tiered.* The level-0 tables and each deeper level are runs, from newest to oldest. When level 0 is
 due, all its tables are merged, and each following run is included if it is at most as large as all
 runs before it together. The result goes to the deepest free level above the remaining runs. Each
@@ -39,6 +42,7 @@ from storage.sstable.metadata import TableMetadata
 # A table is moved down without a merge only if it overlaps at most this many tables' worth of data
 # in the level below its target. Otherwise merging it there later would be too expensive.
 _GRANDPARENT_TABLES_MAX = 20
+_GARBAGE_SHARE_MAX = 0.25
 
 
 @frozen
@@ -140,14 +144,30 @@ class _Planner:
         """Returns a job for the most urgent level that has no busy tables in the way."""
         for part in scores(self._version, self._options):
             if part.score < 1:
-                return None
+                break
             if part.level == 0:
                 job = self._from_level0()
             else:
                 job = self._from_level(part.level, pointers.get(part.level, b""))
             if job is not None:
                 return job
-        return None
+        return self._against_garbage(pointers)
+
+    def _against_garbage(self, pointers: Mapping[int, bytes]) -> CompactionJob | None:
+        version = self._version
+        total = sum(table.size for table in version.tables())
+        if self._busy or not 0 < self._options.data_bytes_max < total:
+            return None
+        used = [level for level, tables in enumerate(version.levels) if tables]
+        deepest = max(1, used[-1])
+        upper = [level for level in used if level < deepest]
+        size = version.level_bytes(deepest)
+        entries = sum(table.entries for table in version.level(deepest))
+        tombstones = sum(table.tombstones for level in upper for table in version.level(level))
+        if max((total - size) / (size or 1), tombstones / (entries or 1)) <= _GARBAGE_SHARE_MAX:
+            return None
+        level = upper[-1]
+        return self._from_level(level, pointers.get(level, b"")) if level else self._from_level0()
 
     def tiered(self) -> CompactionJob | None:
         """Returns the job that merges level 0 with the following runs that are not larger."""

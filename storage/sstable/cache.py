@@ -42,6 +42,7 @@ class BlockCache:
         bytes_max: the limit.
         held_bytes: present size.
         recent: recently used blocks. A direct lookup here is the fastest path.
+        releases_pages: tables keep only a few pages of their files resident.
     """
 
     __slots__ = (
@@ -53,12 +54,14 @@ class BlockCache:
         "bytes_max",
         "held_bytes",
         "recent",
+        "releases_pages",
     )
 
     def __init__(self, bytes_max: int) -> None:
         assert bytes_max >= 0, bytes_max
         self.bytes_max = bytes_max
         self.held_bytes = 0
+        self.releases_pages = False
         self.recent: dict[int, Block] = {}
         self._former: dict[int, Block] = {}
         self._recent_bytes = 0

@@ -48,6 +48,8 @@ Chunk = tuple[Sequence[bytes], Sequence[bytes]]
 """Keys in ascending order, and their records: what scans and merges work on, block by block."""
 
 _RELEASE_BYTES = 1 << 20
+#: See `BlockCache.releases_pages`. Reading one block maps 64 KB around it.
+_LOADS_PER_RELEASE = 32
 # Errors that concern this file, not the state of the process or the whole directory.
 _LOST = (errno.ENOENT, errno.EIO, errno.EBADMSG, errno.EUCLEAN, errno.ESTALE)
 
@@ -84,6 +86,7 @@ class Table:
         "_data",
         "_files",
         "_filter",
+        "_loads",
         "_may_contain",
         "_offsets",
         "_separators",
@@ -123,6 +126,7 @@ class Table:
         self._codec = BlockCodec()
         self._cache = cache if cache is not None else BlockCache(0)
         self._cache_base = self._cache.reserve()
+        self._loads = 0
         self.negatives = 0
         self.false_positives = 0
         self.problem: CorruptionError | None = None
@@ -187,7 +191,7 @@ class Table:
         Args:
             start: first key.
             end: exclusive; None means no limit.
-            keep: keep parsed blocks in the cache. Compaction does not.
+            keep: keep parsed blocks in the cache, and their pages resident. Compaction does not.
 
         Raises:
             CorruptionError: a block is damaged.
@@ -196,12 +200,16 @@ class Table:
         if self._data is None:
             raise ClosedError
         first = max(0, bisect_right(separators, start) - 1)
+        released = self._offsets[first]
         for index in range(first, len(separators)):
             if end is not None and separators[index] >= end:
                 return
             block = self._cache.get(self._cache_base + index) if keep else None
             if block is None:
                 block = self._load(index) if keep else self._parse(index)
+            if not keep and self._offsets[index] - released > _RELEASE_BYTES:
+                release_pages(self.data, released, self._offsets[index])
+                released = self._offsets[index]
             keys = block.keys
             low = bisect_left(keys, start) if index == first else 0
             high = len(keys) if end is None else bisect_left(keys, end, low)
@@ -297,6 +305,9 @@ class Table:
     def _load(self, index: int) -> Block:
         block = self._parse(index)
         self._cache.insert(self._cache_base + index, block)
+        self._loads += 1
+        if self._cache.releases_pages and not self._loads % _LOADS_PER_RELEASE:
+            release_pages(self.data, 0, len(self.data))
         return block
 
     def _parse(self, index: int) -> Block:

@@ -29,7 +29,6 @@ from storage.entry_format import (
 from storage.errors import CorruptionError
 from storage.filenames import FileKind, parse_name, segment_name
 from storage.group_logs import has_entries
-from storage.options import MEGABYTE
 from storage.wal.format import ALIGNMENT, HEADER_BYTES, RECORD, RECORD_BYTES, SegmentHeader
 from storage.wal.format import decode_header as decode_segment_header
 
@@ -96,7 +95,7 @@ class Backlog:
         held = min(end - min(self._holds, default=end), _HELD_BYTES_MAX)
         if self._holds:
             held += 2 * self._store.options.segment_bytes  # files are larger than their records
-        return max(held, self._store.options.replication_backlog_mb * MEGABYTE)
+        return max(held, self._store.options.replication_backlog_bytes)
 
     @contextmanager
     def hold(self) -> Iterator[None]:

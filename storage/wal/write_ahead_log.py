@@ -134,9 +134,7 @@ class WriteAheadLog:
         self.last_number = 0
         self.sync_failed = False
         self._files = files
-        self._segment_bytes = segment_bytes
-        # Seal the segment slightly before its end, so that a record rarely extends the file.
-        self._rotate_at = segment_bytes - segment_bytes // 64
+        self.resize(segment_bytes)
         self._salt = salt
         self._keeps_copies = keep_unsynced
         #: There are copies of all unsynced records after this offset.
@@ -149,6 +147,12 @@ class WriteAheadLog:
         #: because of them.
         self._copies: deque[bytes] = deque()
         self._copy_ends: deque[int] = deque()
+
+    def resize(self, segment_bytes: int) -> None:
+        """Sets the size of segments. Existing files keep their length, or grow by appends."""
+        self._segment_bytes = segment_bytes
+        # Seal the segment slightly before its end, so that a record rarely extends the file.
+        self._rotate_at = segment_bytes - segment_bytes // 64
 
     # Start
 

@@ -102,3 +102,18 @@ def resident_bytes(pid: int) -> int:
     except FileNotFoundError as error:
         raise ProcessLookupError(pid) from error
     return int(text.split()[1]) * PAGE_BYTES
+
+
+def anonymous_bytes(pid: int) -> int:
+    """Returns the resident memory of a process and its children without pages of files.
+
+    The kernel cannot reclaim it, so it must fit into the limit of a container.
+    """
+    pages = 0
+    for process in (pid, *descendants(pid)):
+        try:
+            fields = Path(f"/proc/{process}/statm").read_text(encoding="ascii").split()
+        except OSError:
+            continue  # it ended in the meantime
+        pages += int(fields[1]) - int(fields[2])
+    return pages * PAGE_BYTES

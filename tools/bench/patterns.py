@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 
 from tools.bench import report, workload
-from tools.bench.accounting import cpu_time
+from tools.bench.accounting import anonymous_bytes, cpu_time
 from tools.bench.compare import drive_own
 from tools.bench.idle import raise_descriptor_limit
 from tools.bench.servers import BenchmarkError, Server
@@ -96,10 +96,14 @@ def _cache(server: Server, settings: Settings) -> dict[str, float]:
     """Reads keys by Zipf's law and writes those that are missing, about a third."""
     capacity = (settings.cache_mb << 20) // VALUE_BYTES
     rng, value = random.Random(1), random.Random(2).randbytes
-    reads, misses, used_max = 0, 0, 0
+    reads = misses = used_max = anonymous_max = disk_max = 0
+    assert server.pid is not None, "it was started here"
     with Connection(server.address, timeout_s=TIMEOUT_S) as connection:
         connection.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
         connection.call("CONFIG", "SET", "maxmemory", settings.cache_mb << 20)
+        directory = as_list(connection.call("CONFIG", "GET", "dir"))[1]
+        assert isinstance(directory, bytes)
+        before = cpu_time(server.pid)
         while reads < 35 * capacity:
             ranks = [(30 * capacity) ** rng.random() for _ in range(_KEYS_PER_READ)]
             keys = [workload.key(int(rank)) for rank in ranks]
@@ -111,13 +115,18 @@ def _cache(server: Server, settings: Settings) -> dict[str, float]:
             misses += len(pairs) // 2
             if reads % (100 * _KEYS_PER_READ) == 0:
                 used_max = max(used_max, int(connection.info("memory")["used_memory"]))
+                anonymous_max = max(anonymous_max, anonymous_bytes(server.pid))
+                disk_max = max(disk_max, _disk_bytes(Path(directory.decode())))
         time.sleep(settings.settle_s)
-        directory = as_list(connection.call("CONFIG", "GET", "dir"))[1]
-        assert isinstance(directory, bytes)
+        cpu = cpu_time(server.pid).since(before)
         return {
             "cache: written, MB": misses * VALUE_BYTES / 2**20,
             "cache: hits, %": 100 - 100 * misses / reads,
             "cache: highest used_memory, MB": used_max / 2**20,
+            "cache: highest anonymous memory with children, MB": anonymous_max / 2**20,
+            "cache: highest size on disk, MB": disk_max / 2**20,
+            "cache: CPU of the server, s": cpu.own_ns / 1e9,
+            "cache: CPU of its children, s": cpu.children_ns / 1e9,
             "cache: resident, MB": int(connection.info("memory")["used_memory_rss"]) / 2**20,
             "cache: on disk, MB": _disk_bytes(Path(directory.decode())) / 2**20,
         }

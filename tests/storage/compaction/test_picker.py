@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -237,3 +238,19 @@ def test_options_reach_the_job():
     assert job.table_bytes == 100
     assert (job.expired_max, job.tombstone_version_max, job.directory) == (1000, 7, "d")
     assert job.outputs_max >= 3
+
+
+@pytest.mark.parametrize(
+    ("bytes_max", "size", "tombstones", "is_merged"),
+    [(400, 200, 0, True), (400, 10, 5, True), (400, 10, 1, False), (900, 200, 5, False),
+     (0, 200, 5, False)],
+)  # fmt: skip
+def test_garbage_above_the_data_limit_is_merged(bytes_max, size, tombstones, is_merged):
+    store = Store(evolve(LEVELED, data_bytes_max=bytes_max))
+    store.state = store.state.apply(VersionEdit(added=(AddedTable(2, table(1, 0, 9, 500)),)))
+    store.flush(0, 9, size, tombstones)
+    for level in (1, 2) if is_merged else ():
+        job = store.pick()
+        assert job.output_level == level
+        store.run(job)
+    assert store.pick() is None
