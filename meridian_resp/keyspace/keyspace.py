@@ -166,6 +166,8 @@ class Keyspace:
         self.is_paused = False
         #: Maximum length of a written key; the server sets it from `key-size-max-bytes`.
         self.key_bytes_max = 1 << 29
+        #: Set by DEBUG QUICKLIST-PACKED-THRESHOLD; see `write_entry`.
+        self.list_threshold_bytes = 0
         #: Number of records written since the start, for SAVE and INFO.
         self.changes = 0
         self._trimmed_at_ms = 0
@@ -457,7 +459,7 @@ class Keyspace:
         else:
             if live.expire_at_ms:
                 self.expiry_index.add(live.expire_at_ms, database.keyspace_id, key)
-            write_entry(batch, storage_key, live, self.version)
+            write_entry(batch, storage_key, live, self.version, self.list_threshold_bytes)
 
     def scan(self, database: Database, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Returns the metadata records in [start, end), including changes of this tick."""

@@ -52,12 +52,21 @@ _decode_summary = msgspec.msgpack.Decoder(Summary).decode
 Records = list[tuple[bytes, bytes]]
 
 
-def write_entry(batch: Records, storage_key: bytes, entry: Entry, version: int) -> None:
-    """Appends the records of a changed key that exists."""
+def write_entry(
+    batch: Records, storage_key: bytes, entry: Entry, version: int, list_threshold_bytes: int
+) -> None:
+    """Appends the records of a changed key that exists.
+
+    A list with an element of at least `list_threshold_bytes` is not packed, unless that is 0.
+    """
     value, flags = entry.value, entry.kind
     if isinstance(value, bytes):
         payload = value
-    elif entry.generation or isinstance(value, Unloaded) or not _is_small(value):
+    elif (
+        entry.generation
+        or isinstance(value, Unloaded)
+        or not _is_small(value, list_threshold_bytes)
+    ):
         summary = _write_elements(batch, storage_key, entry, value, version)
         payload = encode_varint(entry.generation) + PER_ELEMENT + _encode(summary)
         flags |= HAS_GENERATION
@@ -71,7 +80,10 @@ def write_entry(batch: Records, storage_key: bytes, entry: Entry, version: int) 
     batch.append((storage_key, header + payload))
 
 
-def _is_small(value: Collection) -> bool:
+def _is_small(value: Collection, list_threshold_bytes: int) -> bool:
+    is_limited = list_threshold_bytes and value.kind == Kind.LIST
+    if is_limited and any(len(text) >= list_threshold_bytes for _, text in value.records()):
+        return False
     count = len(value)
     return count == 1 or value.content_bytes + count <= PACKED_BYTES_MAX
 

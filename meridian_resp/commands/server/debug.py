@@ -15,6 +15,8 @@ from meridian_resp.commands.arguments import shown
 from meridian_resp.commands.help_lines import help_reply, refuse_call
 from meridian_resp.commands.object_inspection import encoding_of
 from meridian_resp.config.choices import Permission
+from meridian_resp.config.errors import ValueRefusedError
+from meridian_resp.config.values import parse_memory
 from meridian_resp.errors import NO_SUCH_KEY, NOT_IN_MULTI, CommandError
 from meridian_resp.keyspace.digests import (
     EMPTY,
@@ -61,6 +63,8 @@ NOT_ALLOWED: Final = (
     "can run it from a local connection, otherwise you need to set this option in the "
     "configuration file, and then restart the server."
 )
+BAD_THRESHOLD: Final = "ERR argument must be a memory value bigger than 1 and smaller than 4gb"
+THRESHOLD_BYTES_MAX: Final = 4095 << 20
 LOCAL_HOSTS: Final = ("127.0.0.1:", "[::1]:")
 
 HELP = (
@@ -73,6 +77,11 @@ HELP = (
         "PROTOCOL <type>",
         "Answer an example of a type of reply: string, integer, double, bignum, null, array,\n"
         "set, map, attrib, push, verbatim, true, false.",
+    ),
+    (
+        "QUICKLIST-PACKED-THRESHOLD <size>",
+        "Store a list as one record per element, not packed, if an element has at least this\n"
+        "size. With 0, only the size of the whole list decides.",
     ),
     (
         "RELOAD",
@@ -163,6 +172,17 @@ def _set_disable_deny_scripts(context: Context, arguments: list[bytes]) -> Outco
     return OK
 
 
+def _packed_threshold(context: Context, arguments: list[bytes]) -> Outcome:
+    try:
+        size = parse_memory(shown(arguments[2]))
+    except ValueRefusedError:
+        raise CommandError(BAD_THRESHOLD) from None
+    if size > THRESHOLD_BYTES_MAX:
+        raise CommandError(BAD_THRESHOLD)
+    context.keyspace.list_threshold_bytes = size
+    return OK
+
+
 def _reload(context: Context, arguments: list[bytes]) -> Outcome:
     server, keyspace = context.server, context.keyspace
     if server.is_in_transaction:
@@ -241,6 +261,7 @@ SUBCOMMANDS: Final[Mapping[bytes, tuple[int, int, Subcommand]]] = {
     b"log": (3, 3, _log),
     b"object": (3, 3, _object),
     b"protocol": (3, 3, _protocol),
+    b"quicklist-packed-threshold": (3, 3, _packed_threshold),
     b"reload": (2, 2, _reload),
     b"set-active-expire": (3, 3, _set_active_expire),
     b"set-disable-deny-scripts": (3, 3, _set_disable_deny_scripts),

@@ -263,3 +263,13 @@ def test_records_are_those_of_the_format_document() -> None:
     assert element[: len(key) + 8] == key + summary[1:9]
     assert element[len(key) + 8 :] + record == hex_example("keys-and-records.md", "hash-element")
     assert summary == hex_example("keys-and-records.md", "hash-summary")
+
+
+def test_the_packed_threshold_gives_short_lists_a_record_per_element() -> None:
+    server = Server()
+    server.reply("DEBUG QUICKLIST-PACKED-THRESHOLD 3b", "RPUSH l a bb", "SADD s long")
+    assert not server.elements()
+    server.reply("RPUSH l ccc", "RPUSH single long")
+    server.reply("DEBUG QUICKLIST-PACKED-THRESHOLD 0", "RPUSH packed long")
+    assert len(server.elements()) == 4
+    assert server.restarted().reply("LRANGE l 0 -1") == ["a", "bb", "ccc"]
