@@ -41,7 +41,7 @@ GENERIC = (
     "copy", "dbsize", "del", "exists", "expire", "expireat", "expiretime", "flushall", "flushdb",
     "keys", "move", "object", "persist", "pexpire", "pexpireat", "pexpiretime", "pttl",
     "randomkey", "rename", "renamenx", "scan", "sort", "sort_ro", "swapdb", "touch", "ttl", "type",
-    "unlink",
+    "unlink", "dump", "restore",
 )  # fmt: skip
 SERVER = (
     "bgsave", "command", "config", "debug", "info", "lastsave", "latency", "memory", "monitor",

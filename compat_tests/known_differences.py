@@ -168,8 +168,16 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "limits the memory of keys and values, which takes about 100 bytes more per key; the "
         "policies lru, lfu and random are the same approximate LRU. Keys that a restart finds on "
         "disk count as unused",
-        "Memory for the log and for tables does not depend on the number of keys. The hit rates "
-        "are similar.",
+        "The log, tables and worker processes need memory, too; see docs/benchmarking.md. The "
+        "hit rates are similar.",
+    ),
+    KnownDifference(
+        "dump-payloads",
+        "DUMP, RESTORE",
+        "DUMP writes compact, compressed encodings; IDLETIME and FREQ influence eviction",
+        "DUMP writes plain encodings, which Redis reads. RESTORE always checks the whole payload, "
+        "limits its decompressed size, and refuses streams. IDLETIME and FREQ have no effect",
+        "Meridian has other data structures, and records neither time nor number of reads.",
     ),
     KnownDifference(
         "functions",
@@ -226,8 +234,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "debug-internals",
-        "DEBUG QUICKLIST-PACKED-THRESHOLD and others that DEBUG HELP does not list; DEBUG OBJECT "
-        "of an expired key",
+        "subcommands that DEBUG HELP does not list; DEBUG OBJECT of an expired key",
         "change or show its data structures",
         "an error",
         "Meridian has other data structures, and does not answer OK to a command without effect.",
@@ -388,7 +395,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "later-commands",
-        "streams, DUMP, RESTORE, ACL SETUSER",
+        "streams, ACL SETUSER",
         "all commands of 7.0",
         "missing; the reply is `unknown command`",
         "They are not implemented yet. docs/commands.md lists all commands that are.",

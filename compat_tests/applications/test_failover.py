@@ -126,6 +126,11 @@ def test_applications_continue_after_their_leader_has_died(nodes: list[Server]) 
             run(jobs[1:])  # it is not installed, which its own test reports
 
     with redis.Redis.from_url(url) as client:
+        client.rpush("source", *range(3000))
+        payload: Any = client.dump("source")
+        client.restore("{app}restored", 0, payload)
+        assert client.dump("{app}restored") == payload
         run(JOBS)
+        assert client.dump("{app}restored") == payload
         assert leader.process is None
         assert client.get("{app}before") == b"1"

@@ -88,24 +88,36 @@ def store(
     steps: Steps[Collection],
 ) -> Reply:
     """Replaces a key by the result of steps as for `compute`; replies with its length."""
-    database, generation = context.database, 0
-    if not is_long(size):
-        value = finish(steps)
-    else:
-        name, large = _job_name(context, arguments, sources), context.keyspace.large
-
-        def build() -> Steps[tuple[Collection, int]]:
-            built = yield from steps
-            if not is_long(len(built), built.content_bytes):
-                return built, 0
-            return built, (yield from large.write_draft(name, database, key, built))
-
-        value, generation = _result(context, name, sources, build(), database)
+    database = context.database
+    value, generation = compute_draft(context, arguments, key, sources, size, steps)
     if len(value):
         context.effects.put(database, key, Entry(value.kind, value), generation)
     else:
         context.effects.delete(database, key)
     return integer(len(value))
+
+
+def compute_draft(
+    context: Context,
+    arguments: list[bytes],
+    key: bytes,
+    sources: Sequence[bytes],
+    size: int,
+    steps: Steps[Collection],
+) -> tuple[Collection, int]:
+    """Like `compute`, for the next value of `key`. Also returns a generation as `draft_of`."""
+    if not is_long(size):
+        return finish(steps), 0
+    database, large = context.database, context.keyspace.large
+    name = _job_name(context, arguments, sources)
+
+    def build() -> Steps[tuple[Collection, int]]:
+        built = yield from steps
+        if not is_long(len(built), built.content_bytes):
+            return built, 0
+        return built, (yield from large.write_draft(name, database, key, built))
+
+    return _result(context, name, sources, build(), database)
 
 
 def draft_of(

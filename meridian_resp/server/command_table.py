@@ -10,7 +10,7 @@ import logging
 from collections.abc import Iterable, Iterator
 from importlib import import_module
 
-from meridian_resp import commands, scripting, types
+from meridian_resp import commands, scripting, transfer, types
 from meridian_resp.config.redis_values import CommandRename
 from meridian_resp.session.registry import CommandSpec, CommandTable
 
@@ -54,6 +54,8 @@ def command_modules() -> Iterator[str]:
             yield f"{package.__name__}.{module}"
     for name in scripting.MODULES:
         yield f"{scripting.__name__}.{name}"
+    for name in transfer.MODULES:
+        yield f"{transfer.__name__}.{name}"
 
 
 def build_table() -> CommandTable:

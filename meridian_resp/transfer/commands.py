@@ -1,0 +1,106 @@
+"""DUMP and RESTORE."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from meridian_resp.commands.arguments import expiry_argument, integer_argument
+from meridian_resp.commands.declarations import KEY, READ, integer, word
+from meridian_resp.commands.long_work import compute, compute_draft
+from meridian_resp.commands.reading import read
+from meridian_resp.errors import SYNTAX, CommandError
+from meridian_resp.keyspace.values import Entry, Kind, Live
+from meridian_resp.protocol.replies import OK, Reply, bulk
+from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.transfer.payloads import PayloadReader, write_payload
+
+if TYPE_CHECKING:
+    from meridian_resp.session.context import Context
+
+COMPLEXITY: Final = "O(N) where N is the size of the value."
+#: The checksum of so many bytes takes as long as encoding an element.
+_BYTES_PER_ELEMENT: Final = 256
+
+
+@command(
+    "DUMP", arity=2, flags=Flag.READONLY, group=Group.GENERIC, since="2.6.0",
+    summary="Returns the value of a key as a payload for RESTORE.", complexity=COMPLEXITY,
+    keys=[READ], categories=["@keyspace"], arguments=[KEY], tips=["nondeterministic_output"],
+)  # fmt: skip
+def dump(context: Context, arguments: list[bytes]) -> Reply:
+    """DUMP key."""
+    key = arguments[1]
+    live = read(context, key)
+    if live is None:
+        return None
+    value = context.database.value_of(key, live)
+    if isinstance(value, bytes):
+        size = len(value) // _BYTES_PER_ELEMENT
+    else:
+        size = len(value) + value.content_bytes // _BYTES_PER_ELEMENT
+    return bulk(compute(context, arguments, [key], size, write_payload(value)))
+
+
+@command(
+    "RESTORE", arity=-4, flags=Flag.WRITE | Flag.DENYOOM, group=Group.GENERIC, since="2.6.0",
+    summary="Creates a key from a payload of DUMP.", complexity=COMPLEXITY,
+    keys=[Keys(("OW", "update"))], categories=["@keyspace", "@dangerous"],
+    arguments=[
+        KEY, integer("ttl"), Argument("serialized-value", "string"),
+        word("replace", optional=True, since="3.0.0"),
+        word("absttl", optional=True, since="5.0.0"),
+        Argument("seconds", "integer", "IDLETIME", optional=True, since="5.0.0"),
+        Argument("frequency", "integer", "FREQ", optional=True, since="5.0.0"),
+    ],
+    history=[
+        ("3.0.0", "Added the `REPLACE` modifier."),
+        ("5.0.0", "Added the `ABSTTL` modifier."),
+        ("5.0.0", "Added the `IDLETIME` and `FREQ` options."),
+    ],
+    event="restore",
+)  # fmt: skip
+def restore(context: Context, arguments: list[bytes]) -> Reply:
+    """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]."""
+    key, ttl, payload = arguments[1:4]
+    database, now_ms, options = context.database, context.keyspace.now_ms, _options(arguments[4:])
+    if database.get(key) is not None and b"REPLACE" not in options:
+        raise CommandError("BUSYKEY Target key name already exists.")
+    expire_at_ms = integer_argument(ttl)
+    if expire_at_ms < 0:
+        raise CommandError("ERR Invalid TTL value, must be >= 0")
+    if expire_at_ms and b"ABSTTL" not in options:
+        expire_at_ms = expiry_argument(ttl, unit_ms=1, base_ms=now_ms, name="restore")
+    context.keyspace.check_length(key)
+    reader, draft = PayloadReader(payload, context.settings.value_size_max_bytes), 0
+    live: Live
+    if reader.is_string:
+        text = compute(context, arguments, (), len(payload), reader.read_string())
+        live = Entry(Kind.STRING, text, expire_at_ms) if expire_at_ms else text
+    else:
+        steps = reader.read_collection()
+        value, draft = compute_draft(context, arguments, key, (), len(payload), steps)
+        live = Entry(value.kind, value, expire_at_ms)
+    if 0 < expire_at_ms <= now_ms:
+        context.effects.delete(database, key)
+    else:
+        context.effects.put(database, key, live, draft)
+    return OK
+
+
+def _options(words: list[bytes]) -> set[bytes]:
+    """Returns the names of the options. The hints for eviction are only validated."""
+    names: set[bytes] = set()
+    remaining = iter(words)
+    for name in map(bytes.upper, remaining):
+        names.add(name)
+        if name in (b"REPLACE", b"ABSTTL"):
+            continue
+        text = next(remaining, None)
+        if text is None or name not in (b"IDLETIME", b"FREQ") or {b"IDLETIME", b"FREQ"} <= names:
+            raise CommandError(SYNTAX)
+        number = integer_argument(text)
+        if name == b"FREQ" and not 0 <= number <= 255:
+            raise CommandError("ERR Invalid FREQ value, must be >= 0 and <= 255")
+        if number < 0:
+            raise CommandError("ERR Invalid IDLETIME value, must be >= 0")
+    return names

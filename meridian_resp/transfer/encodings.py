@@ -1,0 +1,145 @@
+"""Decodes the compact encodings of Redis: LZF, intsets, listpacks and ziplists.
+
+The bytes come from clients. Malformed ones raise CommandError, and no memory is allocated because
+of a length that they claim.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.jobs import Steps
+
+BAD_FORMAT: Final = "ERR Bad data format"
+
+_END: Final = 0xFF
+_UNKNOWN_COUNT: Final = 0xFFFF
+#: Length of an integer by the byte in front of it.
+_LISTPACK_INTEGERS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
+_ZIPLIST_INTEGERS: Final = {0xFE: 1, 0xC0: 2, 0xF0: 3, 0xD0: 4, 0xE0: 8}
+_LZF_SLICE_BYTES: Final = 2048
+
+
+def require(is_valid: bool) -> None:
+    if not is_valid:
+        raise CommandError(BAD_FORMAT)
+
+
+class Cursor:
+    """Reads `data[:end]` from the front."""
+
+    def __init__(self, data: bytes, end: int) -> None:
+        self._data = data
+        self.at = 0
+        self.end = end
+
+    def take(self, length: int) -> bytes:
+        start = self.at
+        self.at += length
+        require(self.at <= self.end)
+        return self._data[start : self.at]
+
+    def byte(self) -> int:
+        require(self.at < self.end)
+        self.at += 1
+        return self._data[self.at - 1]
+
+    def unsigned(self, length: int) -> int:
+        return int.from_bytes(self.take(length), "little")
+
+    def decimal(self, length: int) -> bytes:
+        """Reads a signed integer; returns it as text."""
+        return b"%d" % int.from_bytes(self.take(length), "little", signed=True)
+
+
+def decompress(data: bytes, length: int) -> Steps[bytes]:
+    """Expands LZF data to exactly `length` bytes."""
+    cursor, output = Cursor(data, len(data)), bytearray()
+    pause_at = _LZF_SLICE_BYTES
+    while cursor.at < cursor.end:
+        count, low_bits = divmod(cursor.byte(), 32)
+        if count:
+            count += 2 + (cursor.byte() if count == 7 else 0)
+            distance = low_bits * 256 + cursor.byte() + 1
+            start = len(output) - distance
+            require(start >= 0)
+            # A copy that overlaps its own output repeats it.
+            output += (output[start : start + count] * (count // distance + 1))[:count]
+        else:
+            output += cursor.take(low_bits + 1)
+        require(len(output) <= length)
+        if cursor.at > pause_at:
+            pause_at += _LZF_SLICE_BYTES
+            yield
+    require(len(output) == length)
+    return bytes(output)
+
+
+def intset_items(data: bytes) -> Iterator[bytes]:
+    cursor = Cursor(data, len(data))
+    width, count = cursor.unsigned(4), cursor.unsigned(4)
+    require(width in (2, 4, 8) and width * count == cursor.end - cursor.at)
+    for _ in range(count):
+        yield cursor.decimal(width)
+
+
+def listpack_items(data: bytes) -> Iterator[bytes]:
+    cursor = Cursor(data, len(data) - 1)
+    require(cursor.unsigned(4) == len(data) and data[-1] == _END)
+    claimed, count = cursor.unsigned(2), 0
+    while (start := cursor.at) < cursor.end:
+        item = _listpack_item(cursor)
+        # The length of the entry follows, 7 bits per byte. Some have a leading zero byte.
+        length, repeated = cursor.at - start, 0
+        for byte in cursor.take(1 if length < 128 else -(-(length + 1).bit_length() // 7)):
+            repeated = repeated << 7 | byte & 0x7F
+        require(repeated == length)
+        count += 1
+        yield item
+    require(claimed in (count, _UNKNOWN_COUNT))
+
+
+def _listpack_item(cursor: Cursor) -> bytes:
+    first = cursor.byte()
+    if first < 0x80:
+        return b"%d" % first
+    if first < 0xC0:
+        return cursor.take(first & 0x3F)
+    if first < 0xE0:
+        return b"%d" % (((first & 0x0F) - (first & 0x10)) * 256 + cursor.byte())
+    if first < 0xF0:
+        return cursor.take((first & 0x0F) << 8 | cursor.byte())
+    if first == 0xF0:
+        return cursor.take(cursor.unsigned(4))
+    require(first in _LISTPACK_INTEGERS)
+    return cursor.decimal(_LISTPACK_INTEGERS[first])
+
+
+def ziplist_items(data: bytes) -> Iterator[bytes]:
+    cursor = Cursor(data, len(data) - 1)
+    require(cursor.unsigned(4) == len(data) and data[-1] == _END)
+    tail, claimed, count = cursor.unsigned(4), cursor.unsigned(2), 0
+    previous = cursor.at
+    while (start := cursor.at) < cursor.end:
+        first = cursor.byte()
+        require(first != _END)
+        require((cursor.unsigned(4) if first == 0xFE else first) == start - previous)
+        previous, count = start, count + 1
+        yield _ziplist_item(cursor)
+    require(tail == previous and claimed in (count, _UNKNOWN_COUNT))
+
+
+def _ziplist_item(cursor: Cursor) -> bytes:
+    first = cursor.byte()
+    if first < 0x40:
+        return cursor.take(first)
+    if first < 0x80:
+        return cursor.take((first & 0x3F) << 8 | cursor.byte())
+    if first == 0x80:
+        return cursor.take(int.from_bytes(cursor.take(4)))
+    if 0xF1 <= first <= 0xFD:
+        return b"%d" % (first - 0xF1)
+    require(first in _ZIPLIST_INTEGERS)
+    return cursor.decimal(_ZIPLIST_INTEGERS[first])

@@ -1,0 +1,286 @@
+"""Writes and reads the payloads of DUMP and RESTORE, in slices.
+
+docs/formats/dump-payloads.md describes the bytes.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+import struct
+from collections.abc import Callable, Iterator
+from functools import cache
+from itertools import islice
+from typing import Final, cast
+
+from meridian_resp.errors import CommandError, value_too_long
+from meridian_resp.keyspace.collection import Collection
+from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.keyspace.large_collections import slice_length
+from meridian_resp.protocol.numbers import read_double
+from meridian_resp.transfer.encodings import (
+    BAD_FORMAT,
+    Cursor,
+    decompress,
+    intset_items,
+    listpack_items,
+    require,
+    ziplist_items,
+)
+from meridian_resp.types.hashes.value import Hash
+from meridian_resp.types.lists.value import List, Splice
+from meridian_resp.types.sets.value import Set
+from meridian_resp.types.sorted_sets.value import SortedSet
+
+RDB_VERSION: Final = 10
+WRONG_FOOTER: Final = "ERR DUMP payload version or checksum are wrong"
+TOO_COMPRESSED: Final = "ERR DUMP payload takes too much memory when it is decompressed"
+#: A value may take this much memory, and more for each byte of its payload. Without a limit,
+#: a compressed list of 10 MB could take 40 GB.
+MEMORY_BYTES_MAX = 256 << 20
+_MEMORY_PER_BYTE_MAX: Final = 100
+
+_FOOTER: Final = struct.Struct("<HQ")
+_SCORE: Final = struct.Struct("<d")
+_CHECKSUM_SLICE_BYTES: Final = 256 << 10
+#: Even, so that pairs stay together.
+_SLICE_ITEMS: Final = 300
+_SLICE_BYTES: Final = 16 << 10
+_PLAIN_NODE, _PACKED_NODE = 1, 2
+_INTEGERS: Final = {0xC0: 1, 0xC1: 2, 0xC2: 4}
+_COMPRESSED: Final = 0xC3
+_SPECIAL_SCORES: Final = {253: b"nan", 254: b"inf", 255: b"-inf"}
+
+
+class RdbType(enum.IntEnum):
+    """The first byte of a payload."""
+
+    STRING = 0
+    LIST = 1
+    SET = 2
+    SORTED_SET_TEXT = 3
+    HASH = 4
+    SORTED_SET = 5
+    LIST_ZIPLIST = 10
+    SET_INTSET = 11
+    SORTED_SET_ZIPLIST = 12
+    HASH_ZIPLIST = 13
+    LIST_OF_ZIPLISTS = 14
+    HASH_LISTPACK = 16
+    SORTED_SET_LISTPACK = 17
+    LIST_OF_LISTPACKS = 18
+
+
+_Unpack = Callable[[bytes], Iterator[bytes]]
+#: The class of each type, and the decoder if all its elements are in one string.
+_COLLECTIONS: Final[dict[int, tuple[type[Collection], _Unpack | None]]] = {
+    RdbType.LIST: (List, None),
+    RdbType.SET: (Set, None),
+    RdbType.SORTED_SET_TEXT: (SortedSet, None),
+    RdbType.HASH: (Hash, None),
+    RdbType.SORTED_SET: (SortedSet, None),
+    RdbType.LIST_ZIPLIST: (List, ziplist_items),
+    RdbType.SET_INTSET: (Set, intset_items),
+    RdbType.SORTED_SET_ZIPLIST: (SortedSet, ziplist_items),
+    RdbType.HASH_ZIPLIST: (Hash, ziplist_items),
+    RdbType.LIST_OF_ZIPLISTS: (List, None),
+    RdbType.HASH_LISTPACK: (Hash, listpack_items),
+    RdbType.SORTED_SET_LISTPACK: (SortedSet, listpack_items),
+    RdbType.LIST_OF_LISTPACKS: (List, None),
+}
+
+
+def write_payload(value: bytes | Collection) -> Steps[bytes]:
+    """Encodes a value, which must not change in the meantime."""
+    if isinstance(value, bytes):
+        return (yield from with_footer([bytes([RdbType.STRING]), _length(len(value)), value]))
+    rdb_type, elements = _encoded_elements(value)
+    pieces = [bytes([rdb_type]), _length(len(value))]
+    count = slice_length(len(value), value.content_bytes)
+    while piece := b"".join(islice(elements, count)):
+        pieces.append(piece)
+        yield
+    return (yield from with_footer(pieces))
+
+
+def with_footer(pieces: list[bytes]) -> Steps[bytes]:
+    """Joins the pieces of an encoded value, and appends version and checksum."""
+    data = b"".join([*pieces, RDB_VERSION.to_bytes(2, "little")])
+    return data + (yield from _checksum(data, len(data))).to_bytes(8, "little")
+
+
+class PayloadReader:
+    """Decodes one payload, with `read_string` if `is_string`, otherwise with `read_collection`.
+
+    Both raise CommandError if it is malformed, or has a value longer than `value_bytes_max`.
+    """
+
+    def __init__(self, payload: bytes, value_bytes_max: int) -> None:
+        self.is_string = payload[:1] == bytes([RdbType.STRING])
+        self._payload = payload
+        self._cursor = Cursor(payload, len(payload) - _FOOTER.size)
+        self._value_bytes_max = value_bytes_max
+        self._memory_bytes_max = MEMORY_BYTES_MAX + _MEMORY_PER_BYTE_MAX * len(payload)
+        #: Elements, or both halves of pairs, that are not in the collection yet.
+        self._items: list[bytes] = []
+
+    def read_string(self) -> Steps[bytes]:
+        yield from self._read_type()
+        value = yield from self._string(is_value=True)
+        require(self._cursor.at == self._cursor.end)
+        self._check_length(len(value))
+        return value
+
+    def read_collection(self) -> Steps[Collection]:
+        cursor, rdb_type = self._cursor, (yield from self._read_type())
+        require(rdb_type in _COLLECTIONS)
+        collection, unpack = _COLLECTIONS[rdb_type]
+        value, paused_at = collection(), 0
+        if unpack is not None:
+            yield from self._read_packed(value, unpack)
+        else:
+            for _ in range(self._length(cursor.byte())):
+                yield from self._read_entry(value, rdb_type)
+                if len(self._items) >= _SLICE_ITEMS or cursor.at > paused_at + _SLICE_BYTES:
+                    self._add_items(value)
+                    paused_at = cursor.at
+                    yield
+        self._add_items(value)
+        require(len(value) > 0 and cursor.at == cursor.end)
+        return value
+
+    def _read_type(self) -> Steps[int]:
+        """Verifies the footer, and returns the first byte."""
+        end = self._cursor.end
+        if end < 0:
+            raise CommandError(WRONG_FOOTER)
+        version, checksum = _FOOTER.unpack_from(self._payload, end)
+        if version > RDB_VERSION or checksum != (yield from _checksum(self._payload, end + 2)):
+            raise CommandError(WRONG_FOOTER)
+        return self._cursor.byte()
+
+    def _read_entry(self, value: Collection, rdb_type: int) -> Steps[None]:
+        """Reads an element, a pair, or a node of a list."""
+        cursor, items = self._cursor, self._items
+        if rdb_type == RdbType.LIST_OF_ZIPLISTS:
+            yield from self._read_packed(value, ziplist_items)
+            return
+        if rdb_type == RdbType.LIST_OF_LISTPACKS:
+            node = self._length(cursor.byte())
+            if node == _PACKED_NODE:
+                yield from self._read_packed(value, listpack_items)
+                return
+            require(node == _PLAIN_NODE)
+        items.append((yield from self._string(is_value=rdb_type != RdbType.HASH)))
+        if rdb_type == RdbType.HASH:
+            items.append((yield from self._string(is_value=True)))
+        elif rdb_type == RdbType.SORTED_SET:
+            items.append(b"%r" % _SCORE.unpack(cursor.take(_SCORE.size)))
+        elif rdb_type == RdbType.SORTED_SET_TEXT:
+            length = cursor.byte()
+            items.append(_SPECIAL_SCORES.get(length) or cursor.take(length))
+
+    def _read_packed(self, value: Collection, unpack: _Unpack) -> Steps[None]:
+        for item in unpack((yield from self._string(is_value=False))):
+            self._items.append(item)
+            if len(self._items) >= _SLICE_ITEMS:
+                self._add_items(value)
+                yield
+
+    def _add_items(self, value: Collection) -> None:
+        items = values = self._items
+        if not items:
+            return
+        before = len(value)
+        if isinstance(value, List):
+            value.apply([Splice(before, 0, items)])
+        elif isinstance(value, Set):
+            value.apply(dict.fromkeys(items, True))
+        else:
+            require(len(items) % 2 == 0)
+            names, values = items[::2], items[1::2]
+            if isinstance(value, Hash):
+                value.apply(dict(zip(names, values, strict=True)))
+            else:
+                value.apply(dict(zip(names, map(_score, values), strict=True)))
+                values = names
+        require(len(value) == before + len(values))  # no duplicates
+        self._check_length(max(map(len, values)))
+        if value.memory_bytes() > self._memory_bytes_max:
+            raise CommandError(TOO_COMPRESSED)
+        self._items = []
+
+    def _length(self, first: int) -> int:
+        if first < 0x40:
+            return first
+        if first < 0x80:
+            return (first & 0x3F) << 8 | self._cursor.byte()
+        require(first in (0x80, 0x81))
+        return int.from_bytes(self._cursor.take(4 if first == 0x80 else 8))
+
+    def _string(self, *, is_value: bool) -> Steps[bytes]:
+        cursor = self._cursor
+        first = cursor.byte()
+        if first in _INTEGERS:
+            return cursor.decimal(_INTEGERS[first])
+        if first != _COMPRESSED:
+            return cursor.take(self._length(first))
+        stored, length = self._length(cursor.byte()), self._length(cursor.byte())
+        data = cursor.take(stored)
+        if is_value:
+            self._check_length(length)
+        elif length > stored + 2 * MEMORY_BYTES_MAX:
+            raise CommandError(TOO_COMPRESSED)
+        return (yield from decompress(data, length))
+
+    def _check_length(self, length: int) -> None:
+        if length > self._value_bytes_max:
+            raise CommandError(value_too_long(length, self._value_bytes_max))
+
+
+def _score(text: bytes) -> float:
+    score = read_double(text)
+    if score is None or math.isnan(score):
+        raise CommandError(BAD_FORMAT)
+    return score + 0.0  # sorted sets have no negative zero
+
+
+def _encoded_elements(value: Collection) -> tuple[RdbType, Iterator[bytes]]:
+    if isinstance(value, List):
+        return RdbType.LIST, map(_string, value.elements)
+    if isinstance(value, Set):
+        return RdbType.SET, map(_string, value.members)
+    if isinstance(value, Hash):
+        return RdbType.HASH, (_string(name) + _string(text) for name, text in value.fields.items())
+    assert isinstance(value, SortedSet), value.kind
+    scores = value.scores.items()
+    return RdbType.SORTED_SET, (_string(name) + _SCORE.pack(score) for name, score in scores)
+
+
+def _length(length: int) -> bytes:
+    if length < 1 << 6:
+        return length.to_bytes(1)
+    if length < 1 << 14:
+        return (0x4000 | length).to_bytes(2)
+    return b"\x80" + length.to_bytes(4)
+
+
+def _string(text: bytes) -> bytes:
+    return _length(len(text)) + text
+
+
+def _checksum(data: bytes, end: int) -> Steps[int]:
+    checksum = 0
+    for start in range(0, end, _CHECKSUM_SLICE_BYTES):
+        if start:
+            yield
+        checksum = _crc64()(data[start : min(end, start + _CHECKSUM_SLICE_BYTES)], checksum)
+    return checksum
+
+
+@cache
+def _crc64() -> Callable[[bytes, int], int]:
+    """Returns the function that continues a CRC with the Jones polynomial."""
+    import crcmod  # most servers never need it
+
+    return cast("Callable[[bytes, int], int]", crcmod.mkCrcFun(0x1_AD93_D235_94C9_35A9, 0))

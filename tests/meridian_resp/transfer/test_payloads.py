@@ -1,0 +1,66 @@
+"""Hostile payloads. compat_tests/test_dump.py exchanges valid ones with redis-server."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+
+from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.jobs import finish
+from meridian_resp.transfer import payloads
+from meridian_resp.transfer.payloads import PayloadReader, with_footer, write_payload
+from meridian_resp.types.sets.value import Set
+from tests.harness.documents import hex_example
+
+LISTPACK = b"\x13\x13\0\0\0\x04\0\x81a\x02\x05\x01\xdf\xff\x02\xf1ab\x03\xff"
+ZIPLIST = b"\x10\x10\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xf2\xff"
+BODIES = [
+    b"\0\xc3\x05\x0a\0a\xe0\0\0",
+    b"\x03\x01\x01a\x031.5",
+    b"\x04\x01\x01a\xc1ab",
+    b"\x05\x01\x01a\0\0\0\0\0\0\xf8\x3f",
+    b"\x0b\x0a\x02\0\0\0\x01\0\0\0ab",
+    b"\x0e\x01" + ZIPLIST,
+    b"\x11" + LISTPACK,
+    b"\x12\x02\x01\x01a\x02" + LISTPACK,
+]
+
+
+def read(body: bytes, value_bytes_max: int = 1000):
+    reader = PayloadReader(finish(with_footer([body])), value_bytes_max)
+    return finish(reader.read_string() if reader.is_string else reader.read_collection())
+
+
+def test_the_example_of_the_document() -> None:
+    assert finish(write_payload(Set([b"m", b"n"]))) == hex_example("dump-payloads.md")
+
+
+@pytest.mark.parametrize("body", BODIES, ids=lambda body: str(body[0]))
+def test_damage_gives_an_error_or_a_usable_value(body: bytes) -> None:
+    assert read(body)
+    for wrong in [body + b"\0", *[body[:end] for end in range(len(body))]]:
+        with pytest.raises(CommandError, match="Bad data format"):
+            read(wrong)
+    for at in range(len(body)):
+        for byte in range(256):
+            with suppress(CommandError):
+                finish(write_payload(read(body[:at] + bytes([byte]) + body[at + 1 :])))
+
+
+@pytest.mark.parametrize("body", BODIES, ids=lambda body: str(body[0]))
+def test_the_limit_of_values_applies(body: bytes) -> None:
+    with pytest.raises(CommandError, match="value-size-max-bytes"):
+        read(body, 0)
+
+
+def test_decompression_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    length = 9 + 264 * 10
+    data = b"\x07" + length.to_bytes(4, "little") + b"\xff\xff\x01\x01"
+    data += b"\xe0\xff\x01" * 10 + b"\0\xff"
+    body = b"\x12\x01\x02\xc3%c%b%b" % (len(data), (0x4000 | length).to_bytes(2), data)
+    assert list(read(body).elements) == [b"1"] * 1321
+    for bytes_max in (100, 10_000):
+        monkeypatch.setattr(payloads, "MEMORY_BYTES_MAX", bytes_max)
+        with pytest.raises(CommandError, match="too much memory"):
+            read(body)
