@@ -18,16 +18,16 @@ KNOWN_SEEDS = {
     "save_before_vote": 68,
     "commit_own_term": 27,
     "report_out_of_sync": 13,
-    "fsync_before_in_sync": 86,
+    "fsync_before_in_sync": 20,
     "serve_after_commit": 5,
-    "drop_cache": 87,
+    "drop_cache": 30,
     "marked_votes": 213,
-    "compare_logs": 10,
+    "compare_logs": 1,
     "joint_configuration": 7,
-    "learners_do_not_count": 4,
-    "count_self_as_voter": 22,
-    "vote_with_floor": 22,
-    "separate_slots": 7,
+    "learners_do_not_count": 6,
+    "count_self_as_voter": 37,
+    "vote_with_floor": 13,
+    "separate_slots": 1,
 }
 
 

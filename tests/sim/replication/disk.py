@@ -123,6 +123,7 @@ class MemoryStore:
         self._records = dict(disk.table)
         self.get = self._records.get
         self.sync_offset: int | None = None
+        self._requested = 0
         self._is_split_unwritten = False
         for offset, record in enumerate(disk.records[disk.flushed :], disk.flushed + 1):
             self._groups.replay(encode_payload(record), offset, self)
@@ -143,12 +144,15 @@ class MemoryStore:
         return self.disk.synced
 
     def request_sync(self) -> None:
+        self._requested = self.appended_offset
         if self.sync_offset is None:
             self.sync_offset = self.appended_offset
 
     def finish_sync(self) -> None:
         if self.sync_offset is not None:
             self.disk.synced, self.sync_offset = max(self.disk.synced, self.sync_offset), None
+            if self._requested > self.disk.synced:  # requested while this one was under way
+                self.request_sync()
 
     def create(self, states: Mapping[int, GroupState]) -> None:
         states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
