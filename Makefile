@@ -10,6 +10,7 @@ SERVER_STAMP := $(VENV)/.installed-server
 STAMP := $(VENV)/.installed
 # More workers than two cores can run, because the tests of real processes mostly wait.
 PYTEST_ARGS ?= -n 4 --dist worksteal
+MARKERS ?= not extended
 # Options for `make run` and others, for example ARGS="--port 6379".
 ARGS ?=
 # Number of histories for `make simulate`.
@@ -24,7 +25,7 @@ MEGABYTES ?= 50
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help install run check test test-long test-upgrade test-quick system-packages lint format docs bench clean simulate simulate-hostile simulate-swim
+.PHONY: help install run check test test-all test-long test-upgrade test-quick system-packages lint format docs bench clean simulate simulate-hostile simulate-swim
 
 help: ## list the targets
 	@printf 'Meridian: make TARGET\n\n'
@@ -56,16 +57,19 @@ system-packages: $(STAMP) ## install redis-server and other programs for the tes
 	@.ci/node-packages
 
 # arq is installed without its dependencies, because it asks for an older redis-py than the others.
-test: $(STAMP) system-packages ## run all tests (options for pytest in PYTEST_ARGS="...")
+test: $(STAMP) system-packages ## run all but the longest scenarios (options for pytest in PYTEST_ARGS="...")
 	@[ $(VENV)/.installed-applications -nt pyproject.toml ] || { \
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[applications,deployment]' && \
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps 'arq>=0.28,<0.29' && \
 		touch $(VENV)/.installed-applications; } || \
 		printf 'meridian: the tests of some applications are SKIPPED; all others run.\n'
-	$(BIN)/python -m pytest $(PYTEST_ARGS)
+	$(BIN)/python -m pytest -m '$(MARKERS)' $(PYTEST_ARGS)
+
+test-all: ## run all tests, as continuous integration does
+	$(MAKE) test MARKERS=
 
 test-long: ## run all tests with more seeds, examples and crash points
-	LONG_TESTS=1 $(MAKE) test PYTEST_ARGS="$(PYTEST_ARGS) --timeout 1200"
+	LONG_TESTS=1 $(MAKE) test-all PYTEST_ARGS="$(PYTEST_ARGS) --timeout 1200"
 
 test-upgrade: $(STAMP) ## upgrade a running cluster from an earlier commit, FROM=HEAD
 	UPGRADE_FROM=$(or $(FROM),HEAD) $(BIN)/pytest tests/process/test_cluster_upgrade.py

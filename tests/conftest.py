@@ -23,10 +23,13 @@ settings.register_profile(
 )
 settings.register_profile("deep", settings.get_profile("ci"), max_examples=5000)
 settings.register_profile("default", settings.get_profile("ci"), max_examples=40, derandomize=True)
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", effort("default", "ci")))
+PROFILE = os.environ.get("HYPOTHESIS_PROFILE", effort("default", "ci"))
+settings.load_profile(PROFILE)
 
 
 def pytest_configure() -> None:
+    if PROFILE != "default":
+        settings.load_profile(PROFILE)  # compat_tests/conftest.py may have loaded its own
     # The default of 700 makes simulations spend much of their time in the garbage collector.
     gc.set_threshold(50_000, 20, 20)
 

@@ -15,7 +15,7 @@ import pytest
 
 from meridian_resp.config.command_line import parse_command_line
 from meridian_resp.config.loading import load_command_line
-from tests.tidy.sources import PACKAGES, ROOT, TEST_FOLDERS, sources_of_tests
+from tests.tidy.sources import PACKAGES, ROOT, TEST_FOLDERS
 from tools.bench.__main__ import parser as bench_parser
 from tools.ctl.__main__ import parser as ctl_parser
 
@@ -185,7 +185,8 @@ def test_commands_shown_would_work(name: str) -> None:
 def test_format_documents_have_an_executed_example() -> None:
     """Each format is shown in hex, and a test of its package reads the document to try it."""
     packages = ("tests/storage/", "tests/cluster/", "tests/meridian_resp/")
-    tests = "".join(s.text for s in sources_of_tests() if s.path.startswith(packages))
+    paths = [path for package in packages for path in (ROOT / package).rglob("*.py")]
+    tests = "".join(path.read_text(encoding="utf-8") for path in paths)
     for path in (ROOT / "docs" / "formats").glob("*.md"):
         languages = {language for language, _ in FENCE.findall(path.read_text(encoding="utf-8"))}
         assert "hex" in languages, f"{path.name} has no example"

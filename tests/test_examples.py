@@ -22,6 +22,7 @@ PAGES = sorted(path for path in (ROOT / "docs/examples").glob("*.md") if path.st
 @pytest.mark.process
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.extended
 def test_example_prints_what_its_page_shows(page: Path, tmp_path: Path) -> None:
     offset = free_port_range(33) - 7400
     [block] = re.findall(r"```console\n(.*?)```", page.read_text(), re.DOTALL)

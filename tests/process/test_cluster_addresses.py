@@ -18,6 +18,7 @@ def announced(node: ClusterProcess) -> set[str]:
 
 
 @pytest.mark.parametrize("has_seeds", [True, False])
+@pytest.mark.extended
 def test_nodes_in_containers_learn_their_addresses(tmp_path: Path, has_seeds: bool) -> None:
     reason = why_not()
     if reason:

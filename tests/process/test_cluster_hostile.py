@@ -145,6 +145,7 @@ def attack(node: ClusterProcess, nodes: list[ClusterProcess], rng: Random, count
         visitor.close()
 
 
+@pytest.mark.extended
 def test_forged_messages_change_nothing(tmp_path: Path) -> None:
     """All nodes serve, keep the keys, agree on one map of the same members, and start again."""
     seed = int(os.environ.get("FORGED_SEED", "1"))

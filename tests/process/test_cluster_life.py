@@ -39,6 +39,7 @@ def flags(asked: ClusterProcess, about: ClusterProcess) -> list[str]:
     return asked.nodes()[f"{about.address}:{about.port}"][2].split(",")
 
 
+@pytest.mark.extended
 def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 5) as nodes:
         assert nodes[0].ask("SET key value").startswith(b"-CLUSTERDOWN")

@@ -154,6 +154,7 @@ def replace_first_node(nodes: Sequence[ClusterProcess], keys: int) -> None:
     check(fourth, 1, "ONE")
 
 
+@pytest.mark.extended
 def test_a_single_node_grows_to_a_cluster(tmp_path: Path) -> None:
     with running(tmp_path / "n0") as server:
         with server.connect() as wire:

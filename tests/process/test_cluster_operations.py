@@ -189,6 +189,7 @@ def test_a_cluster_grows_shrinks_and_heals(tmp_path: Path) -> None:
         assert f"late (127.0.0.1:{late.gossip_port}) joined" in events and "took over" in events
 
 
+@pytest.mark.extended
 def test_redis_cli_reshards_repairs_and_removes(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 4, options=OPTIONS) as nodes:
         first, new = nodes[0], nodes[3]
@@ -221,6 +222,7 @@ def test_redis_cli_reshards_repairs_and_removes(tmp_path: Path) -> None:
         check_values(nodes[1])
 
 
+@pytest.mark.extended
 def test_redis_cli_creates_a_cluster_with_replicas(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 6, options=OPTIONS) as nodes:
         redis_cli("create", *map(address, nodes), "--cluster-replicas", "1")

@@ -28,6 +28,7 @@ def is_noticed(asked: ClusterProcess, lost: list[ClusterProcess]) -> bool:
 
 
 @pytest.mark.parametrize(("count", "lost_count"), effort([(4, 3)], [(3, 2), (4, 3), (5, 3)]))
+@pytest.mark.extended
 def test_most_disks_are_lost(
     count: int, lost_count: int, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -50,6 +50,7 @@ def write(nodes: list[ClusterProcess], acknowledged: list[int], stop: threading.
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+@pytest.mark.extended
 def test_a_rolling_upgrade_keeps_serving_and_loses_no_write(tmp_path: Path) -> None:
     def wait_for_writes() -> None:
         wanted = len(acknowledged) + 20

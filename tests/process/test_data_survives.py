@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.effort import effort
 from tests.harness.server_process import ServerProcess, running
 from tests.harness.simulated_server import request
 
@@ -52,7 +53,7 @@ class Writer(threading.Thread):
 
 @pytest.mark.parametrize("policy", ["always", "everysec", "no"])
 def test_a_killed_server_has_kept_what_it_acknowledged(policy: str, tmp_path: Path) -> None:
-    for _ in range(2):
+    for _ in range(effort(1, 2)):
         with running(tmp_path, "--appendfsync", policy) as server:
             with server.connect() as wire:
                 assert wire.ask("FLUSHALL") == b"+OK"

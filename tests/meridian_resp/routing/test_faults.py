@@ -62,6 +62,7 @@ def overtake_earlier_requests(patch: pytest.MonkeyPatch) -> None:
     "plant",
     [repeat_unanswered_writes, *effort([], [read_without_quorum, overtake_earlier_requests])],
 )
+@pytest.mark.extended
 def test_random_histories_find_a_planted_bug(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.extended
 def test_both_clusters_are_measured_and_stopped(capsys: pytest.CaptureFixture[str]) -> None:
     before = set(descendants(os.getpid()))
     size = ["--seconds", "0.03", "--keys", "50", "--clients", "2", "--pipeline", "2"]

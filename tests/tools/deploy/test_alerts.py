@@ -218,6 +218,7 @@ def test_disk_that_fills_up(tmp_path: Path) -> None:
         assert node.call("SET", "key", "value") == b"OK"
 
 
+@pytest.mark.extended
 def test_each_query_of_the_dashboard_has_data(cluster: Nodes) -> None:
     def load() -> None:
         for number in range(30):
@@ -235,6 +236,7 @@ def test_each_query_of_the_dashboard_has_data(cluster: Nodes) -> None:
     assert evaluate(cluster, load, [f"absent(({each['expr']}) >= 0)" for each in targets]) == ""
 
 
+@pytest.mark.extended
 def test_node_that_hangs(cluster: Nodes) -> None:
     def stale_replicas() -> float:
         return sum(count for name, count in scrape(others).items() if "replicas_stale" in name)
@@ -254,6 +256,7 @@ def test_node_that_hangs(cluster: Nodes) -> None:
     assert stale_replicas() > before
 
 
+@pytest.mark.extended
 def test_majority_that_is_killed(cluster: Nodes) -> None:
     survivor, second, third = cluster
     wait_until(lambda: survivor.get("/readyz") == "ok\n", 30, "it is ready")
@@ -267,6 +270,7 @@ def test_majority_that_is_killed(cluster: Nodes) -> None:
     expect(cluster)
 
 
+@pytest.mark.extended
 def test_node_that_the_others_refuse(cluster: Nodes) -> None:
     outsider = cluster[2]
     outsider.stop()
