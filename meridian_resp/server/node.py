@@ -65,11 +65,10 @@ from storage.wakeup import Wakeup
 logger = logging.getLogger(__name__)
 
 _TENTH_S: Final = 0.1
+#: How long commands wait for the map after a restart, at most.
+_STARTING_S: Final = 20.0
 
 T = TypeVar("T")
-
-#: How long commands wait for the map after a restart, at most.
-_STARTING_S = 20.0
 
 
 def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:

@@ -233,7 +233,9 @@ class _World:
                 await self.isolate(number)
 
     async def break_link(self, number: int) -> None:
-        self.servers.disconnect(number, self.random.choice(_NUMBERS))
+        for _ in range(self.random.choice((1, 5))):
+            self.servers.disconnect(number, self.random.choice(_NUMBERS))
+            await trio.sleep(0.3)
 
     async def fill_disk(self, number: int) -> None:
         if number in self.servers.running:

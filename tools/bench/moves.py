@@ -52,7 +52,7 @@ _SAMPLE = 400
 #: Values are slices of so many random bytes.
 _NOISE_BYTES = 32 << 20
 _FILL_BYTES = 64 << 20
-_FILL_ATTEMPTS = 8
+_FILL_RETRIES = 7
 _PACKET_BYTES = 256 << 10
 _THROTTLE = "transfer-throughput-mb"
 _OPTIONS = ("--rebalance-settle", "1")
@@ -235,14 +235,15 @@ class _Run:
 
     def _write_keys(self, server: Server, numbers: list[int]) -> None:
         per_packet = _PACKET_BYTES // (self._settings.value_bytes + 100) + 1
-        for attempt in range(_FILL_ATTEMPTS):
+        for attempt in itertools.count():
             time.sleep(attempt)
             writes = (workload.command("set", n, self._value(n)) for n in numbers)
             with closing(LoadClient(server.address, 1)) as client:
                 result = client.run(workload.pipelined(writes, per_packet))
             if not result.errors:
                 return
-        raise BenchmarkError(f"the keys could not be written: {result.first_error}")
+            if attempt == _FILL_RETRIES:
+                raise BenchmarkError(f"the keys could not be written: {result.first_error}")
 
     def observe(self, event: str) -> Row:
         """Runs an event under load, and checks the data afterwards."""

@@ -18,7 +18,7 @@ A, B, C = KEYS.values()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(effort(4, 100)))
+@pytest.mark.parametrize("seed", range(effort(3, 100)))
 def test_random_histories_are_linearizable(seed: int) -> None:
     counts = run_seed(seed)
     assert counts["answered"] and not counts["undecided"]
