@@ -111,7 +111,7 @@ class Overview:
         return reasons
 
     def degraded(self) -> list[str]:
-        """Return which served partitions have fewer copies than the cluster could keep."""
+        """Returns which served partitions have fewer copies than the cluster could keep."""
         current = self._map
         storing = [m.datacenter for m in current.members.values() if m.is_storage]
         wanted = min(current.replicas, storing.count(current.home_datacenter))

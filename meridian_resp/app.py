@@ -160,9 +160,7 @@ def _engine(settings: Settings) -> Engine:
 
 
 def _look_for_redis_files(directory: str) -> None:
-    """Prevents starting without keys in a directory with data of a Redis server. Raises
-    OSError.
-    """
+    """Raises OSError in a directory with the data of Redis, which would look empty."""
     names = redis_files(directory)
     if not names:
         return
@@ -412,9 +410,7 @@ def _follow_maxclients(settings: Settings) -> None:
 
 
 def _raise_descriptor_limit(maxclients: int) -> int:
-    """Raises the limit of open files as far as needed and allowed; returns the possible number
-    of clients.
-    """
+    """Raises the limit of open files if needed; returns how many clients it allows."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = maxclients + _DESCRIPTORS_RESERVED
     if soft < wanted:

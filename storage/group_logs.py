@@ -125,8 +125,8 @@ class GroupLogs:
         """Returns the first record of a new segment; empty without groups.
 
         Args:
-            payloads: records that follow in the segment, because a sync of them has failed. What
-                they have is left out: the positions are those at which they begin.
+            payloads: records that are rewritten after it because of a failed sync. The first
+                record describes the state before them.
         """
         if not self.is_used:
             return b""

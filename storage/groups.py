@@ -147,9 +147,7 @@ class Groups:
             await trio.sleep(POSITIONS_INTERVAL_S)
 
     def write_positions(self) -> None:
-        """Writes the committed positions that have changed. Without them, entries are unapplied
-        after a restart.
-        """
+        """Logs the committed positions that have changed, up to which a restart applies."""
         if self._store.group_logs.unwritten:
             with suppress(StorageError):
                 self.mark()

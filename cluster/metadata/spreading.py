@@ -17,7 +17,7 @@ def spread_partitions(
     old: Mapping[int, Placements],
     pinned: Mapping[int, NodeId],
 ) -> dict[int, Placements]:
-    """Return where each partition of `old` should be.
+    """Returns where each partition of `old` should be.
 
     Args:
         members: those that may store data.

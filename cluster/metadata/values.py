@@ -103,7 +103,7 @@ class MapMember(Value, frozen=True):
         return Role.STORAGE in self.roles
 
     def with_metadata_of(self, other: MapMember) -> MapMember:
-        """Return this member with the fields that the node announces taken from `other`."""
+        """Returns this member with the fields that the node announces taken from `other`."""
         assert self.node == other.node, (self.node, other.node)
         return replace(
             self,
@@ -293,7 +293,7 @@ class ClusterMap(Value, frozen=True):
         return [p for p in self.partitions.values() if p.planned or self.is_moving(p)]
 
     def splitting(self) -> set[int]:
-        """Return the parents and children of splits that have not been reported yet."""
+        """Returns the parents and children of splits that have not been reported yet."""
         return {
             number
             for child in self.partitions.values()
@@ -323,7 +323,7 @@ class ClusterMap(Value, frozen=True):
         return replace(self, results=()) if self.results else self
 
     def digest(self) -> bytes:
-        """Return 16 bytes that are the same on all nodes with the map of this epoch."""
+        """Returns 16 bytes that are the same on all nodes with the map of this epoch."""
         return hashlib.sha256(encode(self.published())).digest()[:DIGEST_BYTES]
 
     def check_invariants(self) -> None:

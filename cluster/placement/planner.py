@@ -104,7 +104,7 @@ class _Layout:
         return len(self.of_node[node])
 
     def item(self, giver: NodeId, taker: NodeId) -> int | None:
-        """Return a partition that the giver holds and the taker may hold in its place.
+        """Returns a partition that the giver holds and the taker may hold in its place.
 
         One that was not changed yet by this plan is preferred: a partition makes one move at a
         time.

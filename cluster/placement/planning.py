@@ -55,7 +55,7 @@ def live_members(current: ClusterMap, members: Iterable[MemberView]) -> frozense
 def make_cluster_plan(
     current: ClusterMap, live: Collection[NodeId], *, away_from: NodeId | None = None
 ) -> ClusterPlan:
-    """Return the splits and moves that balance the cluster. Takes about 0.1 s for 16 nodes.
+    """Returns the splits and moves that balance the cluster. Takes about 0.1 s for 16 nodes.
 
     Args:
         away_from: plan only for the partitions of this node.
@@ -126,7 +126,7 @@ def new_voters(current: ClusterMap, partition: MapPartition) -> list[NodeId]:
 def awaited_nodes(
     current: ClusterMap, partition: MapPartition, live: Collection[NodeId]
 ) -> list[NodeId]:
-    """Return the nodes that are down and keep the partition from reaching its target."""
+    """Returns the nodes that are down and keep the partition from reaching its target."""
     awaited = {node for node in new_voters(current, partition) if node not in live}
     wanted = voters_wanted(partition.target, current.home_datacenter)
     for voters in (current.voters_of(partition), wanted):

@@ -103,9 +103,9 @@ def send_tails(state: NodeState, link: Link) -> None:
 def _read_tails(
     state: NodeState, link: Link, groups: list[Group]
 ) -> tuple[list[bytes], dict[int, int]]:
-    """Return the next entries, and the last index of each group among them.
+    """Returns the next entries, and the last index of each group among them.
 
-    Reading delays clients. So it goes just about twice as fast as the log grows.
+    Reading delays clients, so it is limited to about twice the rate at which the log grows.
     """
     tails, store = link.tails, state.store
     growth, link.tail_offset = store.appended_offset - link.tail_offset, store.appended_offset
@@ -260,9 +260,10 @@ def check_entry(entry: bytes) -> None:
 
 
 def _follow(state: NodeState, group: Group, link: Link) -> None:
-    """Accept the entries of each tick, and send `in_sync` when the log is fsynced.
+    """Starts accepting the entries of each tick, and sends `in_sync` after an fsync.
 
-    The peer may count ticks as fsynced whose entries have come only now.
+    The fsync is needed because this node may have acknowledged a tick as fsynced before it
+    received that tick's entries for this group.
     """
     group.follows, group.matched = link, None
     state.joining[group] = state.store.appended_offset

@@ -129,8 +129,8 @@ class Replicator:
         #: What `state.timers_at` is while the timers have nothing to do but to look at the peers.
         self._routine_at = float("inf")
         self._adopted: Adopted | None = None
-        #: A change of `is_fsync_always` that is under way: to what, and the offset in the log or
-        #: the number of the save that it waits for.
+        #: A pending change of `is_fsync_always`: the new value, and the log offset or journal save
+        #: that must be durable first.
         self._fsync_change: tuple[bool, int] | None = None
 
     @property

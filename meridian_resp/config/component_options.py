@@ -117,9 +117,7 @@ def is_limited_to_this_machine(settings: Parameters) -> bool:
 
 
 def protection_bypass(settings: Parameters, host: str) -> str | None:
-    """Returns a message if the gossip port at this address bypasses the protection of the
-    client port.
-    """
+    """Returns a message if this gossip address is less protected than the client port."""
     has_password = settings.default_user.needs_password
     is_protected = settings.protected_mode or has_password
     if not is_protected or settings.cluster_secret or is_loopback(host):

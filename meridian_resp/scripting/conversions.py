@@ -23,9 +23,7 @@ _EXACT_MAX: Final = 10**17
 
 
 def argument_bytes(value: object) -> bytes | None:
-    """Converts an argument of `redis.call` as Redis does; returns None if it is not a string or
-    number.
-    """
+    """Converts a string or number for `redis.call` as Redis does; None for other types."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, bool):

@@ -165,9 +165,7 @@ def function_load(context: Context, arguments: list[bytes]) -> Reply:
     arguments=[Argument("serialized-value"), POLICY],
 )  # fmt: skip
 def function_restore(context: Context, arguments: list[bytes]) -> Reply:
-    """FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]: accepts only a payload without
-    libraries.
-    """
+    """FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]: only a payload without libraries."""
     if len(arguments) > 4:
         refuse_call("FUNCTION", arguments)
     if len(arguments) == 4 and arguments[3].upper() not in (b"FLUSH", b"APPEND", b"REPLACE"):

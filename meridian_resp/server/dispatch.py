@@ -214,9 +214,7 @@ class Dispatcher:
         return at
 
     def _after_write(self, session: Session, at: int, end: int) -> int:
-        """Serves blocked clients; returns the end of the turn, `at` if the tick has written
-        much data.
-        """
+        """Serves blocked clients; returns the end of the turn, or `at` after large writes."""
         if self._keyspace.ready:
             self.serve_blocked()
             self._context.enter(session)

@@ -88,8 +88,7 @@ async def serve(
     *,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serves requests until cancelled. The start value is the port in use, for port 0 the chosen
-    one.
+    """Serves requests until cancelled, and reports its port to `nursery.start`.
 
     Raises:
         OSError: the address cannot be listened on.

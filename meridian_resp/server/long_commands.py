@@ -120,9 +120,7 @@ class LongCommands:
                 self.end(session, refusal)
 
     def end(self, session: Session, reply: Reply | RunAgain) -> None:
-        """Replies to a busy session at the end of the tick, since its next commands may run
-        only then.
-        """
+        """Queues the reply for the end of the tick, when the session's next commands may run."""
         self.ended.append((session, reply))
 
     def complete_ended(self, turns: Turns) -> None:

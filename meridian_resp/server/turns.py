@@ -226,9 +226,7 @@ class Turns:
         return max(self._release_at_s - now_s, 0.0)
 
     def release_parked(self, now_s: float) -> None:
-        """Lets one parked session continue if its pause has passed, or all if there is no more
-        pressure.
-        """
+        """Resumes one parked session after its pause, or all when back-pressure has ended."""
         if self.pressure_s and now_s < self._release_at_s:
             return
         while self.parked:

@@ -149,9 +149,7 @@ class PubSub:
             (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
 
     def deliver(self, channel: bytes, text: bytes) -> int:
-        """Sends a message to this node's subscribers of the channel and of matching patterns;
-        returns their number.
-        """
+        """Sends a message to the local subscribers; returns their number."""
         sent = self._send(self.channels.subscribers.get(channel, ()), b"message", channel, text)
         for pattern, subscribers in self._matching(channel):
             sent += self._send(subscribers, b"pmessage", pattern, channel, text)

@@ -225,7 +225,7 @@ def _delay(server: Server, data_type: DataType, command: str, settings: Settings
 
 
 def _last_bytes(channel: socket.socket, tail: bytes) -> bytes:
-    """Reads on in a reply; returns the end of what has arrived."""
+    """Reads more of a reply; returns its last bytes so far."""
     try:
         data = channel.recv(1 << 18)
     except BlockingIOError:

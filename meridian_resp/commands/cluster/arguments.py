@@ -125,8 +125,6 @@ def ask(
 
 
 def refusal_text(refusal: ClusterRequestRefused) -> str:
-    """Returns a refusal as an error message with a code, which also tells whether the result is
-    unknown.
-    """
+    """Formats a refusal as an error reply, and mentions if the outcome is unknown."""
     text = refusal.text if _HAS_CODE.match(refusal.text) else f"ERR {refusal.text}"
     return text + _MAYBE if refusal.is_unknown else text

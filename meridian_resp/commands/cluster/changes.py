@@ -1,9 +1,8 @@
 """The CLUSTER commands that change the cluster.
 
-Most become a request to the control plane, and the client is answered when it is done: for a
-change of the map that is when the metadata log has committed it. What depends on nothing but this
-node's own knowledge is checked first, in Redis' words. A transaction can't wait, so these
-commands are refused inside one.
+Each first makes its local checks, with the error texts of Redis. Most then send a request to the
+control plane, and reply when the metadata log has committed the change. They are refused in a
+transaction, which cannot wait.
 """
 
 from __future__ import annotations
@@ -80,8 +79,8 @@ FORGET_POLL_S: Final = 0.5
 def cluster_meet(context: Context, arguments: list[bytes]) -> Outcome:
     """CLUSTER MEET ip port [bus-port].
 
-    Without a bus port that of the other node is looked for where this node has its own, and
-    where Redis has it.
+    Without a bus port, it tries one derived from this node's gossip port, and the default of
+    Redis.
     """
     if len(arguments) > 5:
         refuse_call("CLUSTER", arguments)
@@ -357,9 +356,7 @@ def cluster_replicate(context: Context, arguments: list[bytes]) -> Outcome:
     complexity="O(1)",
 )  # fmt: skip
 def cluster_saveconfig(context: Context, arguments: list[bytes]) -> Reply:
-    """CLUSTER SAVECONFIG: returns OK, because the state of the node is always saved before it
-    is announced.
-    """
+    """CLUSTER SAVECONFIG: does nothing, because the state is always saved."""
     cluster_of(context)
     return OK
 

@@ -130,9 +130,9 @@ def _member_bound(text: bytes, *, is_low: bool) -> bytes | None:
 def _find_among_scores(
     order: Sequence[bytes], least: bytes, end: bytes | None, backwards: bool
 ) -> tuple[int, int]:
-    """What Redis finds by member in a small sorted set with different scores.
+    """Finds a lexical range as Redis does in a small sorted set with different scores.
 
-    It walks to the first member that is not too low, and on until one is too high.
+    It starts at the first member that is not too low, and stops at the first that is too high.
     """
     members = [key[SCORE_BYTES:] for key in order]
     if members[-1] < least or not _is_before(members[0], end):

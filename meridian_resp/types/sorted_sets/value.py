@@ -77,7 +77,7 @@ class SortedSet(Collection):
         self._access: ElementAccess | None = None
 
     def apply(self, change: Mapping[bytes, float | None]) -> None:
-        """Sets the scores of members, or remove those with None."""
+        """Sets the scores of members. None removes a member."""
         if self.changes is not None:
             self.changes.update(change)
         scores, access = self.scores, self._access
@@ -123,7 +123,7 @@ class SortedSet(Collection):
             raise NotInMemory(self._build_order())
 
     def _order_to_keep(self, change: Mapping[bytes, object]) -> SortedList[bytes] | None:
-        """The order, if it exists and changing it is cheaper than to build it again."""
+        """Returns the order if it exists and updating it is cheaper than rebuilding it."""
         if len(self.scores) <= _UNORDERED_MAX + 4 * len(change):
             self._order = self._draft = None
         elif self._draft is not None:

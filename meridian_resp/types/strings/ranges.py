@@ -79,8 +79,8 @@ def getrange(context: Context, arguments: list[bytes]) -> Reply:
     value = read_string(context, arguments[1])
     if not value:
         return EMPTY_BULK
-    # In this order, as Redis: two negative offsets in the wrong order select nothing, but one
-    # that is too far to the left means the first byte, even as the end.
+    # The order of these checks is that of Redis. Two reversed negative offsets select nothing.
+    # Otherwise an offset before the start means the first byte, even for `end`.
     if start < 0 and end < 0 and start > end:
         return EMPTY_BULK
     length = len(value)
