@@ -16,8 +16,7 @@ from cluster.membership.events import (
     SendPacket,
     SendStream,
 )
-from cluster.membership.heartbeats import HEARTBEAT
-from cluster.membership.messages import MemberStatus, Packet
+from cluster.membership.messages import Heartbeat, MemberStatus, Packet
 from cluster.membership.monitors import heartbeat_targets
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.membership.options import SwimOptions
@@ -121,7 +120,7 @@ class World:
         ids = [node.node for node in self.nodes]
         for node in self.nodes:
             targets = heartbeat_targets(node.node, ids, ids)
-            packet = Packet(None, node.node, 0, HEARTBEAT)
+            packet = Packet(None, node.node, 0, (Heartbeat(),))
             size = len(encode(packet)) + HEADERS_BYTES
             self._beat(node.machine, len(targets) * size)
 
