@@ -339,7 +339,7 @@ class Engine:
         self.store.sync_wakeup.ring()
 
     def _keeps_copies(self) -> bool:
-        """Returns whether what is not synced is kept, to be written again after a failed sync."""
+        """Returns whether unsynced records stay in memory, for a rewrite after a failed sync."""
         return self.store.options.fsync is not FsyncPolicy.NO or self.store.group_logs.is_used
 
     def statistics(self) -> StorageStatistics:

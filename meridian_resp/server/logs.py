@@ -45,7 +45,7 @@ class Log(logging.StreamHandler[TextIO]):
         super().emit(record)
 
     def reopen(self) -> None:
-        """Closes the file and open the one that has its name now. Raises OSError."""
+        """Closes the file and opens its path again. Raises OSError."""
         if not self._path:
             return
         number = _open(self._path)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 RESTING_MAX: Final = 3
 #: Maximum delay in seconds, since the segment takes disk space and must be replayed at a start.
 REST_S_MAX: Final = 60.0
-#: A memtable counts as overwritten if this many times more was written than remains, in effects
+#: A memtable counts as overwritten if its writes exceed its live records by this factor, in number
 #: and in bytes.
 _OVERWRITES_MIN: Final = 2
 #: Smaller memtables are flushed quickly in any case.
