@@ -15,6 +15,7 @@ from functools import partial
 from random import Random
 
 from cluster.bootstrap.core import Bootstrap, BootstrapMessage
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.events import LogLine, SendMessage
 from cluster.identity import ClusterId, NodeId
 from cluster.journal.save_queue import Write
@@ -225,6 +226,7 @@ def run_seed(seed: int) -> BootstrapWorld:
                 world.crash(rng.choice(world.numbers), rng.choice((1.0, 10.0, 80.0)))
         world.run_for(rng.choice((0.5, 3.0, 20.0)) * rng.random())
     is_split = any("crashes" in line or "partition" in line for line in world.trace)
+    is_split |= world.delay_max_s > BootstrapOptions().claims_timeout_s  # like a partition
     world.loss = world.duplication = 0.0
     world.delay_max_s = world.save_max_s = 0.01
     world.partition(())

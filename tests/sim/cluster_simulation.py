@@ -140,7 +140,7 @@ class Simulation:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m tests.sim.cluster_simulation",
-        description="Play seeded hiprofiles of a cluster under faults.",
+        description="Play seeded histories of a cluster under faults.",
         epilog="example: python -m tests.sim.cluster_simulation --faults mixed --seed 7 --trace",
     )
     parser.add_argument("--faults", choices=names(), action="append", help="profiles; default all")
@@ -179,7 +179,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             f"{outcome.terms:3} leaders, formed after {formed}, {outcome.digest[:12]}\n"
         )
     took = time.perf_counter() - started
-    sys.stdout.write(f"{len(list(seeds))} hiprofiles, {failures} violations, {took:.0f} s\n")
+    sys.stdout.write(f"{len(list(seeds))} histories, {failures} violations, {took:.0f} s\n")
     return 1 if failures else 0
 
 

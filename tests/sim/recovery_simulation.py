@@ -56,7 +56,7 @@ class RecoverySimulation:
         self.network.heal()
         for machine in self.remaining:
             self._restart(machine)
-        self._wait("the nodes that are remaining agree", self._is_recovered, 200.0)
+        self._wait("the remaining nodes agree", self._is_recovered, 200.0)
         self._check_keys()
         self._return_the_lost()
         self._replace_the_lost()
