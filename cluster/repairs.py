@@ -2,7 +2,7 @@
 
 The leader and its followers hash their records at the same index of the log. The majority is
 right. A wrong copy is only marked here: it hands over if it leads, and gets a snapshot
-(transfers.py). Damage that a read or a compaction has met needs no comparison.
+(transfers.py). Damage that a read or a compaction has found needs no comparison.
 """
 
 from __future__ import annotations
@@ -186,7 +186,7 @@ class Repairs:
     # Comparing.
 
     async def compare(self, group: int) -> Comparison:
-        """Lets the leader of any group compare its copies. Without one, the result is empty."""
+        """Asks a group's leader to compare the copies. Without a leader, the result is empty."""
         link = self._state.links.get(self._state.leaders[group][1] or "")
         if link is None:
             return await self._compare_here(group)
@@ -227,7 +227,7 @@ class Repairs:
         return comparison
 
     async def _collect(self, group: Group) -> dict[str, Digest]:
-        """Returns the digests of the voters in sync. None has applied more than its leader."""
+        """Returns the digests of the voters in sync. No voter is ahead of the leader."""
         index = group.log.applied
         asked = {
             link.peer: self._ask(link, lambda number: DigestRequest(number, group.number, index))

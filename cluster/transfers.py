@@ -201,7 +201,7 @@ class Transfers:
     async def _throttle(self, size: int) -> None:
         bytes_per_s = self._bytes_per_s()
         if bytes_per_s:
-            # A little time may be caught up, because each sleep ends late.
+            # Allow 20 ms of credit, because each sleep ends late.
             self._free_at = max(self._free_at, trio.current_time() - 0.02) + size / bytes_per_s
             await trio.sleep_until(self._free_at)
 

@@ -125,7 +125,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     KnownDifference(
         "lowest-rank",
         "LPOS with a RANK of -9223372036854775808",
-        "takes it for -1, because its negative overflows",
+        "treats it as -1, because its negative overflows",
         "`value is out of range`, as Redis answers from 7.2 on",
         "Nothing is at that rank.",
     ),
@@ -158,8 +158,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "writes an RDB file",
         "writes all data into tables, but no RDB file; an error if the data directory holds an "
         "RDB or AOF file of Redis",
-        "Every write is in the log already, so SAVE can return OK. The error prevents that a "
-        "backup script copies an old dump.rdb instead of the data of this server.",
+        "Every write is in the log already, so SAVE can return OK. The error keeps a "
+        "backup script from copying an old dump.rdb instead of the data of this server.",
     ),
     KnownDifference(
         "eviction",
@@ -190,7 +190,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "script-limits",
         "EVAL, EVALSHA, SCRIPT DEBUG",
         "scripts may take all memory of the machine, and are kept until SCRIPT FLUSH",
-        "a script may use 256 MB; of the scripts that SCRIPT LOAD has not named, the last 500 are "
+        "a script may use 256 MB; of the scripts that only EVAL has cached, the last 500 are "
         "kept, as in Redis 7.4; there is no debugger",
         "One script should not end the server, and clients that build scripts from data should "
         "not fill its memory.",
@@ -201,7 +201,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "pass at most 7999 arguments",
         "pass at most 7997 arguments; an error says so",
         "Lua limits the arguments of functions in C, and the library between Lua and Python needs "
-        "some of the places.",
+        "some of them.",
     ),
     KnownDifference(
         "script-effects",
@@ -216,7 +216,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "EVAL of a script with `return cjson.decode(...)` or another function of a library",
         "an error names the line",
         "an error does not name the line if the result of the function is returned directly",
-        "The libraries are written in Lua, which forgets the caller there. redis.call names it.",
+        "The libraries are written in Lua, where a tail call loses the line of the caller.",
     ),
     KnownDifference(
         "script-memory",

@@ -176,7 +176,7 @@ def _look_for_redis_files(directory: str) -> None:
 
 
 def _look_for_lost_data(directory: str) -> None:
-    """Prevents starting without keys as a node that had data. Raises OSError."""
+    """Raises OSError if the directory has the identity of a node, but its data is missing."""
     node, current = (os.path.join(directory, name) for name in (DISPLAY_NAME, CURRENT))
     if os.path.exists(node) and not os.path.exists(current):
         raise OSError(
@@ -186,7 +186,7 @@ def _look_for_lost_data(directory: str) -> None:
 
 
 def _look_for_replicas(engine: Engine, directory: str) -> None:
-    """Prevents starting as a single node with the keys of a cluster node. Raises OSError."""
+    """Raises OSError if the directory has replicated keys, which a single node cannot serve."""
     logs = engine.groups.logs.values()
     if any(log.counts.keys or log.is_estimate or log.waiting for log in logs):
         raise OSError(

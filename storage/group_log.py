@@ -114,7 +114,7 @@ class GroupLog:
     def configuration(self) -> tuple[int, bytes]:
         """Index and content of the newest configuration; the first one has index 0.
 
-        It takes effect when it is appended, and no longer when it is replaced.
+        It takes effect when it is appended, and is undone if its entry is replaced.
         """
         return self._configurations[-1]
 

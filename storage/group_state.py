@@ -1,7 +1,8 @@
 """The state of a group at an entry of its log, and the entries that split a group.
 
 A state is stored in the manifest, begins a new group in the write-ahead log, and travels with a
-partition snapshot. Both are MessagePack arrays, described in docs/formats/log-entries.md.
+partition snapshot. States and splits are MessagePack arrays, described in
+docs/formats/log-entries.md.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from storage.entry_format import KeyCounts
 from storage.errors import CorruptionError
 from storage.keys import SLOT_COUNT, KeyRange, slot_range
 
-#: The bounds leave room for counting on, so that no number from a peer can overflow its field.
+#: The bounds leave room for increments, so that no number from a peer can overflow its field.
 GroupNumber = Annotated[int, Meta(ge=0, lt=1 << 31)]
 Term = Annotated[int, Meta(ge=0, lt=1 << 31)]
 Index = Annotated[int, Meta(ge=0, lt=1 << 62)]

@@ -89,7 +89,7 @@ class Groups:
         self._store.group_logs.remove(log, self._append_with_positions([entry]))
 
     def append(self, logs: Sequence[GroupLog], entries: Sequence[bytes]) -> None:
-        """Writes the entries as one record, then adds each to the log at the same place.
+        """Writes the entries as one record, then adds `entries[i]` to `logs[i]`.
 
         The size of waiting entries is not limited here, because a new leader needs another entry
         to commit them. Instead, the leader of a group refuses commands above a limit of
@@ -147,7 +147,7 @@ class Groups:
             await trio.sleep(POSITIONS_INTERVAL_S)
 
     def write_positions(self) -> None:
-        """Logs the committed positions that have changed, up to which a restart applies."""
+        """Logs the committed positions that have changed. Recovery applies up to them."""
         if self._store.group_logs.unwritten:
             with suppress(StorageError):
                 self.mark()

@@ -1,9 +1,9 @@
 """Work on all records of a partition: snapshots, digests, counting keys, and freeing space.
 
 A partition snapshot is the committed data of a partition as a few tables. The leader's node makes
-one (`make`). The receiver copies the files into its own directory and exchanges them for what it
-has of the partition (`install`). The manifest does not list the files before that, so after a
-crash the next start removes them.
+one (`make`). The receiver copies the files into its own directory and replaces its old records
+with them (`install`). The manifest does not list the files before that, so after a crash the next
+start removes them.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from storage.store import Store
     from storage.table_set import TableSet
 
-#: With more of the log outside of tables, a flush is cheaper than searching it for a log tail.
+#: Above this much unflushed log, a flush is cheaper than reading a log tail from it.
 _TAIL_BYTES_MAX: Final = 4 << 20
 #: Other partitions may add keys as fast as they are sorted.
 _SORT_STEPS_MAX: Final = 100
@@ -74,7 +74,7 @@ class PartitionSnapshot:
 
 @frozen
 class Checkpoint:
-    """Tables that have exactly the records of a group at `state.applied`, besides other ones.
+    """Tables with a group's data as of `state.applied`. They may contain other groups, too.
 
     Attributes:
         inputs: newest first.
@@ -128,7 +128,7 @@ class Snapshots:
         self._lost: dict[int, Slots] = {}
 
     def size_bytes(self, slots: Slots) -> int:
-        """Returns about how much the tables have of some slots. Memtables are left out."""
+        """Estimates the size of these slots in the tables. Memtables are left out."""
         size = 0
         for part in key_ranges(slots):
             for metadata in self._tables.version.tables():
@@ -140,7 +140,7 @@ class Snapshots:
 
     @asynccontextmanager
     async def checkpoint(self, log: GroupLog, index: int = 0) -> AsyncIterator[Checkpoint]:
-        """Holds the tables of a group, with its present slots and at least up to an index."""
+        """Pins tables that cover the group's current slots and its log at least up to `index`."""
         name = value_name(log.group)
 
         def find(value: bytes | None) -> GroupState | None:
@@ -181,7 +181,7 @@ class Snapshots:
         return KeyCounts(keyspace, -keys, -expiring)
 
     def freeze(self, log: GroupLog) -> FrozenCopy:
-        """Keeps the records of a group as they are now. It must be passed to `digest`."""
+        """Keeps the records of a group as they are now. Pass the result to `digest`."""
         state, recent = log.state(), Memtable()
         shards = {n for first, last in state.slots for n in range(first >> 8, (last >> 8) + 1)}
         for memtable in (
@@ -215,7 +215,7 @@ class Snapshots:
             await self.remove(written)
 
     async def find_lost_slots(self) -> Slots:
-        """Returns the slots in which the tables that are known to be damaged cannot be read."""
+        """Returns the unreadable slots of all tables with known damage."""
         numbers = self._tables.damaged_numbers()
         self._lost = {number: slots for number, slots in self._lost.items() if number in numbers}
         tables = [self._tables.table(number).metadata for number in numbers]
@@ -233,10 +233,10 @@ class Snapshots:
     # The sender.
 
     async def make(self, log: GroupLog) -> PartitionSnapshot:
-        """Writes what tables have of a group. `remove` the files when they are sent.
+        """Writes a snapshot of the group's flushed records. Call `remove` after sending it.
 
-        Later entries are in the log (`Groups.read_tail`), which is fsynced: the receiver may give
-        up its own.
+        Later entries are in the log (`Groups.read_tail`), which is fsynced because the receiver
+        may discard its own log.
         """
         await self._sync()
         is_tail_long = self._store.log.appended_offset - self._flushed_offset > _TAIL_BYTES_MAX
@@ -315,7 +315,7 @@ class Snapshots:
         await self._run_blocking(write)
 
     async def install(self, number: int, snapshot: PartitionSnapshot) -> None:
-        """Exchanges what this node has in the slots of a group for a snapshot, in one step.
+        """Atomically replaces this node's records in the group's slots with a snapshot.
 
         The group has a new log afterwards. Until then, and after an error, the old copy is
         complete. A crash leaves one or the other. Meanwhile, the caller neither appends entries to
@@ -331,7 +331,7 @@ class Snapshots:
             self._groups.mark()
             old = group_logs.replaced = group_logs.logs.get(number)
             if old is not None:
-                # The next segment would repeat them, and they would follow the snapshot.
+                # Otherwise the next segment would repeat these old entries after the snapshot.
                 old.drop_after(snapshot.state.applied)
                 self._groups.backlog.note_replaced(number, old.last + 1)
             try:
@@ -446,7 +446,7 @@ class Snapshots:
             self._on_waiters()
 
     async def _is_in_memory(self, keys: Sequence[KeyRange]) -> bool:
-        """Returns whether a memtable has records in key ranges, which get no new ones."""
+        """Returns whether a memtable has records in these ranges. No writes may go to them."""
         for part in keys:
             for _ in range(_SORT_STEPS_MAX):
                 if not self._store.prepare_scan(part.start):
@@ -480,7 +480,7 @@ def _inputs(version: Version, slots: Slots) -> tuple[InputTable, ...]:
 
 
 def _read_lost_slots(files: FileSystem, table: TableMetadata) -> Slots:
-    """Returns the slots whose reading meets damage in a table (blocking). They may overlap."""
+    """Returns the unreadable slot ranges of a table (blocking). They may overlap."""
     lost = [(table.smallest, table.largest)]
     with suppress(CorruptionError):
         loss = Table(files, table_name(table.number), table, None).loss()

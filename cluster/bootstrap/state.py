@@ -24,7 +24,7 @@ from cluster.requests import Answer
 from cluster.slots import SlotSet
 from cluster.transport.messages import PeerMessage
 
-#: First record after a removal or reset. Without it, the seeds would lead the node back.
+#: First record after a removal or reset. Without it, the node would rejoin through its seeds.
 DETACHED = Record(RecordKind.DETACHED, b"")
 
 

@@ -5,8 +5,8 @@ a heartbeat arrives even later than the elapsed time t:
 
 phi = -log10(erfc(z / sqrt 2) / 2), where z = (t - mean - acceptable pause) / deviation
 
-A suspicion at phi 1 is wrong once in 10 times, at phi 8 once in 10^8. Phi affects routing, but
-never removes a node.
+A suspicion at phi 1 is wrong once in 10 times, at phi 8 once in 10^8. Phi is only reported.
+It affects neither routing nor membership.
 
 * `erfc` is precise up to 38 deviations; 1 - F(t) would round to 0 at 8.3. Beyond that, phi is
   infinite.

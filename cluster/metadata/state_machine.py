@@ -36,7 +36,7 @@ NAMES_MAX = 256
 def apply_command(
     current: ClusterMap, command_id: int, command: MapCommand
 ) -> tuple[ClusterMap, CommandResult]:
-    """Return the map after a command, and the result; a known id gives its first result."""
+    """Return the next map and the result. A repeated id gets the cached result."""
     for remembered in current.results:
         if remembered.command_id == command_id:
             return current, remembered.result

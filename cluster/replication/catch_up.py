@@ -68,7 +68,7 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
 
 
 def send_tails(state: NodeState, link: Link) -> None:
-    """Sends the next part of what the peer lacks, when it has acknowledged the one before.
+    """Sends the next part of the log tail once the peer has acknowledged the previous one.
 
     Call it after the tick's entries were appended.
     """
@@ -87,7 +87,7 @@ def send_tails(state: NodeState, link: Link) -> None:
         sent[group.number] = group.log.last
         del tails[group.number]
         group.receivers.append(link)
-    # Also if nothing was found yet: the acknowledgement starts the next read.
+    # Send even an empty part: its acknowledgement starts the next read.
     link.tail_tick = state.tick
     link.is_ack_wanted = True
     if not sent:

@@ -2,7 +2,7 @@
 
 A configuration is the content of a log entry, and takes effect when the entry is appended. While
 the voters change, it is joint: elections, commits and quorum waits need a majority of the new
-voters and one of the former ones (section 6 of the Raft paper).
+voters and a majority of the former ones (section 6 of the Raft paper).
 
 Learners are in no configuration: they receive the log, but count in no majority.
 """
@@ -31,7 +31,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
 @attrs.frozen
 class Quorum:
-    """Sets of voters that decide together, each with the number of them that is enough."""
+    """One set of voters, or two during a joint change, each with its required count."""
 
     sets: tuple[tuple[tuple[str, ...], int], ...]
     has_lost_majority: bool = False
@@ -40,7 +40,7 @@ class Quorum:
     def of(configuration: Configuration, lost: Collection[str] = ()) -> Quorum:
         """Returns the quorum without nodes that never return.
 
-        It stays a majority of all voters while so many are left. Then it is all that are left.
+        It is a majority of the original voters. If fewer remain, it is all remaining voters.
         """
         sets, has_lost_majority = [], False
         for voters in filter(None, (configuration.voters, configuration.outgoing)):
@@ -60,7 +60,7 @@ class Quorum:
 
         Args:
             values: by node; a missing one is 0.
-            needed: how many voters are enough, as far as a set has so many. The default is a
+            needed: required voters per set, capped at the size of the set. The default is a
                 majority of each set.
         """
         result = []
@@ -83,7 +83,7 @@ def decode_configuration(data: bytes) -> Configuration:
     """Returns the configuration in a log entry.
 
     Raises:
-        CorruptionError: there is none.
+        CorruptionError: the bytes are malformed.
     """
     try:
         configuration = _decoder.decode(data)

@@ -25,7 +25,7 @@ from storage.errors import CorruptionError, StorageError
 from storage.group_log import GroupLog
 from storage.group_state import GroupState, share_counts
 
-#: New partitions have keyspace ids from here to 1.5 times as much; single nodes have small ones.
+#: New partitions get keyspace ids in [2^30, 1.5 * 2^30). Single nodes use small ids.
 _FIRST_KEYSPACE = 1 << 30
 
 
@@ -134,7 +134,7 @@ def save_floor(state: NodeState, group: Group) -> None:
 
 
 def repair_copies(state: NodeState) -> None:
-    """Ask for snapshots of damaged copies, and keep the peers from handing these over."""
+    """Ask for snapshots of damaged copies, and decline leadership of their groups."""
     damaged = [group for group in state.copies.values() if group.is_damaged]
     for group in damaged:
         if group.leader not in (None, state.name):
@@ -148,7 +148,7 @@ def repair_copies(state: NodeState) -> None:
 
 
 def find_needs(state: NodeState) -> list[Need]:
-    """Returns the groups that need a snapshot, voters first: they have too few copies."""
+    """Returns the groups that need a snapshot. Those in which this node votes come first."""
     groups = sorted(state.needing, key=lambda group: state.name not in group.target.reported)
     return [Need(group, group.term, group.leader) for group in groups if group.leader is not None]
 
@@ -159,7 +159,7 @@ def is_needed(state: NodeState, need: Need) -> bool:
 
 
 def has_room(state: NodeState, need: Need) -> bool:
-    """Whether a snapshot could be installed. If not, a split may bring the copy without one."""
+    """Whether a snapshot could be installed. If not, a pending split may create the copy."""
     partition = state.layout.partitions.get(need.group.number) if state.layout else None
     return partition is not None and not state.is_occupied(partition.number, partition.slots)
 
@@ -201,7 +201,7 @@ def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | N
 
 
 def end_install(state: NodeState, group: Group) -> None:
-    """Go on with what the store has: the snapshot, or the old copy after a failure."""
+    """Resume with the installed snapshot, or with the old copy after a failure."""
     del state.installing[group.number]
     log = state.store.logs.get(group.number)
     if log is not None:

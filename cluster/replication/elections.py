@@ -24,7 +24,7 @@ from storage.errors import CorruptionError
 
 
 def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> None:
-    """Ask for pre-votes; for votes at once if the leader wants this replica to lead."""
+    """Start an election. A leadership transfer skips the pre-vote."""
     if not _may_campaign(state, group):
         state.leaderless.pop(group, None)
         return
@@ -86,7 +86,7 @@ def _ask(
 
 
 def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> None:
-    """Give the vote or not; there is no answer if not, except to an earlier term."""
+    """Grant the vote if allowed. A refusal is silent, unless the request has an old term."""
     group = state.find(request.group)
     if group is None:
         return
@@ -159,8 +159,8 @@ def has_won(group: Group) -> bool:
 
     A committed entry is on a majority. Recovering voters may have lost it, so they do not count,
     unless all voters are there: then the longest log wins. Both sets of a joint configuration must
-    agree. After the loss of a majority, the learners must agree, too: they may have more entries,
-    or be voters by entries that no former voter has.
+    agree. After the loss of a majority, the learners must agree, too: they may have entries that
+    the remaining voters lack, including their own promotion.
     """
     votes = group.votes
     if group.quorum.has_lost_majority and not votes.keys() >= set(group.members):
@@ -189,7 +189,7 @@ def _lead(state: NodeState, group: Group) -> None:
 
 
 def take_later_term(state: NodeState, message: LaterTerm) -> None:
-    """Follow into the later term."""
+    """Step down and adopt the later term."""
     group = state.groups.get(message.group)
     if group is not None and message.term > group.term:
         state.append_received()
@@ -197,7 +197,7 @@ def take_later_term(state: NodeState, message: LaterTerm) -> None:
 
 
 def take_take_over(state: NodeState, link: Link, message: TakeOver) -> None:
-    """Campaign because the leader wants it."""
+    """Campaign at once, because the leader is transferring its leadership."""
     group = state.groups.get(message.group)
     if group is None or group.term != message.term or group.leader != link.peer:
         return

@@ -126,7 +126,7 @@ class Group:
         if self.is_outdated:
             quorum = Quorum.of(Configuration(target.reported), target.removed)
             if not quorum.has_lost_majority:
-                # Former voters may have left in good order. The rest must not go on without them.
+                # The removed voters may have left by a regular move, so keep the full quorum.
                 return Quorum.of(self.configuration)
         else:
             quorum = Quorum.of(self.configuration, target.removed)
@@ -154,9 +154,9 @@ class Group:
     def is_serving(self) -> bool:
         """Whether this node may run commands for the partition.
 
-        All that was ever acknowledged is applied: it is before the first entry of this
-        leadership. Own entries may still wait after a failed hand-over; a server that has dropped
-        its cached values runs no command until they are applied.
+        All writes of earlier leaders are applied by then. Own entries may still wait after a
+        failed hand-over; a server that has dropped its cached values runs no command until they
+        are applied.
         """
         return 0 < self.first <= self.log.applied and self.successor is None
 

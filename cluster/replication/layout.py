@@ -60,11 +60,11 @@ class Layout:
         return Target(wanted, reported, partition.configuration, self.removed)
 
     def is_given_up(self, number: int) -> bool:
-        """Whether a partition has ended. One with a higher number may be in a newer map."""
+        """Whether a partition was removed from the map, as opposed to not being in it yet."""
         return number not in self.partitions and number < self.map.next_partition
 
     def children(self, number: int) -> list[MapPartition]:
-        """Returns the partitions that were split off one, by number."""
+        """Returns the partitions that were split off this one, by number."""
         return self._children.get(number, [])
 
     def first_slots(self, partition: MapPartition) -> SlotSet:

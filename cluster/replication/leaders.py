@@ -19,12 +19,12 @@ class Leaders:
         return self._known.get(group, (0, None))
 
     def __iter__(self) -> Iterator[tuple[int, int, str | None]]:
-        """Yield (group, term, leader), for gossip."""
+        """Yield (group, term, leader)."""
         for group, (term, leader) in self._known.items():
             yield group, term, leader
 
     def learn(self, group: int, term: int, leader: str | None) -> bool:
-        """Take in a report, which may be old. Return whether it was news."""
+        """Record a report unless it is outdated. Return whether anything changed."""
         known = self._known.get(group)
         if known is not None:
             known_term, known_leader = known

@@ -9,7 +9,7 @@ from cluster.replication.messages import Message
 
 @attrs.define(eq=False)
 class Link:
-    """What one end knows of the other, and what it sends at the end of the tick.
+    """The replication progress of a peer, and the messages queued for it in this tick.
 
     A link ends with its connection: the next connection gets a new one, and all numbers start at
     0 at both ends.

@@ -80,7 +80,7 @@ class LaterTerm(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The leader shows itself, and asks up to where the peer's log is the same as its own."""
+    """Announces the leader, and asks for the last index at which both logs match."""
 
     group: GroupNumber
     term: Term
@@ -108,7 +108,7 @@ class TakeOver(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """(group, term) of what the sender has begun to lead, and of what it leads no longer."""
+    """The leaderships that the sender has gained and lost, as (group, term)."""
 
     is_complete: bool
     """`led` has all groups that the sender leads: the first message of each connection."""
@@ -119,7 +119,7 @@ class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """The leader of this term has the receiver neither as a voter nor as a learner."""
+    """From the leader of this term: the receiver is neither a voter nor a learner."""
 
     group: GroupNumber
     term: Term
@@ -204,7 +204,7 @@ class CompareRequest(msgspec.Struct, frozen=True, array_like=True, tag=20):
 
 
 class Comparison(msgspec.Struct, frozen=True):
-    """What was found about the copies of a group, by node."""
+    """The result of comparing the copies of a group, by node."""
 
     equal: tuple[str, ...] = ()
     """They are right: they agree with a majority, or with all others that can be read."""
@@ -243,7 +243,7 @@ def decode_messages(data: bytes) -> list[Message]:
     """Returns the messages that `encode_messages` was given.
 
     Raises:
-        msgspec.DecodeError: these are no such messages.
+        msgspec.DecodeError: the bytes are malformed.
     """
     return _decoder.decode(data)
 

@@ -22,7 +22,7 @@ class ReplicationOptions:
     commit_delay_s: float = 0.005
     """How long a committed position waits for other data that it can travel with."""
     hand_back_after_s: float = 5.0
-    """How long all is in sync before the preferred leader gets its partition back."""
+    """How long all replicas must be in sync before the preferred leader takes over again."""
     hand_overs_max: int = 8
     """Partitions that a node hands over at the same time, except when it stops."""
     quorum_timeout_s: float = 1.0
@@ -34,7 +34,7 @@ class ReplicationOptions:
     uncommitted_bytes_max: int = 1 << 20
     """Entries of one partition that are not committed yet; beyond it, writes wait."""
     probe_terms_max: int = 1000
-    """Newest terms that two logs are compared by."""
+    """Number of recent terms that a probe lists to find where two logs match."""
     is_fsync_always: bool = False
     """Acknowledge entries only after an fsync (`appendfsync always`)."""
 

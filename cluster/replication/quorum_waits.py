@@ -23,7 +23,7 @@ class Failure(enum.Enum):
 
 @attrs.define(eq=False)
 class Wait:
-    """A place in a reply queue. It is free when all its groups have their quorum.
+    """A pending reply. It is released when all its groups have their quorum.
 
     A need is the number of voters that must have appended the tick. A negative one is the number
     of those that must have fsynced it.
@@ -37,7 +37,7 @@ class Wait:
 
 @attrs.frozen
 class Failed:
-    """A reply that must become an error, with what its group had when it was given up."""
+    """A reply that must become an error, with the acknowledgements that it got."""
 
     place: object
     reason: Failure
@@ -49,7 +49,7 @@ class Failed:
 def count_replicas(state: NodeState, group: Group, tick: int, *, is_fsynced: bool) -> int:
     """Return how many voters have appended, or fsynced, all that a tick wrote and read.
 
-    The tick is appended here: call it at the end of the tick.
+    Call it after this node has appended the tick.
     """
     if is_fsynced:
         own = state.fsynced_tick >= tick
@@ -72,7 +72,7 @@ def has_quorum(state: NodeState, group: Group, tick: int, need: int) -> bool:
 
 
 def _has_joint_quorum(state: NodeState, group: Group, tick: int, need: int) -> bool:
-    """The same with two sets of voters: a majority of both, or more of them if more is needed."""
+    """Like `has_quorum` during a joint change: each set needs at least its majority."""
     if need == 1:
         return count_replicas(state, group, tick, is_fsynced=False) > 0
     ticks = state.fsynced_ticks(group) if need < 0 else state.appended_ticks(group)
@@ -83,8 +83,8 @@ def _has_joint_quorum(state: NodeState, group: Group, tick: int, need: int) -> b
 class QuorumWaits:
     """All waiting replies of a node.
 
-    New ones are in the order of their ticks. A reply that is not free when its tick is first
-    acknowledged moves to a queue of its group and need, of which only the first is looked at.
+    New replies are queued in tick order. If the first acknowledgement does not release a reply, it
+    moves to a queue per group and need. Only the head of each queue is checked.
     """
 
     def __init__(self) -> None:
@@ -107,7 +107,7 @@ class QuorumWaits:
         return {group for queue in self._queues() for wait in queue for group, _ in wait.needs}
 
     def add(self, wait: Wait, *, is_local: bool) -> None:
-        """Take in a reply of the running tick; a local one needs no other replica."""
+        """Register a reply of the running tick; a local one needs no other replica."""
         (self._local if is_local else self._new).append(wait)
 
     def start_clock(self, now: float) -> None:
@@ -124,7 +124,7 @@ class QuorumWaits:
                 wait.since += seconds
 
     def release(self, state: NodeState) -> list[object]:
-        """Returns the places that are free now. Call it after the tick was appended."""
+        """Returns the replies that have their quorum. Call it after the tick was appended."""
         released: list[object] = []
         if self._local:
             released += [wait.place for wait in self._local]

@@ -126,7 +126,7 @@ class Replicator:
         )
         self.state.is_clean, self.state.timers_at = options.is_fsync_always, now
         self._waits = QuorumWaits()
-        #: What `state.timers_at` is while the timers have nothing to do but to look at the peers.
+        #: Equals `state.timers_at` while the only timer work is the routine check of peers.
         self._routine_at = float("inf")
         self._adopted: Adopted | None = None
         #: A pending change of `is_fsync_always`: the new value, and the log offset or journal save
@@ -145,7 +145,7 @@ class Replicator:
 
     @property
     def peers(self) -> frozenset[str]:
-        """The nodes that share a group with this one. The object stays until they change."""
+        """The nodes that share a group with this one. Each change creates a new object."""
         return self.state.peers
 
     def statistics(self) -> ReplicationStatistics:
@@ -220,8 +220,8 @@ class Replicator:
     def set_fsync_always(self, is_always: bool) -> None:
         """Change whether entries are acknowledged only after their fsync.
 
-        The journal says `CLEAN` only while all acknowledged entries are fsynced. So it changes
-        last when the option is switched on, and first when it is switched off.
+        The journal says `CLEAN` only while all acknowledged entries are fsynced. So `CLEAN` is
+        saved after the option takes effect, and removed before the option is switched off.
         """
         state = self.state
         if is_always:
@@ -419,7 +419,7 @@ class Replicator:
         return self._waits.fail(self._waits.groups(), Failure.LEADERSHIP_LOST)
 
     def excuse_pause(self, seconds: float) -> None:
-        """Do not count a time in which this process did not read its sockets against the peers."""
+        """Extend the timeouts of peers by a pause in which this process read no sockets."""
         state = self.state
         for name, heard_at in state.heard_at.items():
             state.heard_at[name] = heard_at + seconds

@@ -30,10 +30,10 @@ class Write(NamedTuple):
 
 
 def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | None:
-    """Append what this tick received and created, as one record, and pass on the latter.
+    """Append the tick's entries as one record, and queue this node's own for its followers.
 
     Returns:
-        Why nothing was appended.
+        The reason, if the append failed.
     """
     if not (writes or state.elected):
         state.append_received()
@@ -167,8 +167,7 @@ def _open_children(state: NodeState, group: Group) -> None:
 def commit(state: NodeState) -> None:
     """Commit and apply what a majority has, in the groups led here.
 
-    All uncommitted entries are of this leader's term, or before one that is: so counting copies
-    commits them.
+    Counting copies is safe, because the last uncommitted entry is always of this leader's term.
     """
     for group in list(state.uncommitted):
         tick = quorum_tick(state, group)
@@ -282,7 +281,7 @@ def _add_replicate(state: NodeState, link: Link, appended: int) -> None:
 
 
 def _add_entries(state: NodeState, link: Link, entries: list[bytes]) -> None:
-    """Send entries in messages of their own until the rest fits into one; keep the rest."""
+    """Move entries into extra messages until the remaining ones fit into a single message."""
     bytes_max = state.options.message_bytes_max
     left = sum(map(len, entries))
     while left > bytes_max and len(entries) > 1:

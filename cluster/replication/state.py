@@ -33,7 +33,7 @@ from storage.entry_format import KeyCounts
 from storage.errors import StorageError
 from storage.group_log import GroupLog
 
-#: Per group. A review takes about 5 us for each, so reviews get a twentieth of the time at most.
+#: Pause between reviews, per group. A group takes about 5 us, so reviews use at most 5 % CPU.
 _REVIEW_PAUSE_S = 100e-6
 
 
@@ -225,7 +225,7 @@ class NodeState:
     def appended_ticks(self, group: Group) -> dict[str, int]:
         """Returns the newest tick that each node has appended, for a group led here.
 
-        It is used in rare cases: the others do without a dict.
+        Only rare cases call this, because it builds a dict.
         """
         ticks = {link.peer: link.acked for link in group.in_sync}
         ticks[self.name] = self.fsynced_tick if self.options.is_fsync_always else self.tick
@@ -285,7 +285,7 @@ class NodeState:
             self.append(logs, entries)
 
     def append(self, logs: list[GroupLog], entries: list[bytes]) -> StorageError | None:
-        """Write one record. If that fails, followers in it stop following their leaders."""
+        """Write one record. If that fails, its groups stop following their leaders."""
         try:
             self.store.append(logs, entries)
         except StorageError as error:

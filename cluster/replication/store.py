@@ -48,7 +48,7 @@ class GroupStore(Protocol):
         """
 
     def append(self, logs: Sequence[GroupLog], entries: Sequence[bytes]) -> None:
-        """Writes the entries as one WAL record, then `add` each to the log at the same place.
+        """Writes the entries as one WAL record, then adds `entries[i]` to `logs[i]`.
 
         Afterwards, the entries survive the end of the process.
 
@@ -63,7 +63,7 @@ class GroupStore(Protocol):
         """
 
     def read_tail(self, positions: Mapping[GroupLog, int], bytes_max: int) -> list[bytes]:
-        """Return entries of several groups, in an order that is right for each group.
+        """Return entries of several groups, in the order of each group's log.
 
         Replaced and repeated entries are left out. The result is empty while the store still
         loads the entries from disk.

@@ -1,4 +1,4 @@
-"""What happens by the clock. Nodes have timers, groups do not."""
+"""Timeouts and periodic work. Nodes have timers, groups do not."""
 
 from __future__ import annotations
 

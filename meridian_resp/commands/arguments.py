@@ -82,7 +82,7 @@ def database_argument(context: Context, text: bytes, refusal: str = DB_INDEX) ->
 
 
 def expiry_argument(text: bytes, *, unit_ms: int, base_ms: int, name: str) -> int:
-    """The absolute expiry, Unix ms, that a positive number of units after `base_ms` means.
+    """Parses a positive number of units after `base_ms`; returns the expiry in Unix ms.
 
     Args:
         text: the argument as sent.
@@ -101,10 +101,10 @@ def expiry_argument(text: bytes, *, unit_ms: int, base_ms: int, name: str) -> in
 
 
 def timeout_argument(context: Context, text: bytes) -> int:
-    """The deadline, Unix ms, that a timeout in seconds means; 0 waits forever.
+    """Converts a timeout in seconds to a deadline in Unix ms; 0 waits forever.
 
     Raises:
-        CommandError: it is no number, negative, or too great, which Redis calls negative, too.
+        CommandError: not a number, negative, or too large (reported as negative, as in Redis).
     """
     seconds = parse_double(text)
     if seconds is None:
@@ -118,7 +118,7 @@ def timeout_argument(context: Context, text: bytes) -> int:
 def pop_arguments(
     arguments: list[bytes], at: int, first: bytes, last: bytes
 ) -> tuple[list[bytes], bool, int]:
-    """What `numkeys key [key ...] first|last [COUNT count]` means: keys, whether first, count.
+    """Parses `numkeys key [key ...] first|last [COUNT count]` into (keys, is_first, count).
 
     Raises:
         CommandError: the arguments from `at` on do not have this form.

@@ -166,7 +166,7 @@ def client_setinfo(context: Context, arguments: list[bytes]) -> Reply:
     ],
 )  # fmt: skip
 def client_reply(context: Context, arguments: list[bytes]) -> Reply:
-    """CLIENT REPLY ON|OFF|SKIP; dispatch drops the answers of OFF and SKIP themselves."""
+    """CLIENT REPLY ON|OFF|SKIP; OFF and SKIP get no reply, because dispatch drops it."""
     session = context.session
     word = arguments[2].upper()
     if word == b"ON":
@@ -285,8 +285,9 @@ def client_line(session: Session, now_s: float, *, running: list[bytes] | None =
     """
     queue = session.queue
     queued_bytes = sum(len(part) for _, parts in queue or () for part in parts)
-    # Redis counts the arguments of the command that runs, or that a pause holds up, and the bytes
-    # of later ones. The bytes of a command stay in its buffer until the command is executed.
+    # Redis reports the arguments of the current command, whether it runs or is paused. Later
+    # commands count as buffered bytes. The bytes of a command stay in its buffer until the command
+    # is executed.
     waiting = session.backlog[session.backlog_at :]
     current = running or (waiting.pop(0) if session.is_waiting else [])
     argument_bytes = sum(map(len, current))

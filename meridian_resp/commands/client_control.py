@@ -105,7 +105,7 @@ def _list_in_slices(
 
 @attrs.define
 class KillFilter:
-    """Which clients CLIENT KILL closes: those that fit all that is given."""
+    """Which clients CLIENT KILL closes: those that match all given filters."""
 
     identifier: int | None = None
     client_type: bytes | None = None

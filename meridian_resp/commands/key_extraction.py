@@ -1,7 +1,6 @@
 """Finds the keys among the arguments of a command by its key specifications.
 
-Dispatch asks for every write (limits on keys, later routing), so the usual forms, one key at a
-fixed place or keys from a fixed place on, are answered without a loop over specifications.
+This runs often, so keys at fixed positions are found without a loop over the specifications.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ def flags_in_use(spec: CommandSpec, keys: Keys, arguments: list[bytes]) -> tuple
 
 
 def _places(keys: Keys, arguments: list[bytes]) -> list[int]:
-    """Indexes of the arguments that one specification names; none if they do not hold together."""
+    """Indexes of the arguments that one specification names; none if the call is invalid."""
     if keys.search is not None:
         return keys.search(arguments)
     first = _begin(keys, arguments)
@@ -85,14 +84,14 @@ def _places(keys: Keys, arguments: list[bytes]) -> list[int]:
         if count is None or count < 1:
             return []
         last = at + 1 + (count - 1) * keys.step
-        # Before the list is made: the number is the client's.
+        # Check the bound before building the list, because the client chooses the number.
         return list(range(at + 1, last + 1, keys.step)) if last < len(arguments) else []
     if keys.last >= 0:
         last = first + keys.last
     else:
         last = len(arguments) + keys.last
         if keys.limit > 1 and keys.last == -1:
-            # Of what is left only the first part is keys (XREAD: as many keys as ids).
+            # Only the first part of the remaining arguments are keys (XREAD: as many keys as ids).
             last = first + (last - first + 1) // keys.limit - 1
     return list(range(first, last + 1, keys.step)) if last < len(arguments) else []
 

@@ -119,7 +119,7 @@ def type_of_key(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def rename_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
-    """Names what RENAME does to a key."""
+    """Returns the keyspace events of RENAME for a key."""
     del arguments, key
     return ("rename_from" if change is None else "rename_to",)
 

@@ -112,7 +112,7 @@ def scan_cursor(text: bytes) -> int:
 
 
 def _kind_of_name(name: bytes) -> int:
-    """The type of that name in any case; -1, which no key has, for a name that is none."""
+    """Returns the type with this name, ignoring case; -1 if the name is unknown."""
     wanted = name.lower()
     for kind, known in TYPE_NAMES.items():
         if known.encode() == wanted:
@@ -183,7 +183,7 @@ def randomkey(context: Context, arguments: list[bytes]) -> Reply:
     tips=["request_policy:all_shards", "response_policy:agg_sum"],
 )  # fmt: skip
 def dbsize(context: Context, arguments: list[bytes]) -> Reply:
-    """DBSIZE: keys whose time is over count until their deletion."""
+    """DBSIZE: expired keys count until their deletion."""
     return integer_reply(context.database.count)
 
 

@@ -28,7 +28,7 @@ T = TypeVar("T")
 SLICE_ITEMS: Final = 1000
 #: Copying a reference takes a tenth of that time.
 _PARTS_COPIED: Final = 10
-#: A job that has started again more often runs without a pause.
+#: After this many restarts, a job runs without a pause.
 _RESTARTS_MAX: Final = 3
 
 
@@ -87,7 +87,7 @@ def store(
     size: int,
     steps: Steps[Collection],
 ) -> Reply:
-    """Replaces a key by the result of steps as for `compute`; replies with its length."""
+    """Like `compute`, but stores the result at a key and replies with its length."""
     database = context.database
     value, generation = compute_draft(context, arguments, key, sources, size, steps)
     if len(value):

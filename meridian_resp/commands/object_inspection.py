@@ -28,7 +28,7 @@ SUBJECT: Final = Keys(("RO",), first=2)
 VARYING: Final = ("nondeterministic_output",)
 #: Longest string that Redis keeps in one allocation with its header.
 EMBEDDED_BYTES_MAX: Final = 44
-#: Redis shares the objects of the integers below this one, and says so by this many references.
+#: Redis shares the objects of the integers below this one, and reports a fixed refcount.
 SHARED_INTEGERS: Final = 10_000
 SHARED_REFERENCES: Final = 2**31 - 1
 NO_FREQUENCY: Final = (

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 SUBSCRIBING: Final = Flag.PUBSUB | Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
 ASKING: Final = Flag.PUBSUB | Flag.LOADING | Flag.STALE
 PUBLISHING: Final = ASKING | Flag.FAST | Flag.MAY_REPLICATE
-#: Where shard channels are, which have slots like keys.
+#: Key specifications of shard channels, which have slots like keys.
 SHARD_CHANNEL: Final = Keys(("not_key",))
 SHARD_CHANNELS: Final = Keys(("not_key",), last=-1)
 CHANNEL: Final = Argument("channel")

@@ -36,7 +36,7 @@ def random_elements(
     *,
     items: int = 1,
 ) -> Outcome:
-    """An array of random elements, each of which `show` turns into this many items.
+    """Returns an array of random elements. `show` encodes the items of one element.
 
     More than `SLICE_ELEMENTS` repeated elements are shown in slices, while the collection changes.
     """

@@ -97,7 +97,7 @@ class Parameters:
     )
     http_port: int = integer(
         "http-port", 7402, 0, 65535, Section.NETWORK,
-        "TCP port of /metrics, /status, /healthz and /livez; 0 disables them.",
+        "TCP port of the status page, /metrics, /status and health checks; 0 disables them.",
         change=Change.NEVER,
     )
     http_bind: tuple[str, ...] = row(
@@ -462,7 +462,7 @@ class Parameters:
     )
     datacenter: str = row(
         "datacenter", NameType("NAME"), "dc1", Section.CLUSTER,
-        "Datacenter of this node. Each datacenter has its own replicas.",
+        "Datacenter of this node. All copies of a partition are in one datacenter.",
         change=Change.NEVER,
     )
     rack: str = row(
@@ -499,7 +499,7 @@ class Parameters:
     )
     cluster_replicas: int = integer(
         "cluster-replicas", 3, 1, REPLICAS_MAX, Section.CLUSTER,
-        "Copies of each key per datacenter, in a cluster that this node forms.",
+        "Copies of each key, in a cluster that this node forms.",
         change=Change.NEVER,
     )
     replication_backlog_mb: int = integer(
@@ -556,7 +556,7 @@ class Parameters:
     )
     phi_threshold: float = row(
         "phi-threshold", DecimalType(1.0, 300.0), 8.0, Section.CLUSTER,
-        "Phi value from which no requests are sent to a node. With 8, one decision in 10^8 is"
+        "Phi value from which a node is reported as dead. With 8, one decision in 10^8 is"
         " wrong.", change=Change.NEVER,
     )
     phi_suspect: float = row(

@@ -78,11 +78,11 @@ class ValueType(abc.ABC, Generic[Value]):
 
     @abc.abstractmethod
     def expectation(self) -> str:
-        """What is allowed, to follow "must be": `a whole number from 0 to 65535`."""
+        """Describes the allowed values, after "must be": `a whole number from 0 to 65535`."""
 
     @abc.abstractmethod
     def placeholder(self) -> str:
-        """What stands for the value in `--help`: `N`, `yes|no`."""
+        """The placeholder for the value in `--help`: `N`, `yes|no`."""
 
     def lines(self, value: Value) -> list[list[str]]:
         """The words of one or more lines of redis.conf that set the value."""

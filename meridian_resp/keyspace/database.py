@@ -81,10 +81,10 @@ class Database:
         self.batch = batch
         #: The log of a partition in a cluster.
         self.log = log
-        #: Key counts in its last entry that has some, and whether it was emptied in this tick.
+        #: The last logged key counts, and whether the database was emptied in this tick.
         self.logged_counts: KeyCounts | None = None
         self.is_flushed = False
-        #: The last entry of the log when each shard of `cold` was in `hot`.
+        #: For each shard, the last log index at the time when `hot` became `cold`.
         self._cold_since = [0] * SHARDS if log is not None else []
         #: Keys changed in this tick whose records are not written yet, in order.
         self.changed: dict[bytes, None] = {}

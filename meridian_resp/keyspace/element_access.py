@@ -17,15 +17,14 @@ from meridian_resp.keyspace.values import NotInMemory
 
 #: Up to this size, iterating to a random position is faster than keeping a list.
 WALK_MAX: Final = 1000
-#: Keys in a bucket of a scan; at most eight times as many.
+#: Target size of a scan bucket. Buckets may grow to eight times this size.
 BUCKET_KEYS: Final = 32
 #: Keys that are put into buckets in one slice.
 FILLED_AT_ONCE: Final = 2000
 
 
 def has_holes(count: int, slots: int) -> bool:
-    """Returns whether a dictionary with `slots` slots should be copied, as only `count` keys are
-    left.
+    """Returns whether a dictionary has become sparse enough to be worth copying.
 
     Each removed key leaves a hole that every iteration must pass.
     """
@@ -136,8 +135,8 @@ class ScanBuckets:
     The cursor depends on the keys only. So a key that exists during a whole scan is returned, even
     if the value was dropped from memory in between.
 
-    Buckets have the keys with the same first bits, and are sorted when they are read. Until all
-    keys are in them, they may have keys twice, and some that were removed.
+    Buckets have the keys with the same first bits, and are sorted when they are read. Until `fill`
+    ends, they may contain duplicates and removed keys.
     """
 
     __slots__ = ("_buckets", "_pending", "_shift", "is_complete")
@@ -159,7 +158,7 @@ class ScanBuckets:
             yield
 
     def is_crowded(self, count: int) -> bool:
-        """Whether so many keys should have more buckets."""
+        """Returns whether `count` keys need more buckets."""
         return count > 8 * BUCKET_KEYS * len(self._buckets)
 
     def add(self, key: bytes) -> None:

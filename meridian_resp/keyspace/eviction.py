@@ -1,12 +1,12 @@
 """Evicts cached values above the memory limit: an approximate LRU, in small steps.
 
 The cache of a database has two generations per shard (database.py). A pointer moves over all
-shards: it evicts the keys in `cold`, then `hot` becomes `cold`. Each tick evicts some keys, and
-more if the limit is exceeded by more. Evicting a whole shard at once took 7 ms with two million
-keys, and one key per kilobyte of excess took 62 ms after the limit was lowered (2026-11).
+shards: it evicts the keys in `cold`, then `hot` becomes `cold`. The number of keys that a tick
+evicts grows with the excess. Evicting a whole shard at once took 7 ms with two million keys, and
+one key per kilobyte of excess took 62 ms after the limit was lowered (2026-11).
 
 A collection is in memory as a whole. If it did not fit, each command would load it again. So a few
-collections that take more than a quarter of the limit do not count while they are in use.
+oversized collections (above a quarter of the limit) are exempt while they are in use.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.jobs import Place
 
 #: Number of keys that a tick may evict (0.2 to 0.5 us each). It grows with the excess up to the
-#: maximum. As many bytes as the tick has added may always be evicted, otherwise the excess could
+#: maximum. A tick may always evict as many bytes as it added. Otherwise the excess could
 #: grow forever.
 _EVICTIONS_MIN: Final = 1000
 _EVICTIONS_MAX: Final = 4000

@@ -30,10 +30,10 @@ T = TypeVar("T")
 Steps = Generator[None, None, T]
 Place = tuple["Database", bytes]
 
-#: A writer stops waiting for jobs that have not advanced in so many of its own slices. Their
+#: A writer stops waiting for jobs that have not advanced in this many of its own slices. Their
 #: clients are paused then, or the writer is a script, during which nothing else runs.
 _IDLE_SLICES_MAX: Final = 16
-#: A job pauses while so many of its slices are not committed.
+#: A job pauses while this many of its slices are not committed.
 _UNCOMMITTED_SLICES_MAX: Final = 16
 
 
@@ -178,7 +178,7 @@ class Jobs:
                 self._remove(name)
 
     def cancel(self, database: Database) -> None:
-        """Makes the jobs stale that use a database."""
+        """Marks all jobs that use a database as stale."""
         for job in self.by_name.values():
             if job.target is database or any(place[0] is database for place in job.places):
                 job.cancel()

@@ -60,7 +60,7 @@ from storage.keys import (
 )
 from storage.records import encode_tombstone
 
-#: A cache with ample room is not added up in every tick: that takes a tenth of one with a GET.
+#: With this much room, not every tick sums up the cache sizes. That saves 10 % of a short tick.
 _AMPLE_ROOM_BYTES: Final = 64 << 20
 _TRIM_PERIOD_MS: Final = 5
 _LONG_RECORD_BYTES: Final = 16384
@@ -414,7 +414,7 @@ class Keyspace:
         return True
 
     def note_change(self, database: Database, key: bytes) -> None:
-        """Has the records of a key in `hot` written at the end of the tick."""
+        """Marks a key in `hot` as changed. Its records are written at the end of the tick."""
         if not database.changed:
             self._changed.append(database)
         database.changed[key] = None

@@ -48,7 +48,7 @@ def slice_length(count: int, content_bytes: int) -> int:
 
 
 def is_long(count: int, content_bytes: int = 0) -> bool:
-    """Returns whether work on so many elements should be done in slices."""
+    """Returns whether work on `count` elements should be done in slices."""
     return count > _SLICES_AT_ONCE * slice_length(count, content_bytes)
 
 
@@ -163,7 +163,7 @@ class LargeCollections:
     # --- freeing ---
 
     def discard(self, live: Live) -> None:
-        """Takes a value that has left the cache. Freeing a million elements takes 50 ms."""
+        """Frees a value that has left the cache, in slices: a million elements take 50 ms."""
         if not isinstance(live, bytes):
             value = live.value
             if isinstance(value, (bytes, Unloaded)) or len(value) <= _FREED_ELEMENTS:
@@ -171,7 +171,7 @@ class LargeCollections:
             self.discarded.append(value)
 
     def adopt(self, entry: Entry) -> None:
-        """Must be called for an entry that is put at a key. It may have left another key."""
+        """Must be called when an entry is stored. Keeps a renamed value from being freed."""
         if not isinstance(entry.value, (bytes, Unloaded)):
             if entry.value in self.discarded:
                 self.discarded.remove(entry.value)

@@ -186,8 +186,8 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
     """Returns a random key, or None if there is none.
 
     Keys in slots with few keys are more likely. After a FLUSHDB of many keys, until compaction, a
-    cached key may be returned. During CLIENT PAUSE, or while the log cannot be written, a key
-    after ten thousand expired ones is not found.
+    cached key may be returned. During CLIENT PAUSE, or while the log cannot be written, the search
+    gives up after ten thousand expired keys.
     """
     if not database.may_have_keys:
         return None

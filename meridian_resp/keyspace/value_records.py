@@ -57,7 +57,7 @@ def write_entry(
 ) -> None:
     """Appends the records of a changed key that exists.
 
-    A list with an element of at least `list_threshold_bytes` is not packed, unless that is 0.
+    A list with an element of at least `list_threshold_bytes` is not packed; 0 disables this.
     """
     value, flags = entry.value, entry.kind
     if isinstance(value, bytes):

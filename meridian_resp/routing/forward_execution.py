@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 #: While this much waits to be sent to a node, its requests wait.
 PEER_BYTES_MAX: Final = 8 << 20
-#: Requests of a node between two checks of the clock. So many run in each tick in any case.
+#: Requests of a node between two checks of the clock. Each tick runs at least this many.
 _REQUESTS_PER_LOOK: Final = 32
 #: Commands without keys that a forwarded transaction may contain.
 _HARMLESS: Final = frozenset(
@@ -167,7 +167,7 @@ class ForwardExecution:
         self.received.setdefault(peer, deque()).extend(requests)
 
     def retry_held(self) -> None:
-        """Lets `run` try the requests again that wait for their partition."""
+        """Lets `run` retry the requests that wait for their partition."""
         self._is_held_due = bool(self._held)
 
     @property

@@ -6,8 +6,8 @@ A `Request` takes the place of its reply in the client's reply queue. It ends in
 * No leader is found in time: NOQUORUM, and nothing was done.
 * It was sent, but no answer comes: UNKNOWN if it may have changed data. A read is sent again.
 
-**Order.** The requests of a client for one slot take effect in order. A request is sent only on
-the route on which the one before it is in flight, or after that one has ended. Until then it is
+**Order.** The requests of a client for one slot take effect in order. While a request is in
+flight, the next one must take the same route. Otherwise it waits, and is called
 *parked*. A node that refuses a request also refuses all later ones for the slot on that route, so
 a refused request is never overtaken.
 
@@ -48,7 +48,7 @@ PEER_BYTES_MAX: Final = 16 << 20
 _REQUEST_BYTES: Final = 1024
 _ANSWERED: Final = Status.ANSWERED
 _RUNNING: Final = Status.RUNNING
-#: The leader counts the errors of commands, and the node of the client these.
+#: The client's node counts these errors. The leader counts all others.
 _LATE_ERRORS: Final = (b"-NOQUORUM", b"-UNKNOWN", b"-CLUSTERDOWN")
 STOPPING: Final = "CLUSTERDOWN This node is stopping; nothing was done"
 

@@ -34,7 +34,7 @@ class Kind(enum.IntEnum):
 
 
 class Status(enum.IntEnum):
-    """What became of a request. The values are on the wire."""
+    """The outcome of a request. The values are on the wire."""
 
     ANSWERED = 0
     NOT_LEADER = 1

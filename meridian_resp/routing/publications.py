@@ -1,6 +1,6 @@
 """Sends published messages to the subscribers on all nodes, in the order of publication.
 
-A notification, or a message of a transaction or script, tells of changes. It waits until the
+A notification, or a message of a transaction or script, may reveal changes. It waits until the
 changes of its tick are committed, and is dropped if they may be lost.
 """
 

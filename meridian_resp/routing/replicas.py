@@ -80,7 +80,7 @@ class Replying(Protocol):
 
 
 class Partition:
-    """A partition for as long as this node serves it without interruption.
+    """A served partition. Each time serving resumes, a new object is created.
 
     Attributes:
         is_full: too much of its log is uncommitted, so new commands wait.
@@ -219,7 +219,7 @@ class Replicas:
     # --- which partitions are served ---
 
     def change_map(self, cluster_map: ClusterMap | None) -> None:
-        """Passes a map to the core. Before None, all connections must have ended."""
+        """Passes a map to the core. Close all connections before passing None."""
         if cluster_map is None or self.map is None:
             for partition in list(self.served.values()):
                 self._close(partition)
@@ -261,7 +261,7 @@ class Replicas:
                     self._open(group)
 
     def _end_adoption(self) -> None:
-        """Empties the database from before the cluster once its records belong to partitions."""
+        """Empties the former single-node database once partitions have adopted its records."""
         keyspace, own = self._keyspace, self._keyspace.undivided
         if any(g.log.counts.keyspace == own.keyspace_id for g in self.core.groups.values()):
             with suppress(StorageError):  # it is tried again before a partition is opened
@@ -284,7 +284,7 @@ class Replicas:
             self.by_slot[first : last + 1] = [value] * (last - first + 1)
 
     def decline_if_refusing(self) -> None:
-        """Lets other nodes lead while the engine refuses writes, which precedes failed appends."""
+        """Gives up leaderships while the engine refuses writes, even if no append has failed."""
         self.core.set_declining(self._engine.refusal is not None)
 
     @property
@@ -419,7 +419,7 @@ class Replicas:
 
 
 def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
-    """Returns the number of keys in all replicas of a node, and from before it had any."""
+    """Returns the number of keys in a node's replicas, plus those from before its cluster."""
     logs = engine.groups.logs.values()
     return keyspace.undivided.count + sum([max(log.counts.keys, log.is_estimate) for log in logs])
 

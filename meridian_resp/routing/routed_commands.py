@@ -69,7 +69,7 @@ _ORDERED: Final = frozenset({"publish", "spublish", "wait", "waitaof"})
 
 
 class _Command:
-    """What routing needs of a command, in a form that is fast to read."""
+    """The properties of a command that routing uses, precomputed for speed."""
 
     __slots__ = ("handler", "is_blocking", "is_for_replicas", "is_script", "is_write", "spec")
 
@@ -285,7 +285,7 @@ class RoutedCommands:
             context.database = session.database
 
     def confirm_read(self, session: Session, key: bytes, level: str) -> None:
-        """Holds a reply back like that of a read of a served key. Raises CommandError."""
+        """Delays the reply until the key's replicas confirm the read. Raises CommandError."""
         partition = self._served[slot_of(key)]
         if partition is None:
             raise CommandError(NOT_READY)
@@ -350,7 +350,7 @@ class RoutedCommands:
     def check_call(
         self, client: Session, spec: CommandSpec, arguments: list[bytes], slot: int | None
     ) -> None:
-        """Checks a command of a script whose declared keys have this slot, or that has none.
+        """Checks a `redis.call` against the slot of the script's declared keys, if it has any.
 
         Raises:
             CommandError: its keys are in another slot, or on another node.
@@ -372,7 +372,7 @@ class RoutedCommands:
     # --- transactions ---
 
     def check_queued(self, runnable: Runnable, arguments: list[bytes]) -> None:
-        """Refuses a command that could not be executed before MULTI queues it, as Redis does.
+        """Checks the keys of a command before MULTI queues it, as Redis does.
 
         Raises:
             CommandError: the keys have several slots, or a slot that is not served.
@@ -488,7 +488,7 @@ def _foreign_key(key: bytes, called: int, declared: int | None) -> str:
 
 
 def _with_source(context: Context, spec: CommandSpec, given: list[bytes]) -> list[bytes]:
-    """Replaces EVALSHA by EVAL, as the leader may not have the script. Caches that of an EVAL."""
+    """Turns EVALSHA into EVAL, as the leader may lack the script. Caches the script of EVAL."""
     if Flag.SCRIPT not in spec.flags:
         return given
     level, arguments = split_level(given)

@@ -29,7 +29,7 @@ FULL_MESH_MEMBERS_MAX: Final = 32
 
 
 class Route(NamedTuple):
-    """A leadership that can be reached."""
+    """The way to a reachable leader, valid for one term."""
 
     peer: Peer
     group: int
@@ -142,7 +142,7 @@ class Routing:
             raise CommandError(self.no_leader(slot))
 
     def no_leader(self, slot: int) -> str:
-        """Returns the error for a request that has waited in vain. Raises CommandError."""
+        """Returns the error for a request that found no leader in time. Raises CommandError."""
         partition = self.partition_of(slot)
         voters = len(partition.voters)
         return (

@@ -69,7 +69,7 @@ class PeerIo(Protocol):
 
 @frozen
 class ClusterParts:
-    """What makes a server a cluster node. `boot` is the id of this boot of the machine."""
+    """The parts that only a cluster node has. `boot` is the kernel's boot id."""
 
     port: ClusterPort
     peers: PeerIo
@@ -254,7 +254,7 @@ class ClusterServing:
                 connection.heard_at += pause_s
 
     def _check(self, now: float) -> None:
-        """Does what happens by the clock."""
+        """Checks the timeouts."""
         self._check_at = now + _CHECK_S
         self.connections.check(now, self.replicas.options.election_timeout_s)
         self.connections.connect(self.routing.wanted, now)

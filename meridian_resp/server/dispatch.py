@@ -226,7 +226,7 @@ class Dispatcher:
         self._conditions.change_state(session)
 
     def follow_memory(self) -> None:
-        """Adopts whether `maxmemory` is exceeded. Must be called after each commit."""
+        """Updates the out-of-memory condition. Must be called after each commit."""
         is_exceeded = self._keyspace.memory_limit.is_exceeded
         if is_exceeded is not self._conditions.is_out_of_memory:
             self._conditions.set_out_of_memory(is_exceeded)
@@ -276,7 +276,7 @@ class Dispatcher:
         return True
 
     def restart_orphans(self) -> None:
-        """Starts the blocked commands again whose partitions were closed."""
+        """Restarts the blocked commands whose partitions were closed."""
         for command in self.blocked.take_orphans():
             again = RunAgain(command.remainder(self._context.now_ms))
             self._long_commands.end(command.session, again)

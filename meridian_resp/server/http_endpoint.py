@@ -59,7 +59,7 @@ _FILES: Final = {
     b"/icon.svg": ("icon.svg", "image/svg+xml"),
 }
 _REPORTS: Final = (b"/metrics", b"/status", b"/healthz", b"/readyz", b"/livez")
-#: The browser loads nothing from other servers and runs no script that is part of a text.
+#: The browser loads nothing from other servers and runs no inline script.
 _POLICY: Final = ("Content-Security-Policy", "default-src 'self'; base-uri 'none'")
 
 

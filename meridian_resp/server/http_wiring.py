@@ -116,7 +116,7 @@ def slow_commands(node: Node) -> list[JsonObject]:
 
 
 class Readiness:
-    """Whether a starting node has caught up, so that it may get clients and the next may restart.
+    """Whether a starting node has caught up, for load balancers and rolling restarts.
 
     A ready node stays ready while it is in a cluster. Otherwise a failure of other nodes would
     take all nodes out of the load balancer.

@@ -27,10 +27,9 @@ PEER_CLOSED: Final = select.EPOLLRDHUP
 #: Maximum number of ready sockets per tick. Replies are sent at the end of a tick, so with fifty
 #: clients, two smaller ticks have a lower latency than one (p99 lower by a fifth, 2026-11-22).
 EVENTS_MAX: Final = 32
-#: The same after a tick with writes, which takes longer because of the log. p99 of SET in ms and
-#: CPU time in us with fifty clients, the best of a dozen runs: 0.78 and 12.4 with 16, 0.79 and
-#: 12.2 with 20, 0.86 and 12.0 with 24, 0.85 and 11.6 with 32 (2026-11-30). For reads, lower values
-#: have no advantage.
+#: The same after a tick with writes, which takes longer because of the log. With fifty clients,
+#: SET has a p99 of 0.79 ms and takes 12.2 us of CPU; with a limit of 32, 0.85 ms and 11.6 us
+#: (2026-11-30). For reads, lower values have no advantage.
 WRITING_EVENTS_MAX: Final = 20
 #: Maximum of TCP_KEEPIDLE on Linux.
 _KEEPALIVE_MAX_S: Final = 32767

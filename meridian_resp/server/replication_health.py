@@ -17,7 +17,7 @@ logger = logging.getLogger(__name__)
 
 #: A partition counts as served for this long after it has lost its leader: requests only wait.
 _ELECTION_S: Final = 1.0
-#: A trouble is logged when two looks in a row have found it.
+#: A problem is logged when two checks in a row have found it.
 _LOOK_S: Final = 2.0
 
 

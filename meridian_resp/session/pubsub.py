@@ -24,7 +24,7 @@ class Publication(NamedTuple):
     """A message on a cluster node, until the end of its tick.
 
     Attributes:
-        awaits_commit: it may tell of changes in this tick.
+        awaits_commit: it may reveal changes of this tick.
         is_local: it is not for the subscribers on other nodes.
     """
 

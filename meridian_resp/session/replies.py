@@ -40,14 +40,14 @@ class PendingReply(bytes):
         on_settled: called once when `is_settled` becomes true.
     """
 
-    # Defaults of the class cost nothing per object.
+    # Class-level defaults cost nothing per object.
     parts: Sequence[bytes] = ()
     is_settled = False
     is_queued = False
     on_settled: Callable[[], None] | None = None
 
     def settle(self, reply: bytes | None = None) -> None:
-        """Allows sending the replies, or sets the one that was not known yet."""
+        """Allows sending. Pass `reply` if the bytes were not known before."""
         assert not self.is_settled, "settled twice"
         if reply is not None:
             self.parts = [reply]
@@ -109,8 +109,7 @@ class ReplyQueue:
     def fail_tick(self, error: bytes) -> None:
         """Replaces the replies of this tick by errors, because it could not be logged.
 
-        Pushed messages are kept unless they were published, and so are replies of other nodes,
-        which have their own logs.
+        Published messages are dropped. Other pushed messages and the replies of other nodes stay.
         """
         self.ready[:] = [
             reply if _is_independent(reply) else error
@@ -137,7 +136,7 @@ class ReplyQueue:
         return held
 
     def fail_held(self, held: PendingReply, error: bytes) -> None:
-        """Replaces the replies of an earlier tick by errors, because it has not got its quorum."""
+        """Replaces the replies of an earlier tick by errors, because it missed its quorum."""
         self.size -= _size(held)
         held.parts = [reply if _is_independent(reply) else error for reply in held.parts]
         self.size += _size(held)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 COMPLEXITY: Final = "O(N) where N is the size of the value."
-#: The checksum of so many bytes takes as long as encoding an element.
+#: The checksum of this many bytes takes as long as encoding an element.
 _BYTES_PER_ELEMENT: Final = 256
 
 

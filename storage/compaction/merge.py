@@ -151,10 +151,12 @@ def _batches(chunks: Iterable[Chunk], bytes_max: int) -> Iterator[tuple[list[byt
 class _Generations:
     """Finds out whether a generation of a collection is in use.
 
-    It is if the newest metadata record of its key names it, or if it has a draft marker. One of
-    the two is in the batch of its first element, and a generation never comes into use again. All
-    tables together have every batch up to some point, and no power loss takes one back. So they
-    decide, and newer records in the log do not matter.
+    A generation is in use if the key's newest metadata record names it, or if it has a draft
+    marker. The tables alone can decide this, without the log:
+
+    * That record or marker is written in the same batch as the first element.
+    * The tables contain a durable prefix of all batches.
+    * An unused generation is never used again.
     """
 
     def __init__(self, files: FileSystem, job: CompactionJob) -> None:
@@ -305,7 +307,7 @@ class _Outputs:
                 self._files.unlink(table_name(self._job.first_output_number + index))
 
     def _is_full(self, builder: TableBuilder) -> bool:
-        # Each key range that follows needs one more.
+        # Each key range that follows needs one more output table.
         is_last = self._created >= self._job.outputs_max - len(self._job.keys)
         return not is_last and builder.bytes_written >= self._job.table_bytes
 

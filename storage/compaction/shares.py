@@ -87,7 +87,7 @@ class Shares:
 class Throttle:
     """Computes the pauses that keep a job within its bytes per second.
 
-    A job that writes nothing for a while may not write more afterwards.
+    Idle time earns no credit for a later burst.
     """
 
     def __init__(self, shares: Shares, job: Job, now: float) -> None:

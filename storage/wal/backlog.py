@@ -80,7 +80,7 @@ class Backlog:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._marks: list[Mark] = []
-        #: End of the log from which on the next mark is added.
+        #: The next mark is added when the log reaches this offset.
         self._next_offset = MARK_BYTES
         #: The newest segment that has a mark.
         self._last_number = 0

@@ -49,7 +49,7 @@ _EVENT_SECONDS = 240.0
 _TRANSFER_SECONDS_MAX = 120.0
 _RESHARDED_SLOTS = 500
 _SAMPLE = 400
-#: Values are slices of so many random bytes.
+#: Values are slices of this many random bytes.
 _NOISE_BYTES = 32 << 20
 _FILL_BYTES = 64 << 20
 _FILL_RETRIES = 7

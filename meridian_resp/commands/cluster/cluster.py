@@ -254,7 +254,7 @@ def cluster_links(context: Context, arguments: list[bytes]) -> Reply:
 def cluster_count_failure_reports(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER COUNT-FAILURE-REPORTS node-id.
 
-    Suspicions are agreed on before they get here, so there is one or none.
+    Gossip merges the suspicions of all nodes, so the count is 0 or 1.
     """
     node = node_argument(context, arguments[2])
     return integer(int(node.is_suspected or node.is_failed))

@@ -96,7 +96,7 @@ def endpoint_argument(port: ClusterPort, text: bytes) -> Endpoint:
     """Parses a gossip endpoint. The default port is this node's own gossip port.
 
     Raises:
-        CommandError: it is none.
+        CommandError: the text is not an endpoint.
     """
     try:
         return parse_endpoint(shown(text), port.endpoint.port)
@@ -130,7 +130,7 @@ def weight_argument(text: bytes) -> float:
     """Parses a capacity weight. With 0, the node determines its own weight.
 
     Raises:
-        CommandError: it is none.
+        CommandError: the text is not a valid weight.
     """
     written = shown(text)
     weight = float(written) if _WEIGHT.fullmatch(written) else -1.0

@@ -2,7 +2,7 @@
 
 Each becomes a request to the control plane and is answered when that has an answer: for a change
 of the map, when the metadata log has committed it. The answer is JSON, `{"text", "epoch"}`; the
-epoch is that of the map in which the change is, 0 if it is in none.
+epoch is that of the changed map, or 0 if the request does not change the map.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def ask(context: Context, request: requests.Request, **fields: str) -> Later:
     """Executes a request and replies with its result and `fields` as JSON.
 
     Raises:
-        CommandError: this server is not one of a cluster.
+        CommandError: this server is not a cluster node.
     """
     cluster_of(context)
 

@@ -29,7 +29,7 @@ def plain(value: object) -> JsonValue:
     """Returns a value of the cluster as JSON values.
 
     Raises:
-        TypeError: it is of no kind that has a form in JSON.
+        TypeError: its type cannot be converted.
     """
     if value is None or isinstance(value, bool | str):
         return value
@@ -58,7 +58,7 @@ def plain(value: object) -> JsonValue:
 
 
 def key_of(key: object) -> str:
-    """Returns the key of a mapping as the name of a member of an object."""
+    """Converts the key of a mapping to a JSON key."""
     named = plain(key)
     return named if isinstance(named, str) else str(named)
 

@@ -224,7 +224,7 @@ def _digest(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 class _Signature:
-    """Joined digests of the keys that a walk over a database meets."""
+    """The combined digest of the keys visited so far."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -279,7 +279,7 @@ _AFTER_ATTRIBUTE: Final = bulk(b"Some real reply following the attribute")
 
 
 def example_reply(kind: str, protocol: int) -> tuple[Reply] | None:
-    """The example of a type in a tuple, since null is one; None if there is no such type.
+    """Returns an example reply in a tuple, as it may be null; None for an unknown type.
 
     Raises:
         CommandError: RESP2 has no such type and no substitute.

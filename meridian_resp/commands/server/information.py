@@ -152,7 +152,7 @@ def _memory(state: InfoState) -> Fields:
     process, server, storage = state.process, state.server, state.storage
     resident, peak = process.resident_bytes, process.resident_bytes_peak
     limit = state.settings.maxmemory_bytes
-    # What the limit applies to, so that dashboards can divide the two.
+    # With `maxmemory`, report the memory that it limits, because dashboards show the ratio.
     used = server.cache_bytes if limit else resident
     cached = server.cache_bytes + storage.cache_bytes
     buffered = storage.memtable_bytes + storage.sealed_bytes
@@ -252,7 +252,7 @@ def _stats(state: InfoState) -> Fields:
         ("sync_partial_err", 0),
         ("expired_keys", server.keys_expired),
         ("expire_cycle_cpu_milliseconds", int(server.expiry_seconds * 1000)),
-        # Keys leave memory, but never the data set.
+        # Only keys deleted because of `maxmemory`, not values dropped from the cache.
         ("evicted_keys", state.server.keys_deleted),
         ("evicted_clients", 0),
         ("keyspace_hits", server.keyspace_hits),
@@ -409,7 +409,7 @@ _SECTION_WORDS: Final[Mapping[str, tuple[str, ...]]] = {
 
 
 def sections_named(words: Iterable[str]) -> tuple[str, ...]:
-    """Sections that INFO's arguments ask for, unknown ones included; no words mean the usual."""
+    """Returns the requested sections, even unknown ones; the defaults without arguments."""
     chosen: dict[str, None] = {}
     for word in words:
         chosen.update(dict.fromkeys(_SECTION_WORDS.get(word.lower(), (word.lower(),))))
@@ -421,7 +421,7 @@ PROC = Path("/proc")
 
 @attrs.frozen
 class ProcessFigures:
-    """Memory in bytes, processor time in seconds; worker processes that ended are children."""
+    """Memory in bytes, CPU time in seconds. The time of children covers exited workers."""
 
     process_id: int
     resident_bytes: int

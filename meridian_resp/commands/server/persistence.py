@@ -123,7 +123,7 @@ def lastsave(context: Context, arguments: list[bytes]) -> Reply:
 def shutdown(context: Context, arguments: list[bytes]) -> Reply:
     """SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] | ABORT; the log is fsynced in any case.
 
-    There are no replicas to wait for, so NOW changes nothing and ABORT is always too late.
+    The shutdown begins at once, so NOW changes nothing and ABORT is always too late.
     """
     words = {argument.upper() for argument in arguments[1:]}
     if not words <= SHUTDOWN_WORDS or {b"NOSAVE", b"SAVE"} <= words:

@@ -168,7 +168,7 @@ def take(context: Context, key: bytes, current: List, count: int, is_left: bool)
 
 
 def move_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
-    """Names what LMOVE and its relatives do to a key, which may be source and destination."""
+    """Returns the events of LMOVE for a key, which may be both source and destination."""
     del change
     from_left, to_left = False, True
     if len(arguments) > 4:
@@ -242,7 +242,7 @@ def _move(
 
 
 def pop_events(at: int, arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
-    """Names what LMPOP and BLMPOP do, whose number of keys is at different places."""
+    """Returns the events of LMPOP and BLMPOP, which have `numkeys` at different positions."""
     del key, change
     _, is_left, _ = pop_arguments(arguments, at, b"LEFT", b"RIGHT")
     return ("lpop" if is_left else "rpop",)
@@ -269,7 +269,7 @@ def lmpop(context: Context, arguments: list[bytes]) -> Reply:
 def pop_from_first(
     context: Context, keys: Sequence[bytes], is_left: bool, count: int
 ) -> bytes | None:
-    """Removes elements of the first list that exists; returns its key and them, or None."""
+    """Removes elements of the first list that exists; returns key and elements, or None."""
     for key in keys:
         current = context.database.get_collection(key, List)
         if current is not None:

@@ -53,7 +53,7 @@ class Quicklist:
         return islice(chain.from_iterable(self._chunks[place:]), offset, offset + stop - start)
 
     def positions(self, element: bytes, length: int, *, backwards: bool = False) -> Iterator[int]:
-        """Where an element is among the first `length`; backwards, distances from the end."""
+        """Finds an element among the first `length`. A backward search counts from the end."""
         passed = 0
         for chunk in reversed(self._chunks) if backwards else self._chunks:
             if passed >= length:
@@ -88,7 +88,7 @@ class Quicklist:
         return chunk.pop(end)
 
     def splice(self, index: int, removed: int, added: Sequence[bytes]) -> list[bytes]:
-        """Replaces so many elements from `index` on by others. Returns the removed ones."""
+        """Replaces a range of elements that starts at `index`. Returns the removed ones."""
         chunks = self._chunks
         place, offset = self._locate(index)
         chunk = chunks[place]

@@ -92,7 +92,7 @@ def lindex(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _index_argument(text: bytes, length: int) -> int | None:
-    """The index that an argument means, from the start of a list; None if it is outside."""
+    """Parses an index and makes it non-negative; None if it is out of range."""
     index = integer_argument(text)
     if index < 0:
         index += length

@@ -207,8 +207,8 @@ def _sorted_elements(
         return []
     by, is_text, backwards = request.by, request.is_text, request.is_descending
     if by is not None and b"*" not in by:
-        # The elements keep their order. Those of a set have none, so what is stored, or given to
-        # a script, is sorted.
+        # The elements keep their order. A set has no order, so it is sorted for STORE and for
+        # scripts.
         if not isinstance(value, Set):
             return _in_own_order(value, backwards=backwards)
         if request.destination is None and not context.server.scripts.is_running:
@@ -254,7 +254,7 @@ def _numbers(texts: Sequence[bytes | None]) -> list[float]:
 
 
 def _named_value(context: Context, pattern: bytes, element: bytes) -> bytes | None:
-    """The string, or the field of a hash, at the key that a pattern makes of an element.
+    """Looks up the string or hash field that a BY or GET pattern names for an element.
 
     The element takes the place of the first `*`, and `->` separates a field from the key. The
     pattern `#` is the element itself. None if there is no such value.

@@ -29,7 +29,7 @@ from storage.errors import CorruptionError
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
 
-#: To remove more positions, copying the others is faster.
+#: Above this many removals, rebuilding the positions is faster.
 _SINGLE_REMOVALS_MAX: Final = 16
 
 
@@ -46,7 +46,7 @@ _decode = msgspec.msgpack.Decoder(PackedList).decode
 # Not frozen, which would make creation three times slower.
 @attrs.define(eq=False)
 class Splice:
-    """Replace so many elements from an index on by others."""
+    """Replace a range of elements with new ones."""
 
     index: int
     removed: int
@@ -78,7 +78,7 @@ class List(Collection):
     kind: ClassVar = Kind.LIST
     empty_bytes: ClassVar = 250
     element_bytes: ClassVar = 98  # an object header, a place in a chunk and a position
-    #: The position of each element. Valid only while changes are noted, which is by position.
+    #: The position of each element. Valid only while `changes` is not None.
     _positions: deque[int]
 
     def __init__(self) -> None:

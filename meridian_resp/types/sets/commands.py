@@ -147,7 +147,7 @@ def smembers(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 def set_head(context: Context, count: int) -> bytes:
-    """The beginning of a reply with so many members."""
+    """The header of a reply with the given number of members."""
     return (b"~%d\r\n" if context.session.protocol >= 3 else b"*%d\r\n") % count
 
 
@@ -202,7 +202,7 @@ def srandmember(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 def move_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
-    """Names what SMOVE does to a key."""
+    """Returns the keyspace events of SMOVE for a key."""
     del change
     return ("srem" if key == arguments[1] else "sadd",)
 

@@ -40,7 +40,7 @@ SMALLEST_TIMES_SETS: Final = (
     "O(N*M) where N is the size of the smallest set and M is the number of sets."
 )
 NO_MEMBERS: Final[dict[bytes, None]] = {}
-#: How many members must be looked at, and those of the result in parts of one slice each.
+#: The number of members to examine, and the result as one list per slice.
 Search = tuple[int, Iterator[list[bytes]]]
 Operation = Callable[[list[dict[bytes, None]]], Search]
 

@@ -49,8 +49,8 @@ class Set(Collection):
         self.members: dict[bytes, None] = dict.fromkeys(members)
         self.content_bytes = sum(map(len, self.members))
         self.changes = None
-        # Redis never turns a hash table back into an intset, so the largest size so far, and
-        # whether a member was removed that is no integer, decide about the encoding.
+        # Redis never turns a hash table back into an intset, so the encoding depends on the peak
+        # size, and on whether the set ever had a non-integer member.
         self.count = self._count_peak = self._slots = len(self.members)
         self._had_text = False
         #: Made when first needed.

@@ -30,7 +30,7 @@ INCREMENT: Final = frozenset((b"INCR",))
 
 
 def add_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
-    """Names what ZADD does: with INCR, the same as ZINCRBY."""
+    """Returns the keyspace events of ZADD: with INCR, the same as ZINCRBY."""
     del key, change
     options = takewhile(OPTIONS.__contains__, map(bytes.upper, arguments[2:]))
     return ("zincr" if b"INCR" in options else "zadd",)

@@ -51,7 +51,7 @@ AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
 
 @attrs.define(eq=False)
 class Combination:
-    """What to make of several sources. A weight is a factor for the scores of one source."""
+    """How sources are combined. Each weight multiplies the scores of one source."""
 
     operation: Operation
     weights: Sequence[float]

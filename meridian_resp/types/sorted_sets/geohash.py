@@ -1,8 +1,9 @@
 """Positions on the earth as scores, distances, and the cells that a search has to look into.
 
 A position is encoded by dividing the map 26 times in both directions. The bits of longitude and
-latitude take turns, which gives an integer of 52 bits. Positions that are near to each other have
-near integers, except at the borders of cells. So a search looks into a cell and its neighbours.
+latitude are interleaved, which gives an integer of 52 bits. Positions that are near to each other
+have near integers, except at the borders of cells. So a search looks into a cell and its
+neighbours.
 
 Constants and order of operations are those of Redis 7.0 (geohash.c and geohash_helper.c), so
 that results are equal to the last digit.
@@ -63,7 +64,7 @@ class Cell(NamedTuple):
 
     @property
     def scores(self) -> tuple[float, float]:
-        """The least score in the cell, and the least one behind it."""
+        """The range of scores in the cell, with an exclusive end."""
         bits = _interleave(self.row, self.column)
         shift = 2 * (STEPS_MAX - self.steps)
         return float(bits << shift), float((bits + 1) << shift)
@@ -80,7 +81,7 @@ class Cell(NamedTuple):
         )
 
     def neighbour(self, east: int, north: int) -> Cell:
-        """The cell so many columns and rows away, 0 or 1; the map ends where it begins."""
+        """The cell at an offset of at most one column and row. The grid wraps around."""
         cells = 1 << self.steps
         column = (self.column + east) % cells if east else self.column
         row = (self.row + north) % cells if north else self.row
@@ -99,7 +100,7 @@ def _interleave(even: int, odd: int) -> int:
 
 
 def _spread(bits: int) -> int:
-    """A number of 32 bits with a zero before each of them."""
+    """Inserts a zero bit before each of the 32 bits of a number."""
     bits = (bits | bits << 16) & 0x0000FFFF0000FFFF
     bits = (bits | bits << 8) & 0x00FF00FF00FF00FF
     bits = (bits | bits << 4) & 0x0F0F0F0F0F0F0F0F
@@ -122,7 +123,7 @@ def encode(point: Point) -> int:
 
 
 def decode(score: float) -> Point:
-    """The middle of the cell that a score means; every number means one."""
+    """Returns the center of a score's cell. Any number is a valid score."""
     if not 0 <= score < 2.0 ** (2 * STEPS_MAX):
         return _decode_unusual(score)
     row, column = _divide(int(score))

@@ -16,7 +16,7 @@ SLICE_MEMBERS: Final = 1000
 
 
 def in_order(scores: Mapping[bytes, float]) -> Iterator[list[bytes]]:
-    """The order keys of all members in parts, each a slice of work; the first parts are empty.
+    """Yields the sorted order keys, one list per slice. The first lists are empty.
 
     The scores must not change until it is complete.
     """

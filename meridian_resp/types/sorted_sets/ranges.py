@@ -117,13 +117,13 @@ def by_member(low: bytes, high: bytes) -> Find:
 
 
 def _member_bound(text: bytes, *, is_low: bool) -> bytes | None:
-    """The least member of a range, or the first one behind it; None is behind all members."""
+    """Parses a bound into an inclusive start or exclusive end; None is after all members."""
     if text in (b"-", b"+"):
         return b"" if text == b"-" else None
     if text[:1] not in (b"(", b"["):
         raise CommandError("ERR min or max not valid string range item")
     member = text[1:]
-    # A member with a zero byte is the next one in the order of bytes.
+    # Appending a zero byte gives the next possible member.
     return member + b"\0" if text.startswith(b"(") == is_low else member
 
 
@@ -158,7 +158,7 @@ def _is_before(member: bytes, end: bytes | None) -> bool:
 
 # --- reading ranges ---
 
-#: How commands select members unless an option says it, by the option.
+#: The parser of the bounds for each option.
 SELECTIONS: Final[dict[bytes, Callable[[bytes, bytes], Find]]] = {
     b"BYSCORE": by_score,
     b"BYLEX": by_member,
@@ -170,8 +170,8 @@ class Query:
     """The arguments of a command that reads a range, from the first bound on.
 
     Attributes:
-        select: how the bounds are meant; None if an option may say it.
-        backwards: whether the order is reversed; None if an option may say it.
+        select: parses the bounds; None if BYSCORE or BYLEX may choose.
+        backwards: whether the order is reversed; None if REV may choose.
         may_show_scores: whether the option WITHSCORES exists.
     """
 

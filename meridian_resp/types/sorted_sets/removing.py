@@ -107,7 +107,7 @@ def _pop_from_one(context: Context, arguments: list[bytes], *, highest: bool) ->
 
 
 def pop_events(at: int, arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
-    """Names what ZMPOP and BZMPOP do, whose number of keys is at different places."""
+    """Returns the events of ZMPOP and BZMPOP, which have `numkeys` at different positions."""
     del key, change
     _, is_lowest, _ = pop_arguments(arguments, at, b"MIN", b"MAX")
     return ("zpopmin" if is_lowest else "zpopmax",)
@@ -136,7 +136,7 @@ def zmpop(context: Context, arguments: list[bytes]) -> Reply:
 def pop_from_first(
     context: Context, keys: list[bytes], count: int, *, highest: bool
 ) -> Array | None:
-    """Removes members of the first sorted set that exists; returns its key and them, or None."""
+    """Pops from the first sorted set that exists; returns key and members, or None."""
     for key in keys:
         current = context.database.get_collection(key, SortedSet)
         if current is not None:

@@ -38,7 +38,7 @@ def members_reply(
 def members_in_slices(
     context: Context, count: int, parts: Iterable[list[bytes]], *, with_scores: bool
 ) -> Generator[None, None, Reply]:
-    """An array of so many members, whose order keys come in parts of a slice each."""
+    """Builds an array of members from their order keys, one part per slice."""
     head, show = _form(context, count, with_scores)
     pieces = [head]
     for part in parts:
@@ -51,7 +51,7 @@ def members_in_slices(
 def _form(
     context: Context, count: int, with_scores: bool
 ) -> tuple[bytes, Callable[[bytes], bytes]]:
-    """The head of an array with so many members, and the function that shows one of them."""
+    """Returns the header of the array, and a function that encodes one member."""
     if not with_scores:
         return b"*%d\r\n" % count, _member
     if context.session.protocol >= 3:

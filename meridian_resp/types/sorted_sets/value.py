@@ -2,7 +2,7 @@
 
 The order is a list of order keys (see `scores`). A small set builds it when a command needs it,
 and drops it at the next change, which is cheaper than to keep it. A large one keeps it in a
-`SortedList` from the first such command on, which waits while the list is built in slices.
+`SortedList`. The first command that needs the order waits while that list is built in slices.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ def get(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def set_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
-    """Names what SET does: it may also set an expiry."""
+    """Returns the keyspace events of SET: it may also set an expiry."""
     del key, change
     is_plain = len(arguments) == 3 or EXPIRY_WORDS.isdisjoint(map(bytes.upper, arguments[3:]))
     return ("set",) if is_plain else ("set", "expire")
@@ -414,7 +414,7 @@ def parse_getex_options(arguments: list[bytes]) -> StringOptions:
 
 
 def _take_expiry(options: StringOptions, word: bytes, arguments: list[bytes], index: int) -> int:
-    """Takes an expiry option and its number; the index of the latter. Repeating one is allowed."""
+    """Parses an expiry option, which may be repeated; returns the index of its number."""
     is_excluded = options.keeps_expiry or options.persists or options.unit not in (b"", word)
     if is_excluded or index + 1 == len(arguments):
         raise CommandError(SYNTAX)

@@ -5,7 +5,7 @@ where the length grows between column j and j + 1. The next row follows from the
 addition and a few logical operations over all columns at once (Crochemore, Iliopoulos, Pinzon and
 Reid, "A fast and practical bit-vector algorithm for the longest common subsequence problem",
 2001), so a row of thousands of columns costs about a microsecond. All rows are kept, a bit per
-cell, to walk back as Redis does: the very same subsequence and ranges come out.
+cell, so that backtracking finds the same subsequence and ranges as Redis.
 
 Strings beyond `CELLS_AT_ONCE` are worked on in slices.
 """
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 CELLS_AT_ONCE: Final = 1_000_000
 #: Steps of the walk back in one slice.
 STEPS_AT_ONCE: Final = 2_000
-#: What a cell costs in Redis, which refuses tables above proto-max-bulk-len.
+#: Size of a cell in Redis, which refuses tables above proto-max-bulk-len.
 REDIS_CELL_BYTES: Final = 4
 
 NOT_STRINGS: Final = "ERR The specified keys must contain string values"
@@ -161,7 +161,7 @@ def _fill_rows(first: bytes, second: bytes) -> Generator[None, None, list[int]]:
     places: dict[int, int] = {}
     for byte in set(second):
         bits = second.translate(bytes(0x31 if value == byte else 0x30 for value in range(256)))
-        # int() of base 2 reads the first column as the highest bit: turn the text round.
+        # int() of base 2 reads the first column as the highest bit: reverse the text.
         places[byte] = int(bits[::-1], 2)
     rows = [everything]
     row = everything
@@ -176,7 +176,7 @@ def _fill_rows(first: bytes, second: bytes) -> Generator[None, None, list[int]]:
 
 
 def _walk_back(first: bytes, second: bytes, rows: list[int]) -> Generator[None, None, Subsequence]:
-    """The subsequence that Redis finds: from the ends, leftwards in `second` when in doubt."""
+    """Backtracks from the ends. On a tie it steps back in `second`, as Redis does."""
     at_first, at_second = len(first), len(second)
     text = bytearray()
     ranges: list[CommonRange] = []
