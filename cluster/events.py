@@ -117,7 +117,7 @@ class Stop:
 
 @frozen
 class Restart:
-    """Replaces the journal by `records`, create a new control plane, then deliver `answers`.
+    """Replaces the journal by `records`, creates a new control plane, then delivers `answers`.
 
     The node gets a new id unless `is_same_node`. This is the last output of a control plane.
     """

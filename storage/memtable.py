@@ -84,9 +84,10 @@ class Memtable:
             self.group_elements(entries)
 
     def group_elements(self, entries: Sequence[tuple[bytes, bytes]]) -> None:
-        """Sets apart the element keys in the shards that a sample of a batch has elements in.
+        """Groups element keys by collection. A sample of the batch selects the shards.
 
-        One collection can fill a whole memtable. The next scan would have to look at all its keys.
+        One collection can fill a whole memtable. Otherwise the next scan would have to look at all
+        its keys.
         """
         self.grouping_at = self.puts + _GROUPING_PUTS
         for key, _ in entries[:: len(entries) // 32 + 1]:

@@ -82,8 +82,8 @@ class StorageOptions:
             the serving process does both in slices.
         background_delay_s_max: maximum pause of the reactor per tick for back-pressure.
         expired_reports_max: maximum number of expired keys that one compaction reports.
-        data_bytes_max: size within which the caller keeps its data, all of it in memory; 0 if
-            there is none. Segments, block cache, backlog and garbage stay in proportion to it.
+        data_bytes_max: the caller's limit on its data (`maxmemory`), or 0 if it has no such
+            limit. Segments, block cache, backlog and garbage stay in proportion to it.
     """
 
     directory: str

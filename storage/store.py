@@ -52,9 +52,9 @@ if TYPE_CHECKING:
 
 #: Above this size, effects that are superseded within their batch are removed.
 _COALESCE_BYTES = 1 << 18
-#: And those that begin with a longer record even before they are encoded, as that takes memory.
+#: If a batch begins with a longer record, they are removed before encoding, to save memory.
 _LONG_RECORD_BYTES = 1 << 13
-#: A shorter record fits into every segment that is not full: it can have 4 GB, and is full at 2.
+#: Shorter records always fit: a segment can grow to 4 GB, but counts as full at 2 GB or less.
 _UNCHECKED_BYTES_MAX = 1 << 30
 _ALWAYS = FsyncPolicy.ALWAYS
 
@@ -292,13 +292,13 @@ class Store:
             raise WriteRefusedError("the log segment is full and the next one is not ready")
 
     def _want_seal(self) -> None:
-        """Asks for a seal, unless only the (high) estimate of memory says that it is time."""
+        """Requests a seal, unless a better estimate of the memory shows that it is not due."""
         wanted_before = self._seal_wanted
         if self.log.is_full():
             self._seal_wanted = True
         elif not wanted_before:
             self._memtable.reestimate()
-            # A little early: the next look would come after less and less was written.
+            # Seal a little early. Otherwise the checks would become ever more frequent.
             self._seal_wanted = self._memtable.estimated_bytes > self._memtable_bytes_max * 3 // 4
         if self._reserve_error is not None:
             self.assess()
@@ -337,7 +337,7 @@ class Store:
         self._notify()
 
     def seal_if_wanted(self) -> None:
-        """Seals if that is due and the next segment is there; an idle store seals by this."""
+        """Seals if a seal is due and the next segment is ready. Needed when no writes arrive."""
         if self._seal_wanted and self.log.spare is not None and self._blocked is None:
             self._try_seal()
 
@@ -392,7 +392,7 @@ class Store:
         tables: Iterable[Source],
         system_records: Mapping[bytes, bytes],
     ) -> None:
-        """Takes other tables (newest first) and what belongs to them into use."""
+        """Switches reads to a new list of tables, newest first."""
         self._system_records = system_records
         self._tables = tuple(tables)
         self.rebuild_view()
@@ -499,7 +499,7 @@ class Store:
         self.use_spare()
 
     def use_spare(self) -> None:
-        """Goes over to the spare segment if there is one and the open one is missing or broken."""
+        """Switches to the spare segment if there is one and the open one is missing or broken."""
         writer = self.log.writer
         if self.log.spare is not None and not self.log.sync_failed:
             if writer is None:

@@ -147,7 +147,7 @@ class CancelMove(Value, frozen=True, tag=15):
 
 
 class VoterReport(Value, frozen=True):
-    """The voters of a partition's group since an entry of its log, the preferred leader first."""
+    """The voters of a committed configuration of a group, the preferred leader first."""
 
     partition: Number
     voters: Annotated[Replicas, Meta(min_length=1, max_length=VOTERS_MAX)]

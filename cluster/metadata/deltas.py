@@ -32,7 +32,7 @@ class DeltaMismatch(ClusterError):
 
 
 class Delta(Value, frozen=True):
-    """The commands that lead from one map to a later one, and the digest of that."""
+    """The commands that lead from one map to a later one, and the later map's digest."""
 
     from_epoch: Number
     to_epoch: Number
@@ -41,10 +41,10 @@ class Delta(Value, frozen=True):
 
 
 def follow(held: ClusterMap, delta: Delta) -> ClusterMap:
-    """Return the later map, as followers hold it; a delta that ends here or before is ignored.
+    """Apply a delta and return the new map, without results. An outdated delta is ignored.
 
     Raises:
-        DeltaMismatch: it begins after the held map, or does not lead where it says.
+        DeltaMismatch: it begins after the held map, or the result does not match it.
     """
     current = held.published()
     if delta.to_epoch <= current.epoch:
@@ -82,7 +82,7 @@ class DeltaLog:
         self._epoch = after.epoch
 
     def note_followed(self, held_epoch: int, delta: Delta) -> None:
-        """Remember the commands of a delta that was followed from the map of `held_epoch`."""
+        """Record the commands of a delta that was applied to the map of `held_epoch`."""
         assert delta.from_epoch <= held_epoch, (delta.from_epoch, held_epoch)
         if self._epoch != held_epoch:
             self._commands.clear()

@@ -106,7 +106,7 @@ def _founder(member: MapMember, epochs: dict[NodeId, int]) -> MapMember:
 
 
 def _cut(owned: dict[NodeId, SlotSet], wanted: int) -> Iterator[tuple[SlotSet, NodeId]]:
-    """Cut what each member owns into pieces, as equal as can be, in order of nodes and slots."""
+    """Divide each member's slots into pieces of similar size, ordered by node and slot."""
     total = sum(len(slots) for slots in owned.values())
     for node, slots in owned.items():
         for piece in slots.pieces(-(-wanted * len(slots) // total)):

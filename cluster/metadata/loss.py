@@ -66,7 +66,7 @@ def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
     left = replace(left, partitions={n: p for n, p in left.partitions.items() if n not in lost})
     affected = [p for p in left.partitions.values() if p.nodes() & nodes]
     left = with_partitions(left, *(_without(left, partition, nodes) for partition in affected))
-    # Cancel their moves: what is left of a target may have fewer replicas than there are now.
+    # Cancel their moves: without the lost nodes, a move could reduce the number of replicas.
     moving = [left.partitions[partition.number] for partition in affected]
     left = with_partitions(left, *(placed_on_voters(left, p) for p in moving if left.is_moving(p)))
     return with_empty_partitions(left, [partition.slots for partition in lost.values()])

@@ -209,7 +209,7 @@ class RememberedResult(Value, frozen=True):
 
 
 class Predecessor(Value, frozen=True):
-    """A cluster that had lost most voters, and the epoch of its map that another one continues."""
+    """The cluster that this one was recovered from, and the epoch of its map at that time."""
 
     cluster: ClusterId
     epoch: Number
@@ -225,7 +225,7 @@ class ClusterMap(Value, frozen=True):
         next_partition: the number that the next new partition gets.
         settings: cluster-wide settings by name.
         removed: former members; their ids are never accepted again.
-        continues: clusters that this one was recovered from, the last one last.
+        continues: clusters that this one was recovered from, oldest first.
         results: of the newest commands, oldest first. Only members of the metadata log have them.
         wanted_owners: slots that were given to a member by hand, until partitions have been
             split or created for them.

@@ -1,9 +1,9 @@
 """How many replicas of one partition a rack and a machine may hold, and each node's fair share.
 
-Caps are the least that make room for all replicas: one per machine as soon as there are as many
+The caps are as low as possible: one per machine as soon as there are as many
 machines as replicas, else two, and so on; the same for racks. They nest (nodes in machines in
-racks), so what may be placed is a laminar matroid: any choice that keeps the caps can be completed
-to a full one, and a greedy choice never runs into a dead end.
+racks), so any partial placement within the caps can be completed (a laminar matroid). Therefore a
+greedy choice never runs into a dead end.
 
 Shares are proportional to weight, as far as caps allow: a rack that may hold one replica of each
 partition cannot take more than there are partitions, however heavy it is; what it cannot take is
@@ -24,7 +24,7 @@ _Domain = TypeVar("_Domain", bound=Hashable)
 
 
 class Domains:
-    """The racks and machines of one datacenter, seen from `replicas` copies per partition."""
+    """The racks and machines of one datacenter, with caps for `replicas` copies per partition."""
 
     def __init__(self, nodes: Sequence[RingNode], replicas: int) -> None:
         self.nodes = {node.node: node for node in nodes}
@@ -53,7 +53,7 @@ class Domains:
         return machine < self.machine_cap and rack < self.rack_cap
 
     def shares(self, partitions: int) -> dict[NodeId, Fraction]:
-        """Return how many replicas each node should hold, exactly; they sum up to all of them."""
+        """Return each node's share of the replicas, without rounding."""
         weights = self._weights()
         rack_of = {n.node: n.rack_key for n in self.nodes.values()}
         machine_of = {n.node: n.machine_key for n in self.nodes.values()}
@@ -73,7 +73,7 @@ class Domains:
         return shares
 
     def lead_shares(self, partitions: int, leaders: Collection[NodeId]) -> dict[NodeId, Fraction]:
-        """Returns how many partitions each of the nodes that may lead should lead.
+        """Returns each eligible node's share of the leaderships.
 
         Where every node has a replica of everything, a heavier node still leads more.
         """
@@ -87,7 +87,7 @@ class Domains:
 
 
 def least_cap(sizes: Iterable[int], needed: int) -> int:
-    """Returns the least cap per domain with which domains of these sizes hold `needed`."""
+    """Returns the lowest cap per domain that leaves room for `needed` replicas."""
     known = list(sizes)
     cap = 1
     while sum(min(size, cap) for size in known) < needed:

@@ -69,8 +69,8 @@ def _shift(
 ) -> bool:
     """Move one item from `start`, or to it, along the shortest path; False when there is none.
 
-    The other end is a node on the far side of its share that stays within its bounds; only when
-    there is none, one that merely stays within its bounds.
+    The node at the other end must stay within its bounds. Nodes that the move brings towards their
+    share are preferred.
     """
 
     def surplus(node: NodeId) -> Fraction:
@@ -84,7 +84,7 @@ def _shift(
         least = share if is_strict else Fraction(bound.least)
         return holdings.count(node) - 1 >= min(least, Fraction(bound.most))
 
-    # Those farthest on the other side first, so that the counts come together.
+    # Try nodes with the largest opposite imbalance first, so that the counts converge.
     order = sorted(bounds, key=lambda node: (surplus(node) * (1 if is_giver else -1), node))
     for is_strict in (True, False):
         parents: dict[NodeId, NodeId] = {}

@@ -87,7 +87,7 @@ class Group:
     last_tick: int = 0
     """The last tick that wrote something."""
     first: int = 0
-    """Commands run when this entry is applied, without values that were cached before it.
+    """Serving starts, with an empty cache, once the entry at this index is applied.
 
     It is the first entry of this leadership, or a later split or recount; 0 until it is appended.
     """

@@ -65,7 +65,7 @@ class TickResult:
     error: StorageError | None
     """Why the tick's writes were not appended. Its waiting replies are in `failed`."""
     released: list[object]
-    """Places in reply queues that are free now."""
+    """Pending replies that may be sent now."""
     failed: list[Failed]
     messages: list[tuple[Link, list[Message]]]
     save: Save | None

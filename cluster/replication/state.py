@@ -78,7 +78,7 @@ class NodeState:
     heard_at: dict[str, float] = attrs.field(factory=dict)
     """When something was last received from a node."""
     leaderless: dict[Group, float] = attrs.field(factory=dict)
-    """When this node campaigns."""
+    """Groups without a leader, and when this node will campaign in each."""
     refused_since: float | None = None
     """Since when the store refuses appends."""
 
@@ -120,7 +120,7 @@ class NodeState:
     corrections: dict[Group, KeyCounts] = attrs.field(factory=dict)
     """What must be added to estimated key counts."""
     dropping: dict[int, int] = attrs.field(factory=dict)
-    """Groups that are removed from the store when a save is finished, with its number."""
+    """Groups to remove from the store, each with the number of the save that it waits for."""
     needing: dict[Group, None] = attrs.field(factory=dict)
     """Groups that need a snapshot from their leader."""
     installing: dict[int, SlotSet] = attrs.field(factory=dict)

@@ -46,7 +46,7 @@ def _leave_silent_nodes(state: NodeState) -> None:
 
 
 def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
-    """Let successors campaign. Replies that still wait would fail, so they get some time."""
+    """Ask successors to campaign, after a short wait for pending replies that would fail."""
     for group, until in list(state.hand_overs.items()):
         successor = group.successor
         if until <= state.now or successor is None:

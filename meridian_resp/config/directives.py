@@ -109,7 +109,7 @@ _NO_QUORUM = (
     " cluster (cluster-enabled, consistency-default)"
 )
 
-#: Refused directives: the values that ask for nothing and are ignored, and the reason.
+#: Refused directives: the harmless values, which are ignored, and the reason.
 _REFUSED: dict[str, tuple[tuple[str, ...], str]] = {
     "aclfile": (
         ("",),

@@ -133,7 +133,7 @@ class Applied:
     Attributes:
         provenances: by attribute, where the values that were set came from.
         problems: sentences about refused names and values.
-        unknown: assignments of files to unknown names that are not a problem in a redis.conf.
+        unknown: unknown directives of a redis.conf, which cause only a warning.
         remarks: assignments that were accepted without an effect.
     """
 
@@ -187,7 +187,7 @@ def _words(parameter: Parameter, assignment: Assignment) -> Sequence[str]:
 
 
 def _apply_unknown(assignment: Assignment, applied: Applied) -> None:
-    """Refuses a name, or accept it without an effect.
+    """Refuses a name, or accepts it without an effect.
 
     Unknown names are accepted only in files, since a redis.conf can be that of another version,
     and only if they do not resemble a directive that protects data or access.

@@ -1,6 +1,6 @@
 """CONFIG REWRITE: makes the configuration file match the current settings.
 
-Only options are written whose value would differ after a restart with the file as it is. Such an
+An option is written only if a restart with the current file would give it another value. Such an
 option replaces its first line in the file and removes its other lines, or is added at the end, so
 comments, order and spelling of everything else stay. The new text is parsed before it is written:
 the file is never replaced by one that would start a different server.

@@ -5,7 +5,7 @@ space; in double quotes `\n \r \t \b \a \xHH` and a backslash before any other c
 escapes, in single quotes only `\'` is one; a closing quote ends the word.
 
 A file that was saved in another encoding than UTF-8 is refused, because its lines could be
-overlooked: the first directive after an unknown mark is not `requirepass`.
+overlooked. For example, an unknown byte order mark would hide `requirepass` in the first line.
 """
 
 from __future__ import annotations

@@ -13,14 +13,14 @@ import math
 from storage.compaction.shares import WHOLE_PERCENT
 from storage.options import StorageOptions
 
-#: CPU share in percent while little work is pending: of a compaction, and the maximum for a flush.
+#: CPU share of a compaction in percent while little work is pending. A flush gets at most this.
 GENTLE_PERCENT = 10
 GENTLE_FLUSH_PERCENT = 20
-#: CPU share of a compaction that makes a partition snapshot, or that one waits for.
+#: CPU share of a compaction that builds or delays a partition snapshot.
 SNAPSHOT_PERCENT = 50
 #: Minimum CPU share of a flush. A lower share would keep the memtable in memory for longer.
 LEAST_FLUSH_PERCENT = 2
-#: Fraction of the time in which the next memtable fills, within which a flush should end.
+#: A flush should end within this fraction of the time that the next memtable takes to fill.
 _FLUSH_WITHIN = 0.6
 #: Number of sealed memtables from which on a flush gets more CPU; with one more it gets all.
 _FLUSH_HURRIES_AT = 2

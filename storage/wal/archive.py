@@ -112,7 +112,7 @@ class FlushedSegments:
         """Returns the segments that are no longer needed, oldest first (blocking).
 
         Args:
-            ends: where the records of the segments end that replicas may read.
+            ends: the end position of each segment that replicas may read.
         """
         first = log_state(self._tables.state).first_number
         found = []

@@ -38,7 +38,7 @@ class DataType:
 
     Attributes:
         adding, element: a command that adds elements, and the arguments for one of them.
-        commands: their complexity in Redis. Those joined by "+" together keep the size.
+        commands: each with its complexity in Redis. A pair joined by "+" keeps the size constant.
         long_commands: the first one loads the collection.
     """
 

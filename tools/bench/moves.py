@@ -44,7 +44,7 @@ EVENTS = ("join", "drain", *_FAILURES, *_BY_REDIS_CLI)
 COUNTERS = 2000
 _CLIENTS = 20
 _READS_PER_WRITE = 10
-#: An event may take so long, and half a second for each megabyte.
+#: An event may take this long, plus half a second for each megabyte.
 _EVENT_SECONDS = 240.0
 _TRANSFER_SECONDS_MAX = 120.0
 _RESHARDED_SLOTS = 500

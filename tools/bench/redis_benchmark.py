@@ -21,7 +21,8 @@ RUN_SECONDS_MAX = 600.0
 #: Interval of the progress bar. Each update takes CPU time from the load generator: with ten per
 #: second, p99 of both servers was higher.
 POLL_SECONDS = 0.5
-#: Its default list, in its order: pops take what earlier tests have added.
+#: The default tests of redis-benchmark. The order matters: pops take what earlier tests have
+#: added.
 TESTS = (
     "ping_inline", "ping_mbulk", "set", "get", "incr", "lpush", "rpush", "lpop", "rpop", "sadd",
     "hset", "spop", "zadd", "zpopmin", "lrange_100", "lrange_300", "lrange_500", "lrange_600",
