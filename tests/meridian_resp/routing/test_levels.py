@@ -266,3 +266,35 @@ async def test_messages_about_lost_changes_are_not_sent(
     reply = await servers.ask(1, "MULTI", f"SET {A} 1", "PUBLISH a done", "EXEC")
     assert reply.startswith("NOQUORUM")
     assert await listener.take() == []
+
+
+@pytest.mark.parametrize("steps", [0, 8, 16, 32, None])
+async def test_flushall_during_a_compaction_and_a_power_loss_leaves_all_keys_or_none(
+    autojump_clock: Clock, steps: int | None
+) -> None:
+    async with joined(appendfsync=AppendFsync.NO) as servers, trio.open_nursery() as nursery:
+        engines = [server.engine for server in servers.running.values()]
+        tables = engines[0].store.options.level0_compaction_tables
+        keys = [f"{{{A}}}{number}" for number in range(tables + 1)]
+        for number, key in enumerate(keys):
+            await servers.ask(1, f"SET {key} 1", f"SET {B} 1", f"SET {C} 1", "WAITAOF 1 2 0")
+            await trio.sleep(0.1)
+            for engine in engines if number < tables - 1 else ():
+                await engine.flush()
+        assert await servers.ask(1, "FLUSHALL") == "OK"
+        for engine in engines:
+            nursery.start_soon(engine.flush)  # this table starts the compaction
+        for _ in range(steps or 0):
+            await trio.lowlevel.checkpoint()
+        if steps is None:
+            await trio.sleep(5)
+        for number in (1, 2, 3):
+            servers.kill(number, loses_power=True)
+        nursery.cancel_scope.cancel()
+        with trio.CancelScope(shield=True):
+            for number in (1, 2, 3):
+                await servers.start(number)
+            await servers.settle()
+            exists = f"CONSISTENCY ONE EXISTS {' '.join(keys)}"
+            (found,) = {await servers.ask(number, exists) for number in (1, 2, 3)}
+    assert found in {0: [len(keys)], None: [0]}.get(steps, [0, len(keys)])
