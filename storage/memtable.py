@@ -86,8 +86,7 @@ class Memtable:
     def group_elements(self, entries: Sequence[tuple[bytes, bytes]]) -> None:
         """Groups element keys by collection. A sample of the batch selects the shards.
 
-        One collection can fill a whole memtable. Otherwise the next scan would have to look at all
-        its keys.
+        Without this, the next scan would have to examine every element of a large collection.
         """
         self.grouping_at = self.puts + _GROUPING_PUTS
         for key, _ in entries[:: len(entries) // 32 + 1]:

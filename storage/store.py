@@ -158,7 +158,7 @@ class Store:
         return self._older.get(key)
 
     def _system_record(self, key: bytes) -> bytes | None:
-        """Returns a system record; tables have none, so that damage to them cannot hide it."""
+        """Returns a system record. These are kept out of tables, where damage could hide them."""
         for seal in reversed(self.seals):
             record = seal.memtable.shards[SYSTEM_SHARD].get(key)
             if record is not None:

@@ -43,7 +43,7 @@ class Timers:
         heapq.heappush(self._heap, (when, self._count, action))
 
     def cancel_if_next(self, action: Action) -> None:
-        """Saves the wake-up for an action that has become unnecessary, if it is the next one."""
+        """Cancels an action if it is the next one due, which avoids a wake-up."""
         if self._heap and self._heap[0][2] is action:
             heapq.heappop(self._heap)
 

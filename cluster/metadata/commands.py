@@ -216,7 +216,7 @@ ID_BITS = 62
 class Proposal(Value, frozen=True):
     """A command under the random id that its proposer gave it; the data of a log entry.
 
-    The same id again is the same command, which is applied once.
+    A retry has the same id, so the command is applied once.
     """
 
     identifier: Number

@@ -4,7 +4,7 @@ Messages can be queued at any time and are sent once the peer is authenticated. 
 limit in bytes. After a `failure`, only a pending refusal is still sent.
 
 Frames are joined per flush and parsed per chunk. With real sockets, a message of 100 bytes costs
-both sides together 11.6 us alone, and 3.2 us in a flush of 16.
+sender and receiver 11.6 us in total. In a flush of 16 messages, each costs 3.2 us.
 """
 
 from __future__ import annotations

@@ -179,7 +179,7 @@ class RaftMessage(msgspec.Struct, frozen=True, array_like=True, tag=20):
 
 
 class ProposalRequest(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """A map command for the metadata leader; the same id again is the same command."""
+    """A map command for the metadata leader; a retry has the same id."""
 
     cluster: ClusterId
     proposal: Proposal
@@ -197,7 +197,7 @@ class ProposalReply(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class Publications(msgspec.Struct, frozen=True, array_like=True, tag=34):
-    """What clients have published in a tick, as (is for a shard channel, channel, text).
+    """What clients have published in a tick, as (is_shard, channel, text).
 
     Sent to all members. The receiver passes it on to its own clients only.
     """

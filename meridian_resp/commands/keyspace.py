@@ -41,7 +41,7 @@ FLUSH_HISTORY: Final = (
 )
 FLUSH_TIPS: Final = ("request_policy:all_shards", "response_policy:all_succeeded")
 
-# strtoul of base 10: a sign is allowed and a negative number wraps round; no digits are 0.
+# As in strtoul: a sign is allowed, a negative number wraps around, and an empty text is 0.
 _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
 
 

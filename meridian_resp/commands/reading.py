@@ -36,12 +36,12 @@ def look_up(context: Context, key: bytes) -> Live | None:
 
 
 def read_string(context: Context, key: bytes) -> bytes | None:
-    """The string at a key, or None; counts. Raises CommandError WRONGTYPE."""
+    """Like `read`, for a string. Raises CommandError WRONGTYPE."""
     return string_in(read(context, key))
 
 
 def read_collection(context: Context, key: bytes, collection: type[C]) -> C | None:
-    """The collection at a key, or None; counts. Raises CommandError WRONGTYPE."""
+    """Like `read`, for a collection. Raises CommandError WRONGTYPE."""
     counters = context.keyspace.counters
     try:
         found = context.database.get_collection(key, collection)
@@ -57,7 +57,7 @@ def read_collection(context: Context, key: bytes, collection: type[C]) -> C | No
 
 
 def length_reply(context: Context, key: bytes, kind: Kind) -> bytes:
-    """The length of a collection, which is not loaded; counts. Raises CommandError WRONGTYPE."""
+    """Like `read`, but replies with only the length. Raises CommandError WRONGTYPE."""
     live = read(context, key)
     if live is None:
         return ZERO
@@ -67,7 +67,7 @@ def length_reply(context: Context, key: bytes, kind: Kind) -> bytes:
 
 
 def string_with_expiry(database: Database, key: bytes) -> tuple[bytes | None, int]:
-    """The string at a key (or None) and its expiry in Unix ms (0 for never); does not count.
+    """Returns the string (or None) and its expiry (Unix ms, 0 for never). Counts no hit.
 
     Raises:
         CommandError: WRONGTYPE, the key holds another type.

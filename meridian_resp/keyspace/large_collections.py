@@ -57,7 +57,7 @@ class LargeCollections:
 
     Attributes:
         drafts: storage keys of markers that must be deleted, with the names of their jobs.
-        shortened: keys with a removed range whose elements may not be deleted yet.
+        shortened: keys with a removed range whose elements may still be in storage.
         discarded: values that have left the cache and are not freed yet.
     """
 

@@ -32,7 +32,8 @@ from storage.records import HAS_EXPIRY, HAS_GENERATION, TOMBSTONE, RecordType, d
 #: First byte of the payload of a collection.
 PACKED: Final = b"\0"
 PER_ELEMENT: Final = b"\1"
-#: Maximum content of a packed collection with several elements. Each counts one byte more.
+#: Maximum content of a packed collection with several elements. Each element counts as its length
+#: plus one byte.
 PACKED_BYTES_MAX = 1024
 
 #: Kinds of elements.

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.runnable import Duration, Runnables
     from meridian_resp.session.session import Session
 
-#: Each tick looks at all open samples. Further ticks share the newest one.
+#: Limits the samples that each tick checks. At the limit, new ticks share the newest sample.
 _SAMPLES_MAX: Final = 32
 #: Only the end of a long pipeline is looked at.
 _REPLIES_MAX: Final = 8

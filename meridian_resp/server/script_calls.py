@@ -34,7 +34,7 @@ NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 WAITS: Final = "ERR This command must wait, which is not possible in a script"
 
-#: Faster scripts are never slow for SLOWLOG while dispatch is on its plain path.
+#: On the plain path of dispatch, the threshold of SLOWLOG is always above this time.
 _SLOW_S: Final = 0.001
 
 
@@ -131,7 +131,7 @@ class ScriptCalls:
             return self._call_checked(arguments)
         if runnable.is_write:
             run.has_written = True
-        # As in `Dispatcher.run`: timed with the tick, which takes a third of the time.
+        # As in `Dispatcher.run`: timed with the tick, not individually, for speed.
         outcome: Outcome
         try:
             outcome = runnable.handler(self._context, arguments)

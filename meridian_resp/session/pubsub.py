@@ -144,7 +144,7 @@ class PubSub:
             self.outgoing.append(Publication(False, channel, text, True, is_local))
 
     def receive(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
-        """Delivers messages of a cluster, as (is for a shard channel, channel, text)."""
+        """Delivers messages of a cluster, as (is_shard, channel, text)."""
         for is_for_shard, channel, text in messages:
             (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
 

@@ -1,7 +1,7 @@
 """Decodes the compact encodings of Redis: LZF, intsets, listpacks and ziplists.
 
-The bytes come from clients. Malformed ones raise CommandError, and no memory is allocated because
-of a length that they claim.
+The bytes come from clients. Malformed ones raise CommandError. A claimed length alone never
+causes an allocation.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 A worker receives the segment numbers, reads the files and writes one table. The installer then
 adds the table and the new start of the log to the manifest, and removes the sealed memtables from
 the store in the same step. After that, the segments can be archived and removed (wal/archive.py).
-Several small seals are flushed together (seal_groups.py).
+A *seal* is a sealed memtable with its segment. Several small seals are flushed together
+(seal_groups.py).
 
 A failed flush is retried forever with growing pauses: the log has the data, and back-pressure
 slows writers. If a segment can no longer be read, its memtable is written instead, which has the
@@ -125,7 +126,7 @@ class Flusher:
         return bool(self._under_way)
 
     def waiting(self) -> int:
-        """Returns the number of flushes to do; a group of seals is one, a delayed seal none."""
+        """Counts pending flushes. Grouped seals count once, and delayed ones are left out."""
         return max(0, len(self._store.seals) - self._merged)
 
     def count(self) -> None:

@@ -207,7 +207,7 @@ def _all_descriptions(context: Context) -> bytes:
 
 
 def _found_keys(context: Context, call: list[bytes]) -> list[FoundKey]:
-    """The keys of a call that is only looked at. Raises CommandError."""
+    """Returns the keys of a command without executing it. Raises CommandError."""
     spec = context.commands.find(call[0])
     if spec is not None and spec.subcommands and len(call) > 1:
         spec = context.commands.find_subcommand(spec, call[1])
@@ -219,7 +219,7 @@ def _found_keys(context: Context, call: list[bytes]) -> list[FoundKey]:
     return keys_with_flags(spec, call)
 
 
-#: More than there are commands, in both protocol versions.
+#: Cache size: enough for the replies of all commands in both protocol versions.
 _KEPT_MAX: Final = 4096
 
 #: Flags of key specifications in the order in which Redis prints them.
@@ -247,10 +247,10 @@ def printed_flags(flags: Flag) -> list[str]:
 
 
 def first_last_step(spec: CommandSpec) -> tuple[int, int, int]:
-    """Where keys are, in the form of old clients: index of the first, of the last, and step.
+    """Returns the legacy key positions: first index, last index and step.
 
-    The last is negative when counted from the end. All are 0 if the keys are not all in plain
-    ranges that join; then clients must ask COMMAND GETKEYS.
+    The last is negative when counted from the end. All are 0 if the keys do not form one
+    range; then clients must ask COMMAND GETKEYS.
     """
     ranges = [
         keys

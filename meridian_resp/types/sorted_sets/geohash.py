@@ -1,4 +1,4 @@
-"""Positions on the earth as scores, distances, and the cells that a search has to look into.
+"""Encodes positions as scores, computes distances, and finds the cells of a search.
 
 A position is encoded by dividing the map 26 times in both directions. The bits of longitude and
 latitude are interleaved, which gives an integer of 52 bits. Positions that are near to each other
@@ -25,7 +25,7 @@ _CELLS: Final = 1 << STEPS_MAX
 _WIDTH: Final = 2 * LONGITUDE_MAX
 _HEIGHT: Final = 2 * LATITUDE_MAX
 _EVEN: Final = 0x5555555555555555
-#: Steps that move every second bit of two numbers of 64 bits together.
+#: Steps that de-interleave the bits of two 64-bit numbers at once.
 _GATHERING: Final = tuple(
     (shift, mask | mask << 64)
     for shift, mask in (
@@ -95,7 +95,7 @@ def _cell_at(point: Point, steps: int, latitude_max: float = LATITUDE_MAX) -> Ce
 
 
 def _interleave(even: int, odd: int) -> int:
-    """The bits of two numbers in turns."""
+    """Interleaves the bits of two numbers."""
     return _spread(even) | _spread(odd) << 1
 
 
@@ -136,7 +136,7 @@ def decode(score: float) -> Point:
 
 
 def _decode_unusual(score: float) -> Point:
-    """The place of a score at the northern end of the map, or of one that GEOADD does not make."""
+    """Decodes a score at the northern edge of the map, or one that GEOADD cannot produce."""
     if -(2.0**63) <= score < 2.0**64:
         bits = int(score)
     else:
@@ -235,7 +235,7 @@ def cells_around(shape: Shape) -> list[Cell]:
         steps -= 1
         cell = _cell_at(shape.center, steps)
     area = cell.area
-    # The first is the cell itself: north, south, east, west, then the corners.
+    # The cell itself comes first, then north, south, east, west and the corners.
     found: list[Cell] = []
     for east, north in (
         (0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1),
