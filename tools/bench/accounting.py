@@ -109,11 +109,13 @@ def anonymous_bytes(pid: int) -> int:
 
     The kernel cannot reclaim it, so it must fit into the limit of a container.
     """
-    pages = 0
+    # A child that has not called exec shares the memory of its parent, and has the same stack.
+    pages_by_stack: dict[str, int] = {}
     for process in (pid, *descendants(pid)):
         try:
+            stack = stat_fields(process)[25]
             fields = Path(f"/proc/{process}/statm").read_text(encoding="ascii").split()
         except OSError:
             continue  # it ended in the meantime
-        pages += int(fields[1]) - int(fields[2])
-    return pages * PAGE_BYTES
+        pages_by_stack.setdefault(stack, int(fields[1]) - int(fields[2]))
+    return sum(pages_by_stack.values()) * PAGE_BYTES
