@@ -86,6 +86,8 @@ class Group:
     """tick, index, tick, index ...: where the log ended in each tick that wrote something."""
     last_tick: int = 0
     """The last tick that wrote something."""
+    deferred_tick: int = 0
+    """The last tick that only some of the receivers need at once."""
     first: int = 0
     """Serving starts, with an empty cache, once the entry at this index is applied.
 

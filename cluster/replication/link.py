@@ -45,6 +45,8 @@ class Link:
     in_sync: list[tuple[int, int]] = attrs.field(factory=list)
     is_ack_wanted: bool = False
     is_fsync_wanted: bool = False
+    deferred_until: float | None = None
+    """Ticks wait for the next message to the peer, at most until this time."""
 
     messages: list[Message] = attrs.field(factory=list)
     """Sent before the next `Replicate`."""

@@ -389,18 +389,27 @@ class Replicator:
             self.state.changed = {}
         return changed
 
-    def wait(self, place: object, needs: list[tuple[Group, int]]) -> None:
+    def wait(self, place: object, needs: list[tuple[Group, int]], via: Link | None = None) -> None:
         """Hold a reply back until enough replicas have the running tick.
 
         Args:
             place: returned in `TickResult.released` or `failed`.
             needs: how many voters must have appended the tick, for each group that the command
                 has used. A negative number: how many must have fsynced it. The list is kept.
+            via: the peer that gets the reply. If its acknowledgement is enough, the other replicas
+                get the tick up to `commit_delay_s` later, together with the next ones.
         """
         state = self.state
         is_local = not state.options.is_fsync_always
         for group, need in needs:
-            if need != 1:
+            if need == 2 and via is not None and via in group.in_sync and not group.is_joint:
+                is_local = False
+                via.is_ack_wanted = True
+                group.deferred_tick = state.tick
+                for link in group.receivers:
+                    if link.deferred_until is None:
+                        link.deferred_until = state.now + state.options.commit_delay_s
+            elif need != 1:
                 is_local = False
                 for link in group.receivers:
                     link.is_ack_wanted = True
@@ -464,6 +473,8 @@ class Replicator:
             elections.send_withheld(state, withheld)
         messages = []
         for link in state.links.values():
+            if link.deferred_until is not None and not link.entries and waits.is_empty:
+                link.deferred_until = None  # only reads, and they are answered
             for_peer = sender.take_messages(state, link)
             if for_peer:
                 messages.append((link, for_peer))
@@ -486,6 +497,8 @@ class Replicator:
             due = link.sent_at + options.keepalive_s + slack_s
             if link.committed:
                 due = link.committed_since + options.commit_delay_s
+            if link.deferred_until is not None and link.deferred_until < due:
+                due = link.deferred_until
             if due < deadline:
                 deadline = due
         return deadline

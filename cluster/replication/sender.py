@@ -109,7 +109,8 @@ def _pass_on(state: NodeState, created: list[tuple[Group, bytes]]) -> None:
         state.uncommitted[group] = None
         for link in group.receivers:
             link.entries.append(entry)
-            link.is_ack_wanted = True
+            if group.deferred_tick != tick or link.deferred_until is None:
+                link.is_ack_wanted = True
 
 
 def note_sync(state: NodeState) -> None:
@@ -234,6 +235,8 @@ def take_messages(state: NodeState, link: Link) -> list[Message]:
         send_probes(state, link)
     if link.tails:
         send_tails(state, link)
+    if link.deferred_until is not None and (link.messages or state.now >= link.deferred_until):
+        link.is_ack_wanted = True
     options = state.options
     appended = link.fsynced if options.is_fsync_always else link.received
     if (
@@ -254,6 +257,8 @@ def take_messages(state: NodeState, link: Link) -> list[Message]:
 
 
 def _add_replicate(state: NodeState, link: Link, appended: int) -> None:
+    if link.deferred_until is not None:
+        link.is_ack_wanted, link.deferred_until = True, None
     entries = link.entries
     if entries:
         link.entries = []

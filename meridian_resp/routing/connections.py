@@ -55,6 +55,7 @@ class Peer:
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
+        self.replication: Link | None = None
         self.requests: list[ForwardedRequest] = []
         self.replies: list[ForwardedReply] = []
         self.reply_bytes = 0
@@ -79,7 +80,7 @@ class Connection(Peer):
     def __init__(self, link: PeerLink, replication: Link, now: float) -> None:
         super().__init__(link.node)
         self.link = link
-        self.replication = replication
+        self.replication: Link = replication
         self.heard_at = now
         self.unsent: deque[GroupMessages] = deque()
         self._unsent_bytes = 0

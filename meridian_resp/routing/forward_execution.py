@@ -335,7 +335,8 @@ class ForwardExecution:
     ) -> None:
         answer = ForwardedReply(proxy.request.number, reply, _ANSWERED, versions)
         if proxy.needs:
-            self._replicas.core.wait(_Answer(proxy.peer, answer), proxy.needs)
+            peer = proxy.peer
+            self._replicas.core.wait(_Answer(peer, answer), proxy.needs, peer.replication)
             proxy.needs = []
         else:
             proxy.peer.replies.append(answer)

@@ -162,7 +162,9 @@ class Process:
                 operation.result = run(operation.command, read, write)
                 request.end = group.log.last + bool(cache.effects), group.term
                 need = {0: group.majority, -1: -group.majority}.get(request.need, request.need)
-                self.core.wait(request, [(group, need)])
+                peers = [None, *group.receivers]
+                via = peers[operation.client % len(peers)]
+                self.core.wait(request, [(group, need)], via)
                 self.waiting[request] = None
 
     def update_caches(self) -> None:
