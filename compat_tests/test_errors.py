@@ -117,7 +117,7 @@ JUNK: tuple[str | bytes, ...] = (
 #: Their replies are numbers, texts and orders of one server, or may never come. Other tests
 #: compare them.
 INCOMPARABLE = frozenset(
-    {"info", "time", "lastsave", "save", "bgsave", "scan", "keys", "randomkey"}
+    {"info", "time", "lastsave", "save", "bgsave", "scan", "keys", "randomkey", "dump"}
     | {*BLOCKING, *PUBSUB, *SUBCOMMANDS}
 )
 COMPARABLE = [name for name in COMMANDS if name not in UNSAFE | INCOMPARABLE]

@@ -194,7 +194,7 @@ def _control_options(settings: Parameters) -> ControlOptions:
             replicas=settings.cluster_replicas, is_bootstrap=settings.cluster_bootstrap
         ),
         seeds=tuple(parse_endpoint(seed, gossip_port(settings)) for seed in settings.seeds),
-        partition_bytes_max=settings.partition_bytes_max,
+        partition_bytes_max=settings.partition_size_max_bytes,
         is_auto_rebalance=settings.auto_rebalance,
         rebalance_settle_s=float(settings.rebalance_settle_s),
     )

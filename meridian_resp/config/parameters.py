@@ -529,7 +529,7 @@ class Parameters:
         "Time without changes of membership before partitions move automatically.",
         unit="s", change=Change.NEVER,
     )
-    partition_bytes_max: int = memory(
+    partition_size_max_bytes: int = memory(
         "partition-size-max", 1024 * _MEGABYTE, _MEGABYTE, Section.CLUSTER,
         "A partition that is larger on disk is split in two, which copies no data.",
         change=Change.NEVER,

@@ -35,7 +35,8 @@ NAMES = [
         "appendonly", "requirepass", "protected-mode", "maxclients", "key-size-max-bytes",
         "value-size-max-bytes", "turn-bytes-max", "turn-commands-max", "tick-time-max-us",
         "cache-size-mb", "consistency-default", "cluster-redirects", "cluster-forward-timeout",
-        "port", "bind", "cluster-announce-ip",
+        "port", "bind", "cluster-announce-ip", "write-quorum", "read-quorum",
+        "transfer-throughput-mb", "repair-interval",
     }
 ]  # fmt: skip
 VALUES = st.one_of(
