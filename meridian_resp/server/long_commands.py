@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Union
+from typing import TYPE_CHECKING, Protocol, Union
 
 import attrs
 import trio
@@ -28,10 +28,22 @@ if TYPE_CHECKING:
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
     from meridian_resp.server.output import Output
-    from meridian_resp.server.turns import Turns
     from meridian_resp.session.context import Context
 
 logger = logging.getLogger(__name__)
+
+
+class TurnsPort(Protocol):
+    """How a long command hands its session back to `Turns`."""
+
+    def run_soon(self, work: Callable[[], None]) -> None:
+        """Calls a function in the next tick."""
+
+    def queue_to_run(self, session: Session) -> None:
+        """Gives a session with a backlog a turn in the next tick."""
+
+    def resume(self, session: Session) -> None:
+        """Continues with a session's commands after its long command has ended."""
 
 
 @attrs.define(eq=False)
@@ -123,7 +135,7 @@ class LongCommands:
         """Queues the reply for the end of the tick, when the session's next commands may run."""
         self.ended.append((session, reply))
 
-    def complete_ended(self, turns: Turns) -> None:
+    def complete_ended(self, turns: TurnsPort) -> None:
         """Replies to the sessions whose commands have ended, including those that end in the
         meantime.
         """
@@ -134,7 +146,7 @@ class LongCommands:
 
     # --- slices ---
 
-    def step(self, turns: Turns, is_over: Callable[[], bool]) -> None:
+    def step(self, turns: TurnsPort, is_over: Callable[[], bool]) -> None:
         """Runs one slice of each command, until the time of the tick has passed."""
         advanced: set[Job] = set()
         for _ in range(len(self.slices)):
@@ -148,7 +160,7 @@ class LongCommands:
             if is_over():
                 break
 
-    def _step(self, turns: Turns, session: Session, work: Slices) -> bool:
+    def _step(self, turns: TurnsPort, session: Session, work: Slices) -> bool:
         """Runs one slice of a command; returns whether there are more."""
         if session.is_gone:
             work.steps.close()
@@ -180,7 +192,7 @@ class LongCommands:
             self._complete(turns, session, reply)
         return has_more
 
-    def _step_load(self, turns: Turns, load: Load, advanced: set[Job]) -> bool:
+    def _step_load(self, turns: TurnsPort, load: Load, advanced: set[Job]) -> bool:
         """Runs one slice of loading; returns whether there are more.
 
         `advanced` has the jobs that have had their slice of this tick.
@@ -216,7 +228,7 @@ class LongCommands:
     # --- tasks ---
 
     async def run(
-        self, turns: Turns, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, turns: TurnsPort, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Starts a task for each `Later`, until cancelled."""
         async with trio.open_nursery() as nursery:
@@ -224,7 +236,7 @@ class LongCommands:
             async for session, later in self._started:
                 nursery.start_soon(self._run_task, turns, session, later)
 
-    async def _run_task(self, turns: Turns, session: Session, later: Later) -> None:
+    async def _run_task(self, turns: TurnsPort, session: Session, later: Later) -> None:
         reply: Reply = None
         with trio.CancelScope() as scope:
             if session.is_gone:
@@ -240,7 +252,7 @@ class LongCommands:
             turns.run_soon(lambda: self._complete_task(turns, session, later, reply))
 
     def _complete_task(
-        self, turns: Turns, session: Session, later: Later, reply: Reply | RunAgain
+        self, turns: TurnsPort, session: Session, later: Later, reply: Reply | RunAgain
     ) -> None:
         if later.before_reply is not None:
             try:
@@ -251,7 +263,7 @@ class LongCommands:
                 reply = error(failure.text)
         self._complete(turns, session, reply)
 
-    def _complete(self, turns: Turns, session: Session, reply: Reply | RunAgain) -> None:
+    def _complete(self, turns: TurnsPort, session: Session, reply: Reply | RunAgain) -> None:
         """Adds the reply and lets the session's next commands run."""
         if session.is_gone:
             return
