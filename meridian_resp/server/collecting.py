@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.session.runnable import Runnable
@@ -18,15 +18,59 @@ from meridian_resp.session.statistics import (
 )
 
 if TYPE_CHECKING:
+    from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.database import Database
-    from meridian_resp.server.node import Node
+    from meridian_resp.keyspace.keyspace import Keyspace
+    from meridian_resp.scripting.scripts import Scripts
+    from meridian_resp.server.cluster_serving import ClusterServing
+    from meridian_resp.server.conditions import Conditions
+    from meridian_resp.server.dispatch import Dispatcher
+    from meridian_resp.server.expiry import Expiry
+    from meridian_resp.server.io import Io
+    from meridian_resp.server.output import Output
+    from meridian_resp.server.reactor import Reactor
+    from meridian_resp.server.saving import Saving
+    from meridian_resp.server.sessions import Sessions
+    from meridian_resp.server.turns import Turns
+    from meridian_resp.session.cluster_port import ReplicationStatus
+    from meridian_resp.session.pubsub import PubSub
+    from meridian_resp.session.runnable import Runnables
+    from meridian_resp.session.slow_log import SlowLog
+    from meridian_resp.session.statistics import Rates
 
 
-def collect_statistics(node: Node) -> ServerStatistics:
-    return _with_replication(_with_disk(_counters(node), node.settings.dir), node)
+@frozen
+class StatisticsSources:
+    """The parts of a node that statistics are read from."""
+
+    run_id: str
+    started_at_s: float
+    io: Io
+    settings: Settings
+    keyspace: Keyspace
+    registry: Sessions
+    reactor: Reactor
+    rates: Rates
+    runnables: Runnables
+    conditions: Conditions
+    turns: Turns
+    output: Output
+    dispatcher: Dispatcher
+    expiry: Expiry
+    pubsub: PubSub
+    scripts: Scripts
+    saving: Saving
+    slow_log: SlowLog
+    serving: ClusterServing | None
 
 
-def _counters(node: Node) -> ServerStatistics:
+def collect_statistics(
+    node: StatisticsSources, status: ReplicationStatus | None
+) -> ServerStatistics:
+    return _with_replication(_with_disk(_counters(node), node.settings.dir), node, status)
+
+
+def _counters(node: StatisticsSources) -> ServerStatistics:
     now_s = node.io.wall_ms() / 1000
     level = node.settings.consistency_default.value
     counters = node.keyspace.counters
@@ -88,8 +132,9 @@ def _counters(node: Node) -> ServerStatistics:
     )
 
 
-def _with_replication(statistics: ServerStatistics, node: Node) -> ServerStatistics:
-    status = node.replication()
+def _with_replication(
+    statistics: ServerStatistics, node: StatisticsSources, status: ReplicationStatus | None
+) -> ServerStatistics:
     if status is None or node.serving is None:
         return statistics
     return evolve(

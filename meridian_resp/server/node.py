@@ -32,7 +32,7 @@ from meridian_resp.server.cluster_serving import (
     DataPlane,
 )
 from meridian_resp.server.cluster_settings import follow_settings
-from meridian_resp.server.collecting import collect_statistics
+from meridian_resp.server.collecting import StatisticsSources, collect_statistics
 from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.dispatch import Dispatcher
 from meridian_resp.server.expiry import Expiry
@@ -519,7 +519,28 @@ class Node:
 
     def statistics(self) -> ServerStatistics:
         """See `ServerPort.statistics`."""
-        return collect_statistics(self)
+        sources = StatisticsSources(
+            run_id=self.run_id,
+            started_at_s=self.started_at_s,
+            io=self.io,
+            settings=self.settings,
+            keyspace=self.keyspace,
+            registry=self.registry,
+            reactor=self.reactor,
+            rates=self.rates,
+            runnables=self.runnables,
+            conditions=self.conditions,
+            turns=self.turns,
+            output=self.output,
+            dispatcher=self.dispatcher,
+            expiry=self.expiry,
+            pubsub=self.pubsub,
+            scripts=self.scripts,
+            saving=self.saving,
+            slow_log=self.slow_log,
+            serving=self.serving,
+        )
+        return collect_statistics(sources, self.replication())
 
     def storage_statistics(self) -> StorageStatistics:
         """See `ServerPort.storage_statistics`."""
