@@ -47,6 +47,7 @@ from meridian_resp.server.io import Io, SocketListener, SystemIo, listen_tcp, li
 from meridian_resp.server.logs import Log, set_up_logging
 from meridian_resp.server.node import Node, open_keyspace
 from meridian_resp.server.supervisor import Supervisor, find_supervisor
+from meridian_resp.session.handlers import Command
 from meridian_resp.session.registry import CommandTable
 from storage import StorageError
 from storage.engine import Engine
@@ -118,7 +119,7 @@ def _reload(log: Log, supervisor: Supervisor) -> None:
     supervisor.reloaded()
 
 
-async def run(settings: Settings, table: CommandTable, supervisor: Supervisor) -> int:
+async def run(settings: Settings, table: CommandTable[Command], supervisor: Supervisor) -> int:
     """Opens the engine, serves clients and closes the engine; returns the exit code."""
     _introduce(settings)
     engine = _engine(settings)
@@ -196,7 +197,11 @@ def _look_for_replicas(engine: Engine, directory: str) -> None:
 
 
 async def _serve(
-    engine: Engine, io: Io, settings: Settings, table: CommandTable, supervisor: Supervisor
+    engine: Engine,
+    io: Io,
+    settings: Settings,
+    table: CommandTable[Command],
+    supervisor: Supervisor,
 ) -> None:
     """Runs the node on an open engine until it is stopped."""
     keyspace = open_keyspace(engine, settings, io.wall_ms())

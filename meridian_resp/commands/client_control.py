@@ -13,8 +13,9 @@ from meridian_resp.commands.help_lines import refuse_call
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.protocol.numbers import INT64_MAX, parse_int64
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, Verbatim, integer
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable

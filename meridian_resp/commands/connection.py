@@ -27,7 +27,8 @@ from meridian_resp.protocol.replies import (
     simple,
     text,
 )
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.session.session import ReplyMode
 
 if TYPE_CHECKING:

@@ -22,7 +22,8 @@ from meridian_resp.commands.declarations import word
 from meridian_resp.config.choices import ConsistencyLevel
 from meridian_resp.errors import CommandError, wrong_arguments
 from meridian_resp.protocol.replies import OK, Reply, text
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

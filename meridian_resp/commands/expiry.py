@@ -11,7 +11,8 @@ from meridian_resp.errors import CommandError, invalid_expire
 from meridian_resp.protocol.numbers import INT64_MAX, INT64_MIN
 from meridian_resp.protocol.replies import MINUS_ONE, MINUS_TWO, ONE, ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

@@ -29,7 +29,8 @@ from meridian_resp.keyspace.collection import Summary, Unloaded
 from meridian_resp.keyspace.values import TYPE_NAMES, Entry, Kind, Live
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database

@@ -19,8 +19,9 @@ from meridian_resp.keyspace.scanning import random_key, scan, walk_in_slices
 from meridian_resp.keyspace.values import TYPE_NAMES
 from meridian_resp.protocol.replies import OK, Parts, Reply, array, bulk, bulks
 from meridian_resp.protocol.replies import integer as integer_reply
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database

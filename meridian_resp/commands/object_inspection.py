@@ -18,7 +18,8 @@ from meridian_resp.keyspace.watches import key_version
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.protocol.replies import ONE, Reply, bulk
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Flag, Group, Keys
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.protocol.replies import Reply, array, bulk, bulks, integer
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.session.replies import PushedMessage
 
 if TYPE_CHECKING:

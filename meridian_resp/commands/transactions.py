@@ -20,7 +20,8 @@ from meridian_resp.errors import (
     CommandError,
 )
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
-from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

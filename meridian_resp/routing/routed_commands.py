@@ -57,7 +57,8 @@ if TYPE_CHECKING:
     from meridian_resp.routing.replicas import Partition, Replicas
     from meridian_resp.routing.routing import Routing
     from meridian_resp.session.context import Context
-    from meridian_resp.session.registry import CommandSpec, Handler
+    from meridian_resp.session.handlers import Handler
+    from meridian_resp.session.registry import CommandSpec
     from meridian_resp.session.runnable import Runnable, Runnables
     from meridian_resp.session.session import Session
 

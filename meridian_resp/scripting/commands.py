@@ -9,7 +9,8 @@ from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, array, bulk
 from meridian_resp.scripting.scripts import NO_SCRIPT
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

@@ -11,7 +11,8 @@ from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_su
 from meridian_resp.errors import BUSY, CommandError
 from meridian_resp.protocol.replies import EMPTY_ARRAY, OK, ZERO, Map, Reply, bulk, text
 from meridian_resp.scripting.scripts import NOTHING_RUNS
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

@@ -12,8 +12,7 @@ from typing import Final
 from attrs import frozen
 
 from meridian_resp.commands.cluster.meridian_values import JsonObject
-from meridian_resp.session.runnable import DURATION_BOUNDS_S
-from meridian_resp.session.statistics import CommandStatistics
+from meridian_resp.session.statistics import DURATION_BOUNDS_S, CommandStatistics
 
 INTERVAL_S: Final = 5.0
 INTERVALS_MAX: Final = 60

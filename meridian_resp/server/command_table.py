@@ -12,7 +12,8 @@ from importlib import import_module
 
 from meridian_resp import commands, scripting, transfer, types
 from meridian_resp.config.redis_values import CommandRename
-from meridian_resp.session.registry import CommandSpec, CommandTable
+from meridian_resp.session.handlers import Command
+from meridian_resp.session.registry import CommandTable
 
 logger = logging.getLogger("meridian")
 
@@ -58,8 +59,8 @@ def command_modules() -> Iterator[str]:
         yield f"{transfer.__name__}.{name}"
 
 
-def build_table() -> CommandTable:
-    specs: list[CommandSpec] = []
+def build_table() -> CommandTable[Command]:
+    specs: list[Command] = []
     for name in command_modules():
         module = import_module(name)
         for value in vars(module).values():
@@ -69,7 +70,7 @@ def build_table() -> CommandTable:
     return CommandTable(specs)
 
 
-def renamed_table(renames: Iterable[CommandRename]) -> CommandTable:
+def renamed_table(renames: Iterable[CommandRename]) -> CommandTable[Command]:
     """Returns all commands after applying `rename-command`.
 
     Raises:

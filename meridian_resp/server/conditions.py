@@ -1,7 +1,7 @@
 """Node-wide conditions that affect command execution: pauses, monitors, refused writes, scripts.
 
 The plain path of dispatch checks only the flag `is_plain`, which is updated when a condition
-changes. The state of a session is summarized in `session.table`, which is also set here.
+changes. The state of a session is summarized in `session.is_plain`, which is also set here.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from meridian_resp.session.session import ReplyMode, Session
 if TYPE_CHECKING:
     from meridian_resp.keyspace.keyspace import Keyspace
 
-_NO_TABLE: Final[dict[bytes, Runnable]] = {}
 #: With a lower SLOWLOG threshold in microseconds, every command is timed individually.
 _FINE_THRESHOLD_USEC: Final = 2000
 
@@ -41,8 +40,7 @@ def needs_memory(session: Session, spec: CommandSpec) -> bool:
 
 
 class Conditions:
-    def __init__(self, plain: dict[bytes, Runnable], keyspace: Keyspace) -> None:
-        self._plain = plain
+    def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
         self.is_plain = True
         #: `maxmemory` is reached, and no key may be deleted.
@@ -62,8 +60,8 @@ class Conditions:
         self._is_notifying = False
 
     def change_state(self, session: Session) -> None:
-        """Updates `session.table` after the state of a session has changed."""
-        is_plain = (
+        """Updates `session.is_plain` after the state of a session has changed."""
+        session.is_plain = (
             session.is_authenticated
             and session.queue is None
             and session.reply_mode is ReplyMode.ON
@@ -72,7 +70,6 @@ class Conditions:
             and not session.is_busy
             and not (session.protocol == 2 and session.is_subscriber)
         )
-        session.table = self._plain if is_plain else _NO_TABLE
 
     def set_refusal(self, reason: str | None) -> None:
         """Sets the reason why writes are refused; None accepts them again."""

@@ -2,8 +2,8 @@
 
 The plain path is used for sessions in the normal state (authenticated, not in MULTI, replies on)
 while the node is in the normal state (writes accepted, no monitors, no pause). It consists of one
-dictionary lookup, the arity check, the handler and its effects. Any other state empties the
-session's table, so that its commands take the gated path, which makes all checks in the order of
+dictionary lookup, the arity check, the handler and its effects. Any other state resets a flag
+`is_plain`, so that the commands take the gated path, which makes all checks in the order of
 `processCommand` in redis-server. So rare features cost nothing in the common case.
 """
 
@@ -93,6 +93,7 @@ class Dispatcher:
         self._context = context
         self._keyspace = context.keyspace
         self._runnables = runnables
+        self._plain = runnables.plain
         self._conditions = conditions
         self._slow_log = slow_log
         self._latency = latency
@@ -119,9 +120,9 @@ class Dispatcher:
         It has the same steps as `run`, but without the preparations for several commands. Clients
         without pipelining send one command per turn, and this saves a tenth of its cost.
         """
-        if not self._conditions.is_plain:
+        if not (session.is_plain and self._conditions.is_plain):
             return False
-        runnable = session.table.get(arguments[0])
+        runnable = self._plain.get(arguments[0])
         if runnable is None or not runnable.least <= len(arguments) <= runnable.most:
             return False
         context = self._context
@@ -169,7 +170,7 @@ class Dispatcher:
         pending = context.effects.pending
         append = session.replies.ready.append
         touched = self.touched
-        table = session.table if self._conditions.is_plain else _NO_TABLE
+        table = self._plain if session.is_plain and self._conditions.is_plain else _NO_TABLE
         runnable: Runnable | None = None
         big_bytes = 0
         while at < end:
@@ -179,7 +180,8 @@ class Dispatcher:
                 if not self._run_gated(session, arguments):
                     return at + (not session.is_waiting)
                 at += 1
-                table = session.table if self._conditions.is_plain else _NO_TABLE
+                is_plain = session.is_plain and self._conditions.is_plain
+                table = self._plain if is_plain else _NO_TABLE
                 big_bytes += _big_bytes(session.replies.ready)
                 if big_bytes > TURN_OUTPUT_BYTES_MAX or keyspace.long_bytes > TICK_BATCH_BYTES_MAX:
                     break

@@ -31,8 +31,7 @@ from prometheus_client.registry import Collector
 from meridian_resp.server.cluster_metrics import cluster_families
 from meridian_resp.server.cluster_report import ClusterReport
 from meridian_resp.server.metric_rows import SERVER_ROWS, STORAGE_ROWS
-from meridian_resp.session.runnable import DURATION_BOUNDS_S
-from meridian_resp.session.statistics import CommandStatistics, ServerStatistics
+from meridian_resp.session.statistics import DURATION_BOUNDS_S, CommandStatistics, ServerStatistics
 from storage import StorageStatistics
 from storage.statistics import COMPACTION_BUCKETS_S, LevelStatistics
 

@@ -49,6 +49,7 @@ from meridian_resp.server.turns import Turns
 from meridian_resp.server.value_loading import ValueLoading
 from meridian_resp.session.cluster_port import ReplicationStatus, SlotMarks
 from meridian_resp.session.context import Context
+from meridian_resp.session.handlers import Command
 from meridian_resp.session.latency import LatencyMonitor
 from meridian_resp.session.notifications import Notifications
 from meridian_resp.session.pubsub import PubSub
@@ -101,7 +102,7 @@ class Node:
         io: Io,
         keyspace: Keyspace,
         settings: Settings,
-        table: CommandTable,
+        table: CommandTable[Command],
         rng: random.Random,
         cluster: ClusterParts | None = None,
     ) -> None:
@@ -113,7 +114,7 @@ class Node:
         self.started_at_s = io.wall_ms() / 1000
         self.limits = RequestLimits(bulk_bytes_max=settings.proto_max_bulk_len_bytes)
         self.runnables = Runnables(table, is_in_cluster=cluster is not None)
-        self.conditions = Conditions(self.runnables.plain, keyspace)
+        self.conditions = Conditions(keyspace)
         self.slow_log = SlowLog(settings.slowlog_log_slower_than_us, settings.slowlog_max_len)
         self.latency = LatencyMonitor(settings.latency_monitor_threshold_ms)
         #: A transaction or script is running; see `ServerPort`.

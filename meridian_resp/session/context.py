@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.keyspace import Keyspace
     from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus, SlotMarks
     from meridian_resp.session.latency import LatencyMonitor
-    from meridian_resp.session.notifications import Notifications
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.registry import CommandSpec, CommandTable
     from meridian_resp.session.script_port import ScriptPort
@@ -32,13 +31,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+class MissObserver(Protocol):
+    """What commands report to `Notifications`. The keyspace reports all changes."""
+
+    def missed(self, database: Database, key: bytes) -> None:
+        """Must be called when a command has read a key that does not exist."""
+
+
 class ServerPort(Protocol):
     """The functions of the server for commands."""
 
     slow_log: SlowLog
     latency: LatencyMonitor
     pubsub: PubSub
-    notifications: Notifications
     #: A transaction or script is running, so commands must not wait.
     is_in_transaction: bool
     scripts: ScriptPort
@@ -48,6 +53,10 @@ class ServerPort(Protocol):
     slot_marks: SlotMarks
     #: The history of the cluster, oldest first.
     cluster_events: list[Event]
+
+    @property
+    def notifications(self) -> MissObserver:
+        """Publishes keyspace notifications."""
 
     def monotonic(self) -> float:
         """Returns the time in seconds on the clock that sessions use."""
@@ -156,7 +165,7 @@ class Context:
         self,
         keyspace: Keyspace,
         settings: Settings,
-        commands: CommandTable,
+        commands: CommandTable[CommandSpec],
         server: ServerPort,
         rng: random.Random,
     ) -> None:

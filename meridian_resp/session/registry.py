@@ -1,9 +1,8 @@
 """The command registry: one record per command.
 
-The `@command` decorator attaches a frozen `CommandSpec` to the handler. `build_table` in
-`server/command_table.py` collects the specs from a list of modules, so the result does not depend
-on the import order. The arity check, COMMAND and its subcommands, ACL categories, key extraction
-for routing, the rules of MULTI and `docs/commands.md` are derived from the spec.
+The arity check, COMMAND and its subcommands, ACL categories, key extraction for routing, the rules
+of MULTI and `docs/commands.md` are derived from the `CommandSpec`. handlers.py adds the function
+that executes the command.
 
 The structure follows `src/commands/*.json` of Redis 7; the texts are our own.
 """
@@ -12,16 +11,13 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import attrs
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.effects import Change
-    from meridian_resp.session.context import Context
-    from meridian_resp.session.outcomes import Outcome
 
-    Handler = Callable[[Context, list[bytes]], Outcome]
     #: The events of a change of a key, from the arguments, the key and the change.
     Events = Callable[[list[bytes], bytes, Change], tuple[str, ...]]
 
@@ -152,7 +148,6 @@ class CommandSpec:
     since: str
     summary: str
     complexity: str
-    handler: Handler = attrs.field(repr=False)
     keys: tuple[Keys, ...] = ()
     categories: tuple[str, ...] = ()
     arguments: tuple[Argument, ...] = ()
@@ -173,61 +168,6 @@ class CommandSpec:
     def accepts(self, count: int) -> bool:
         """Returns whether the arity allows `count` arguments, including the name."""
         return count == self.arity if self.arity >= 0 else count >= -self.arity
-
-
-def command(
-    name: str,
-    *,
-    arity: int,
-    flags: Flag = NO_FLAGS,
-    group: Group,
-    since: str,
-    summary: str,
-    complexity: str,
-    keys: Sequence[Keys] = (),
-    categories: Sequence[str] = (),
-    arguments: Sequence[Argument] = (),
-    history: Sequence[tuple[str, str]] = (),
-    tips: Sequence[str] = (),
-    container: str | None = None,
-    documentation_flags: Sequence[str] = (),
-    deprecated_since: str | None = None,
-    replaced_by: str | None = None,
-    event: str | Events | None = None,
-) -> Callable[[Handler], Handler]:
-    """Declares the decorated function as a command, or with `container` as a subcommand.
-
-    `categories` are the ACL categories that do not follow from the flags, such as `@string`. A
-    function may have several declarations.
-    """
-
-    def declare(handler: Handler) -> Handler:
-        spec = CommandSpec(
-            name=name.lower(),
-            arity=arity,
-            flags=flags,
-            group=group,
-            since=since,
-            summary=summary,
-            complexity=complexity,
-            handler=handler,
-            keys=tuple(keys),
-            categories=all_categories(flags, categories),
-            arguments=tuple(arguments),
-            history=tuple(history),
-            tips=tuple(tips),
-            container=container,
-            documentation_flags=tuple(documentation_flags),
-            deprecated_since=deprecated_since,
-            replaced_by=replaced_by,
-            event=event or name.lower(),
-        )
-        specs: list[CommandSpec] = getattr(handler, "command_specs", [])
-        specs.append(spec)
-        handler.command_specs = specs  # type: ignore[attr-defined] # the declared place for specs
-        return handler
-
-    return declare
 
 
 #: ACL categories in the order of Redis.
@@ -255,15 +195,18 @@ def all_categories(flags: Flag, declared: Sequence[str]) -> tuple[str, ...]:
     return tuple(name for name in CATEGORY_ORDER if name in found)
 
 
-class CommandTable:
+S_co = TypeVar("S_co", bound=CommandSpec, covariant=True)
+
+
+class CommandTable(Generic[S_co]):
     """All commands by lower-case name. Subcommands are in their containers."""
 
-    def __init__(self, specs: Sequence[CommandSpec]) -> None:
-        inner: dict[str, list[CommandSpec]] = {}
+    def __init__(self, specs: Sequence[S_co]) -> None:
+        inner: dict[str, list[S_co]] = {}
         for spec in specs:
             if spec.container is not None:
                 inner.setdefault(spec.container, []).append(spec)
-        self.by_name: dict[str, CommandSpec] = {}
+        self.by_name: dict[str, S_co] = {}
         for spec in specs:
             if spec.container is None:
                 assert spec.name not in self.by_name, f"two records for {spec.name}"
@@ -288,7 +231,7 @@ class CommandTable:
         if wanted:
             self.by_name[wanted] = spec
 
-    def find(self, name: bytes) -> CommandSpec | None:
+    def find(self, name: bytes) -> S_co | None:
         """Returns the command with this name in any case, or None."""
         return self.by_name.get(name.decode("latin-1").lower())
 

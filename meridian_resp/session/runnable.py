@@ -13,16 +13,12 @@ import sys
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
+from meridian_resp.session.handlers import Command
 from meridian_resp.session.registry import CommandSpec, CommandTable, Flag
+from meridian_resp.session.statistics import DURATION_BOUNDS_S
 
 if TYPE_CHECKING:
-    from meridian_resp.session.registry import Handler
-
-#: Upper bounds of the buckets of the duration histogram, in seconds.
-DURATION_BOUNDS_S: Final = (
-    0.00001, 0.000025, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05,
-    0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-)  # fmt: skip
+    from meridian_resp.session.handlers import Handler
 
 #: Counted in place of a consistency level for requests of the clients of other nodes.
 FORWARDED: Final = "forwarded"
@@ -44,7 +40,7 @@ class Runnable:
         "unfinished", "usec",
     )  # fmt: skip
 
-    def __init__(self, spec: CommandSpec, unfinished: list[Duration] | None = None) -> None:
+    def __init__(self, spec: Command, unfinished: list[Duration] | None = None) -> None:
         self.unfinished = unfinished
         self.spec = spec
         self.name = spec.full_name
@@ -95,7 +91,7 @@ class Runnable:
 class Runnables:
     """All runnable commands, and lookup tables for them."""
 
-    def __init__(self, table: CommandTable, *, is_in_cluster: bool = False) -> None:
+    def __init__(self, table: CommandTable[Command], *, is_in_cluster: bool = False) -> None:
         #: On a cluster node, the calls of this tick, which are not in the histograms yet.
         self.unfinished: list[Duration] | None = [] if is_in_cluster else None
         self.by_full_name: dict[str, Runnable] = {}
@@ -111,7 +107,7 @@ class Runnables:
                 self.plain[name.encode("latin-1")] = runnable
                 self.plain[name.encode("latin-1").upper()] = runnable
 
-    def _add(self, spec: CommandSpec) -> Runnable:
+    def _add(self, spec: Command) -> Runnable:
         runnable = self.by_full_name[spec.full_name] = Runnable(spec, self.unfinished)
         return runnable
 

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
     from meridian_resp.protocol.requests import ProtocolError
     from meridian_resp.session.registry import CommandSpec
-    from meridian_resp.session.runnable import Runnable
 
 
 class ReplyMode(enum.Enum):
@@ -98,6 +97,7 @@ class Session:
         "is_no_evict",
         "is_no_touch",
         "is_parked",
+        "is_plain",
         "is_queued_to_run",
         "is_reading",
         "is_readonly",
@@ -124,7 +124,6 @@ class Session:
         "reply_mode",
         "shard_channels",
         "soft_limit_since_s",
-        "table",
         "user",
         "watch_dirty",
         "watch_requests",
@@ -185,8 +184,8 @@ class Session:
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
-        #: Commands that may run on the plain path; set by `Conditions`.
-        self.table: dict[bytes, Runnable] = {}
+        #: Whether its commands may run on the plain path; set by `Conditions`.
+        self.is_plain = False
         # Totals.
         self.last_command = ""
         self.command_count = 0

@@ -14,7 +14,11 @@ from typing import Final
 import attrs
 from attrs import field, frozen
 
-from meridian_resp.session.runnable import DURATION_BOUNDS_S
+#: Upper bounds of the buckets of the duration histogram, in seconds.
+DURATION_BOUNDS_S: Final = (
+    0.00001, 0.000025, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05,
+    0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+)  # fmt: skip
 
 
 @frozen(kw_only=True)
@@ -30,7 +34,7 @@ class CommandStatistics:
             level.
         rejected: number of calls refused before execution (arity, authentication, refused writes).
         usec: execution time in microseconds.
-        duration_buckets: number of calls per bucket of `runnable.DURATION_BOUNDS_S`, not
+        duration_buckets: number of calls per bucket of `DURATION_BOUNDS_S`, not
             cumulative. The last bucket has no upper bound.
         duration_sum: total of these durations in seconds.
     """

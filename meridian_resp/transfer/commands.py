@@ -11,7 +11,8 @@ from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.values import Entry, Kind, Live
 from meridian_resp.protocol.replies import OK, Reply, bulk
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.transfer.payloads import PayloadReader, write_payload
 
 if TYPE_CHECKING:

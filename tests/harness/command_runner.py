@@ -21,6 +21,7 @@ from meridian_resp.keyspace.values import NotInMemory
 from meridian_resp.protocol.replies import QUEUED, array, encode, error
 from meridian_resp.server.command_table import build_table
 from meridian_resp.session.context import Context, ServerPort
+from meridian_resp.session.handlers import Command
 from meridian_resp.session.notifications import Notifications
 from meridian_resp.session.outcomes import Later, Slices, run_to_end
 from meridian_resp.session.registry import CommandSpec, CommandTable
@@ -91,7 +92,7 @@ class CommandRunner(Context):
         settings: Settings | None = None,
         databases: int = 16,
         cache_bytes_max: int = 1 << 30,
-        table: CommandTable | None = None,
+        table: CommandTable[Command] | None = None,
         now_ms: int = START_MS,
     ) -> None:
         self.store = store or MemoryStore()
@@ -184,7 +185,7 @@ class CommandRunner(Context):
         return reply
 
 
-def command_table() -> CommandTable:
+def command_table() -> CommandTable[Command]:
     """Returns a table of all commands that the caller may change, faster than `build_table`."""
     table = copy.copy(_shared_table())
     vars(table).update({name: copy.copy(value) for name, value in vars(table).items()})

@@ -22,6 +22,7 @@ from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.server.cluster_serving import ClusterParts
 from meridian_resp.server.node import Node, open_keyspace
 from meridian_resp.server.reactor import Reactor
+from meridian_resp.session.handlers import Command
 from meridian_resp.session.registry import CommandSpec, CommandTable
 from meridian_resp.session.session import Session
 from storage.blocking import run_inline
@@ -147,8 +148,8 @@ class SimulatedServer:
         self.step()
 
 
-def _flattened(table: CommandTable) -> list[CommandSpec]:
-    specs: list[CommandSpec] = []
+def _flattened(table: CommandTable[Command]) -> list[Command]:
+    specs: list[Command] = []
     for spec in table.by_name.values():
         specs.append(attrs.evolve(spec, subcommands=()))
         specs.extend(spec.subcommands)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from meridian_resp.protocol.replies import OK
 from meridian_resp.server.command_table import build_table
 from meridian_resp.session.context import Context
+from meridian_resp.session.handlers import Command
 from meridian_resp.session.registry import Argument, CommandSpec, Flag, Group
 from tools.docs_commands import commands_page, syntax
 
@@ -16,7 +17,7 @@ def handler(context: Context, arguments: list[bytes]) -> bytes:
 
 def spec(*arguments: Argument) -> CommandSpec:
     """A command with these arguments."""
-    return CommandSpec(
+    return Command(
         name="example",
         arity=-1,
         flags=Flag(0),

@@ -39,8 +39,9 @@ from meridian_resp.commands.help_lines import refuse_call
 from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import OK, Reply, simple
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Outcome
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from cluster.identity import NodeId

@@ -24,8 +24,9 @@ from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.scanning import walk_slot
 from meridian_resp.protocol.replies import Reply, Verbatim, bulks, integer, text
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from collections.abc import Generator

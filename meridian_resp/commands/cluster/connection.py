@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.cluster.arguments import cluster_of
 from meridian_resp.protocol.replies import OK, Reply
-from meridian_resp.session.registry import Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

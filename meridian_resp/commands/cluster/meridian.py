@@ -22,8 +22,9 @@ from meridian_resp.commands.cluster.meridian_documents import (
 from meridian_resp.commands.cluster.meridian_values import JsonValue, encode, plain
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.protocol.replies import Reply, bulk
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later
-from meridian_resp.session.registry import Flag, Group, command
+from meridian_resp.session.registry import Flag, Group
 
 if TYPE_CHECKING:
     from collections.abc import Callable

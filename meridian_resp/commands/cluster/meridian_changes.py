@@ -36,8 +36,9 @@ from meridian_resp.commands.cluster.meridian_arguments import (
 from meridian_resp.commands.cluster.meridian_values import encode, plain
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import Reply, bulk
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from cluster.identity import NodeId

@@ -12,7 +12,8 @@ from meridian_resp.commands.connection import DEFAULT_USER
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import EMPTY_ARRAY, Map, Reply, SetReply, array, bulks, text
-from meridian_resp.session.registry import CATEGORY_ORDER, Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import CATEGORY_ORDER, Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

@@ -11,7 +11,8 @@ from meridian_resp.config.settings import SHOWN_NAMES
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.protocol.replies import OK, Map, Reply, bulk
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

@@ -48,8 +48,9 @@ from meridian_resp.protocol.replies import (
     integer,
     simple,
 )
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Outcome, Slices
-from meridian_resp.session.registry import Flag, Group, command
+from meridian_resp.session.registry import Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database

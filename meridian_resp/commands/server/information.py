@@ -17,7 +17,8 @@ from meridian_resp.commands.arguments import shown
 from meridian_resp.commands.server.server import replicas_of
 from meridian_resp.config.choices import Supervision
 from meridian_resp.protocol.replies import Reply, Verbatim
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings

@@ -23,6 +23,7 @@ from meridian_resp.protocol.replies import (
     simple,
     text,
 )
+from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import (
     UNPRINTED,
     Argument,
@@ -31,7 +32,6 @@ from meridian_resp.session.registry import (
     Flag,
     Group,
     Keys,
-    command,
 )
 
 if TYPE_CHECKING:
@@ -185,7 +185,7 @@ def command_help(context: Context, arguments: list[bytes]) -> Reply:
     return help_reply("COMMAND", HELP)
 
 
-def find_by_full_name(table: CommandTable, name: bytes) -> CommandSpec | None:
+def find_by_full_name(table: CommandTable[CommandSpec], name: bytes) -> CommandSpec | None:
     """The command of that name, or the subcommand of a name like `config|get`."""
     container, bar, word = name.partition(b"|")
     spec = table.find(container)
@@ -194,7 +194,7 @@ def find_by_full_name(table: CommandTable, name: bytes) -> CommandSpec | None:
     return table.find_subcommand(spec, word)
 
 
-def all_with_subcommands(table: CommandTable) -> Iterator[CommandSpec]:
+def all_with_subcommands(table: CommandTable[CommandSpec]) -> Iterator[CommandSpec]:
     """Every command, each followed by its subcommands."""
     for spec in table.by_name.values():
         yield spec

@@ -22,7 +22,8 @@ from meridian_resp.protocol.replies import (
     integer,
     text,
 )
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

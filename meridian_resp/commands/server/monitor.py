@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import OK, Reply
-from meridian_resp.session.registry import Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Flag, Group
 from meridian_resp.session.slow_log import redacted
 
 if TYPE_CHECKING:

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING
 
 from meridian_resp.errors import BUSY, SYNTAX, CommandError
 from meridian_resp.protocol.replies import OK, Reply, integer, simple
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Outcome
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

@@ -17,8 +17,9 @@ from meridian_resp.protocol.replies import (
     integer,
     text,
 )
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Outcome
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

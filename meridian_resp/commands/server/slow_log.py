@@ -8,7 +8,8 @@ from meridian_resp.commands.arguments import bounded_integer_argument
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import OK, Reply, array, bulk, bulks, integer, text
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

@@ -9,8 +9,9 @@ from meridian_resp.commands.arguments import pop_arguments, timeout_argument
 from meridian_resp.commands.declarations import ALL_BUT_LAST, FRACTIONS, KEYS, TIMEOUT, integer
 from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.replies import bulks
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, WaitForKeys
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.lists.pushing import (
     DESTINATION,
     ENDS,

@@ -22,7 +22,8 @@ from meridian_resp.protocol.replies import (
     bulk,
     bulks,
 )
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.lists.value import AtEnd, List, Splice
 
 if TYPE_CHECKING:

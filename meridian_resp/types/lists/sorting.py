@@ -16,7 +16,8 @@ from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.values import Entry, Kind
 from meridian_resp.protocol.numbers import read_c_double
 from meridian_resp.protocol.replies import Array, Reply, bulk, bulks
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.lists.value import List, Splice
 from meridian_resp.types.sets.value import Set

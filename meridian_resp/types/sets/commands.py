@@ -33,7 +33,8 @@ from meridian_resp.protocol.replies import (
     joined_bulks,
 )
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sets.value import Set
 
 if TYPE_CHECKING:

@@ -17,8 +17,9 @@ from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import BulkSet, Parts, Reply, joined_bulks
 from meridian_resp.protocol.replies import integer as integer_reply
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sets.commands import UNORDERED, read_set, set_head
 from meridian_resp.types.sets.value import Set
 

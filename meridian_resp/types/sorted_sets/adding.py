@@ -13,7 +13,8 @@ from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.numbers import parse_double
 from meridian_resp.protocol.replies import ONE, ZERO, Double, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.types.sorted_sets.value import SortedSet
 
 if TYPE_CHECKING:

@@ -16,8 +16,9 @@ from meridian_resp.commands.declarations import (
 )
 from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.replies import Array, Double, bulk
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, WaitForKeys
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sorted_sets.removing import pop, pop_events, pop_from_first
 from meridian_resp.types.sorted_sets.value import SortedSet
 

@@ -23,8 +23,9 @@ from meridian_resp.protocol.replies import (
     bulk,
 )
 from meridian_resp.protocol.replies import integer as integer_reply
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sorted_sets.adding import score_argument, zadd
 from meridian_resp.types.sorted_sets.geohash import (
     LATITUDE_MAX,

@@ -22,8 +22,9 @@ from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.numbers import read_c_double, read_double
 from meridian_resp.protocol.replies import ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sorted_sets.removing import MEMBERS_DELETED, remove
 from meridian_resp.types.sorted_sets.replies import members_reply
 from meridian_resp.types.sorted_sets.scores import (

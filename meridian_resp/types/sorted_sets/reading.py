@@ -22,7 +22,8 @@ from meridian_resp.protocol.replies import (
     bulks,
 )
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES, order_key
 from meridian_resp.types.sorted_sets.value import SortedSet
 

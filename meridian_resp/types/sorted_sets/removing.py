@@ -20,7 +20,8 @@ from meridian_resp.protocol.replies import (
     bulk,
 )
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES
 from meridian_resp.types.sorted_sets.value import SortedSet
 

@@ -15,8 +15,9 @@ from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import integer as integer_reply
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sets.value import Set
 from meridian_resp.types.sorted_sets.adding import score_argument
 from meridian_resp.types.sorted_sets.combining import (

@@ -16,7 +16,8 @@ from meridian_resp.commands.reading import read_string, string_with_expiry
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.protocol.replies import Array, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.strings.bitmaps import offset_argument, read_bits
 
 if TYPE_CHECKING:

@@ -31,7 +31,8 @@ from meridian_resp.keyspace.database import SHARD_MASK
 from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Array, Reply, bulk
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.effects import Change

@@ -8,7 +8,8 @@ from meridian_resp.commands.arguments import check_value
 from meridian_resp.commands.declarations import EXTEND, KEY, KEYS
 from meridian_resp.commands.reading import read_string, string_with_expiry
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, integer
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.strings.registers import (
     REGISTERS,
     add,

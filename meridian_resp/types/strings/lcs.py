@@ -24,8 +24,9 @@ from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.values import Live
 from meridian_resp.protocol.replies import Map, Reply, array, bulk
 from meridian_resp.protocol.replies import integer as integer_reply
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
-from meridian_resp.session.registry import Argument, Flag, Group, Keys, command
+from meridian_resp.session.registry import Argument, Flag, Group, Keys
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

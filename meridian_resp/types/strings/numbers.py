@@ -11,7 +11,8 @@ from meridian_resp.errors import NOT_FLOAT, NOT_INTEGER, OVERFLOW, CommandError
 from meridian_resp.protocol.long_doubles import LongDouble
 from meridian_resp.protocol.numbers import INT64_MAX, INT64_MIN, parse_int64
 from meridian_resp.protocol.replies import Reply, bulk
-from meridian_resp.session.registry import Argument, Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

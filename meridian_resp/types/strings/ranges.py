@@ -10,7 +10,8 @@ from meridian_resp.commands.reading import read_string, string_with_expiry
 from meridian_resp.errors import OFFSET_RANGE, CommandError
 from meridian_resp.protocol.replies import EMPTY_BULK, Reply, bulk
 from meridian_resp.protocol.replies import integer as integer_reply
-from meridian_resp.session.registry import Flag, Group, command
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Flag, Group
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context

@@ -6,6 +6,7 @@ import pytest
 
 from meridian_resp.commands.key_extraction import flags_in_use, keys_of, keys_with_flags
 from meridian_resp.errors import CommandError
+from meridian_resp.session.handlers import Command
 from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
 
 READ = ("RO", "access")
@@ -18,7 +19,7 @@ def made(*keys: Keys, **changes: Any) -> CommandSpec:
         "since": "1.0.0", "summary": "", "complexity": "",
         "handler": lambda context, arguments: b"", "keys": keys,
     }  # fmt: skip
-    return CommandSpec(**(values | changes))
+    return Command(**(values | changes))
 
 
 @pytest.mark.parametrize(

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from meridian_resp.server.activity import COMMANDS_MAX, INTERVALS_MAX, Activity
-from meridian_resp.session.runnable import DURATION_BOUNDS_S
-from meridian_resp.session.statistics import CommandStatistics
+from meridian_resp.session.statistics import DURATION_BOUNDS_S, CommandStatistics
 
 
 def calls(name: str, fast: int, slow: int = 0, endless: int = 0) -> CommandStatistics:

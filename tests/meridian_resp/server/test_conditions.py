@@ -17,22 +17,21 @@ def test_only_sessions_in_the_default_state_use_the_fast_path() -> None:
     client = server.connect()
     session = server.session(client)
     conditions = server.node.conditions
-    plain = server.node.runnables.plain
 
-    def table_after(name: str, value: object, usual: object) -> int:
+    def is_plain_with(name: str, value: object, usual: object) -> bool:
         setattr(session, name, value)
         conditions.change_state(session)
-        size = len(session.table)
+        is_plain = session.is_plain
         setattr(session, name, usual)
         conditions.change_state(session)
-        assert session.table is plain
-        return size
+        assert session.is_plain
+        return is_plain
 
-    assert table_after("is_authenticated", False, True) == 0
-    assert table_after("queue", [], None) == 0
-    assert table_after("reply_mode", ReplyMode.OFF, ReplyMode.ON) == 0
-    assert table_after("consistency", "QUORUM", "") == 0
-    assert table_after("is_monitor", True, False) == 0
+    assert not is_plain_with("is_authenticated", False, True)
+    assert not is_plain_with("queue", [], None)
+    assert not is_plain_with("reply_mode", ReplyMode.OFF, ReplyMode.ON)
+    assert not is_plain_with("consistency", "QUORUM", "")
+    assert not is_plain_with("is_monitor", True, False)
 
 
 def test_refusals_monitors_pauses_and_timing_disable_the_fast_path() -> None:

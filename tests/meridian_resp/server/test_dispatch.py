@@ -12,8 +12,9 @@ from meridian_resp.keyspace.values import NotInMemory
 from meridian_resp.protocol.replies import Reply
 from meridian_resp.server.dispatch import TICK_BATCH_BYTES_MAX
 from meridian_resp.session.context import Context
+from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices
-from meridian_resp.session.registry import CommandSpec, Flag, Group, command
+from meridian_resp.session.registry import CommandSpec, Flag, Group
 from tests.harness.memory_io import MemoryClient
 from tests.harness.simulated_server import SimulatedServer, line, request
 

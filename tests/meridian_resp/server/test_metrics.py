@@ -19,8 +19,8 @@ from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from meridian_resp.server.cluster_report import ClusterReport, report_of
 from meridian_resp.server.metrics import MeridianCollector, render_metrics
-from meridian_resp.session.runnable import DURATION_BOUNDS_S
 from meridian_resp.session.statistics import (
+    DURATION_BOUNDS_S,
     CommandStatistics,
     DatabaseStatistics,
     ServerStatistics,

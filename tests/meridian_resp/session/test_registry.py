@@ -8,21 +8,20 @@ import pytest
 
 from meridian_resp.protocol.replies import OK
 from meridian_resp.server.command_table import build_table, command_modules
+from meridian_resp.session.handlers import Command, command
 from meridian_resp.session.registry import (
     CATEGORY_ORDER,
-    CommandSpec,
     CommandTable,
     Flag,
     Group,
     all_categories,
-    command,
 )
 
 if TYPE_CHECKING:
-    from meridian_resp.session.registry import Handler
+    from meridian_resp.session.handlers import Handler
 
 
-def declared(*names: tuple[str, str | None], arity: int = 1) -> list[CommandSpec]:
+def declared(*names: tuple[str, str | None], arity: int = 1) -> list[Command]:
     """Records of commands that do nothing, as (name, container)."""
 
     def handler(context: object, arguments: list[bytes]) -> bytes:
@@ -40,7 +39,7 @@ def declared(*names: tuple[str, str | None], arity: int = 1) -> list[CommandSpec
             container=container,
         )
         made = declare(made)
-    specs: list[CommandSpec] = made.command_specs  # type: ignore[attr-defined] # hung on by it
+    specs: list[Command] = made.command_specs  # type: ignore[attr-defined] # hung on by it
     return specs
 
 

@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from meridian_resp.server.command_table import build_table
-from meridian_resp.session.runnable import DURATION_BOUNDS_S, Runnables
+from meridian_resp.session.runnable import Runnables
+from meridian_resp.session.statistics import DURATION_BOUNDS_S
 from tests.harness.simulated_server import SimulatedServer
 
 

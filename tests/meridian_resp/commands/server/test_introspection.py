@@ -17,6 +17,7 @@ from meridian_resp.commands.server.introspection import (
     printed_flags,
 )
 from meridian_resp.server.command_table import build_table
+from meridian_resp.session.handlers import Command
 from meridian_resp.session.registry import Argument, CommandSpec, Flag, Group, Keys
 from tests.harness.fake_server import ServerRunner
 
@@ -146,7 +147,7 @@ def made(name: str, **changes: Any) -> CommandSpec:
         "since": "1.0.0", "summary": "Sums.", "complexity": "O(1)",
         "handler": lambda context, arguments: b"",
     }  # fmt: skip
-    return CommandSpec(**(values | changes))
+    return Command(**(values | changes))
 
 
 def test_every_command_is_one_of_redis_or_known_as_our_own() -> None:
