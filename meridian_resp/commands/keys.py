@@ -26,7 +26,8 @@ from meridian_resp.errors import (
     not_in_clusters,
 )
 from meridian_resp.keyspace.collection import Summary, Unloaded
-from meridian_resp.keyspace.values import TYPE_NAMES, Entry, Kind, Live
+from meridian_resp.keyspace.kinds import TYPE_NAMES, Kind
+from meridian_resp.keyspace.values import Entry, Live
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command

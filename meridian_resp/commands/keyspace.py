@@ -15,8 +15,8 @@ from meridian_resp.commands.arguments import (
 from meridian_resp.commands.declarations import integer, word
 from meridian_resp.errors import DB_INDEX, SYNTAX, CommandError, not_in_clusters
 from meridian_resp.keyspace.glob import Matcher, matcher
+from meridian_resp.keyspace.kinds import TYPE_NAMES
 from meridian_resp.keyspace.scanning import random_key, scan, walk_in_slices
-from meridian_resp.keyspace.values import TYPE_NAMES
 from meridian_resp.protocol.replies import OK, Parts, Reply, array, bulk, bulks
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command

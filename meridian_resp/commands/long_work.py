@@ -11,9 +11,9 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from meridian_resp.keyspace.jobs import Steps, finish
+from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
 from meridian_resp.keyspace.large_collections import is_long
-from meridian_resp.keyspace.values import Entry, NotInMemory
+from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.replies import Parts, Reply, integer
 from meridian_resp.session.outcomes import Slices
 

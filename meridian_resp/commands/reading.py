@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
 from meridian_resp.keyspace.database import C, string_in
-from meridian_resp.keyspace.values import Entry, Kind, Live
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import Entry, Live
 from meridian_resp.protocol.replies import ZERO, integer
 
 if TYPE_CHECKING:

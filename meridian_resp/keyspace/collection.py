@@ -10,7 +10,7 @@ import msgspec
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
-    from meridian_resp.keyspace.values import Kind
+    from meridian_resp.keyspace.kinds import Kind
 
 T = TypeVar("T")
 #: Each type defines its changes. The keyspace only passes them on.

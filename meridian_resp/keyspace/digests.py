@@ -6,7 +6,8 @@ import hashlib
 from typing import Final
 
 from meridian_resp.keyspace.collection import Unloaded
-from meridian_resp.keyspace.values import Entry, Kind, Live
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import Entry, Live
 
 EMPTY: Final = bytes(20)
 _EXPIRES: Final = b"!!expire!!"

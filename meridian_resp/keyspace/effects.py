@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Union
 import attrs
 
 from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
-from meridian_resp.keyspace.values import ABSENT, NO_KIND, Entry, Kind, Live
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import ABSENT, NO_KIND, Entry, Live
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database

@@ -13,7 +13,7 @@ from collections.abc import Collection, Generator, Iterable, Mapping
 from itertools import islice
 from typing import Final
 
-from meridian_resp.keyspace.values import NotInMemory
+from meridian_resp.keyspace.jobs import NotInMemory
 
 #: Up to this size, iterating to a random position is faster than keeping a list.
 WALK_MAX: Final = 1000

@@ -18,7 +18,6 @@ from collections.abc import Callable, Generator, Hashable, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from meridian_resp.keyspace.effects import SetExpiry
-from meridian_resp.keyspace.values import NotInMemory
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
@@ -35,6 +34,22 @@ Place = tuple["Database", bytes]
 _IDLE_SLICES_MAX: Final = 16
 #: A job pauses while this many of its slices are not committed.
 _UNCOMMITTED_SLICES_MAX: Final = 16
+
+
+class NotInMemory(Exception):
+    """A command needs data that is not in memory: elements on disk, or a long computation.
+
+    The command is aborted and runs again after `load`.
+
+    Args:
+        load: loads the data, in slices of at most a millisecond.
+        job: the job that `load` runs, if any. It ends with the tick unless it has waiters.
+    """
+
+    def __init__(self, load: Generator[None, None, None], job: Job | None = None) -> None:
+        super().__init__()
+        self.load = load
+        self.job = job
 
 
 def finish(steps: Steps[T]) -> T:

@@ -19,8 +19,9 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
+from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.value_records import element_records
-from meridian_resp.keyspace.values import Entry, Live, NotInMemory
+from meridian_resp.keyspace.values import Entry, Live
 from storage import StorageError
 from storage.errors import CorruptionError
 from storage.keys import DRAFT_MARKER, element_prefix, user_key_of

@@ -16,7 +16,8 @@ from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.database import SHARDS, Database
-from meridian_resp.keyspace.values import Kind, is_living
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import is_living
 from storage.keys import (
     SLOT_COUNT,
     SYSTEM_PREFIX,

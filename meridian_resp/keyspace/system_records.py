@@ -9,7 +9,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from storage.errors import CorruptionError
 from storage.keys import SYSTEM_PREFIX, is_metadata_key, keyspace_id_of, system_key
 from storage.records import (

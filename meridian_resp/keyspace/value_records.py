@@ -23,7 +23,8 @@ from meridian_resp.keyspace.collection import (
     Summary,
     Unloaded,
 )
-from meridian_resp.keyspace.values import ABSENT, Entry, Kind, Live
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import ABSENT, Entry, Live
 from storage.codec import decode_blob, encode_blob, encode_varint
 from storage.errors import CorruptionError
 from storage.keys import element_prefix

@@ -8,56 +8,14 @@ storage only after the tick.
 
 from __future__ import annotations
 
-import enum
-from collections.abc import Generator
 from typing import TYPE_CHECKING, Final, Union
 
 import attrs
 
+from meridian_resp.keyspace.kinds import Kind
+
 if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Collection, Unloaded
-    from meridian_resp.keyspace.jobs import Job
-
-
-class Kind(enum.IntEnum):
-    """Type of a key. These values are on disk; see docs/formats/keys-and-records.md."""
-
-    STRING = 0
-    LIST = 1
-    SET = 2
-    SORTED_SET = 3
-    HASH = 4
-    STREAM = 5
-    SYSTEM = 15
-    #: In memory only: the key does not exist.
-    ABSENT = 16
-
-
-#: The replies of TYPE.
-TYPE_NAMES: Final[dict[int, str]] = {
-    Kind.STRING: "string",
-    Kind.LIST: "list",
-    Kind.SET: "set",
-    Kind.SORTED_SET: "zset",
-    Kind.HASH: "hash",
-    Kind.STREAM: "stream",
-}
-
-
-class NotInMemory(Exception):
-    """A command needs data that is not in memory: elements on disk, or a long computation.
-
-    The command is aborted and runs again after `load`.
-
-    Args:
-        load: loads the data, in slices of at most a millisecond.
-        job: the job that `load` runs, if any. It ends with the tick unless it has waiters.
-    """
-
-    def __init__(self, load: Generator[None, None, None], job: Job | None = None) -> None:
-        super().__init__()
-        self.load = load
-        self.job = job
 
 
 # Not frozen, which would make creation three times slower. Only the keyspace changes entries.

@@ -21,7 +21,7 @@ from meridian_resp.commands.consistency import at_level, split_level
 from meridian_resp.commands.key_extraction import keys_of
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
-from meridian_resp.keyspace.values import NotInMemory
+from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.watches import look_up_versions
 from meridian_resp.protocol.replies import error
 from meridian_resp.routing.forward_execution import (

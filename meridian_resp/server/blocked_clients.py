@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meridian_resp.commands.consistency import at_level
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.session.outcomes import with_timeout
 from storage import StorageError
 

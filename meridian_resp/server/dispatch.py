@@ -19,7 +19,7 @@ from meridian_resp.commands.consistency import refusal_of_level, split_level
 from meridian_resp.commands.server.monitor import format_monitor_line
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
-from meridian_resp.keyspace.values import NotInMemory
+from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand

@@ -23,8 +23,7 @@ from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.jobs import Job
-    from meridian_resp.keyspace.values import NotInMemory
+    from meridian_resp.keyspace.jobs import Job, NotInMemory
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
     from meridian_resp.server.output import Output

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp.config.redis_values import KeyspaceEvents
 from meridian_resp.keyspace.effects import EVICTED, EXPIRED, Elements, SetExpiry
-from meridian_resp.keyspace.values import Entry, Kind
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import Entry
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Union
 import attrs
 
 from meridian_resp.keyspace.jobs import finish
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.replies import Reply
 
 if TYPE_CHECKING:

@@ -9,7 +9,8 @@ from meridian_resp.commands.declarations import KEY, READ, integer, word
 from meridian_resp.commands.long_work import compute, compute_draft
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, CommandError
-from meridian_resp.keyspace.values import Entry, Kind, Live
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import Entry, Live
 from meridian_resp.protocol.replies import OK, Reply, bulk
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys

@@ -15,9 +15,8 @@ from typing import cast
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.config.settings import Settings
 from meridian_resp.errors import CommandError, wrong_arguments
-from meridian_resp.keyspace.jobs import finish
+from meridian_resp.keyspace.jobs import NotInMemory, finish
 from meridian_resp.keyspace.keyspace import Keyspace
-from meridian_resp.keyspace.values import NotInMemory
 from meridian_resp.protocol.replies import QUEUED, array, encode, error
 from meridian_resp.server.command_table import build_table
 from meridian_resp.session.context import Context, ServerPort

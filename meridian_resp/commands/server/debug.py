@@ -26,9 +26,9 @@ from meridian_resp.keyspace.digests import (
     key_digest,
     with_value,
 )
-from meridian_resp.keyspace.jobs import finish
+from meridian_resp.keyspace.jobs import NotInMemory, finish
 from meridian_resp.keyspace.scanning import walk_in_slices
-from meridian_resp.keyspace.values import Live, NotInMemory
+from meridian_resp.keyspace.values import Live
 from meridian_resp.protocol.numbers import parse_double, parse_int64
 from meridian_resp.protocol.replies import (
     OK,

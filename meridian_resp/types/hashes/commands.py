@@ -25,7 +25,7 @@ from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import NOT_FLOAT, OVERFLOW, SYNTAX, CommandError, wrong_arguments
 from meridian_resp.keyspace.effects import Elements
 from meridian_resp.keyspace.glob import matcher
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.long_doubles import LongDouble
 from meridian_resp.protocol.numbers import INT64_MAX, INT64_MIN, parse_int64
 from meridian_resp.protocol.replies import (

@@ -11,8 +11,8 @@ import msgspec
 from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, free_items
 from meridian_resp.keyspace.digests import EMPTY, joined, mixed
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
-from meridian_resp.keyspace.values import Kind
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:

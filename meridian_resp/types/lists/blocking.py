@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import pop_arguments, timeout_argument
 from meridian_resp.commands.declarations import ALL_BUT_LAST, FRACTIONS, KEYS, TIMEOUT, integer
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.replies import bulks
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, WaitForKeys

@@ -10,8 +10,8 @@ from meridian_resp.commands.arguments import bounded_integer_argument, check_val
 from meridian_resp.commands.declarations import EXTEND, KEY, KEYS, READ_AND_DELETE, integer, word
 from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
 from meridian_resp.keyspace.effects import Elements
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.large_collections import is_long
-from meridian_resp.keyspace.values import Kind
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,

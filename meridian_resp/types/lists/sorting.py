@@ -13,7 +13,8 @@ from meridian_resp.commands.long_work import in_parts, store
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError
 from meridian_resp.keyspace.jobs import Steps
-from meridian_resp.keyspace.values import Entry, Kind
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.numbers import read_c_double
 from meridian_resp.protocol.replies import Array, Reply, bulk, bulks
 from meridian_resp.session.handlers import command

@@ -12,10 +12,10 @@ import msgspec
 
 from meridian_resp.keyspace.collection import ChangedElement, Collection, Element
 from meridian_resp.keyspace.digests import mixed
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.value_records import (
     LIST_ELEMENT,
 )
-from meridian_resp.keyspace.values import Kind
 from meridian_resp.types.lists.positions import (
     POSITION_BYTES,
     STRIDE,

@@ -19,7 +19,7 @@ from meridian_resp.commands.random_elements import random_count, random_elements
 from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.glob import matcher
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.arguments import check_value
 from meridian_resp.commands.declarations import KEY, READ_AND_UPDATE, UPDATE, integer, word
 from meridian_resp.errors import NOT_FLOAT, SYNTAX, CommandError
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import parse_double
 from meridian_resp.protocol.replies import ONE, ZERO, Double, Reply
 from meridian_resp.protocol.replies import integer as integer_reply

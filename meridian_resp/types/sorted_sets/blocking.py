@@ -14,7 +14,7 @@ from meridian_resp.commands.declarations import (
     integer,
     word,
 )
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.replies import Array, Double, bulk
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, WaitForKeys

@@ -10,7 +10,7 @@ from meridian_resp.commands.random_elements import SLICE_ELEMENTS, random_count,
 from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.glob import matcher
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import INT64_MAX, format_double
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.arguments import bounded_integer_argument, pop_arguments
 from meridian_resp.commands.declarations import KEY, KEYS, READ_AND_DELETE, integer, word
 from meridian_resp.errors import SYNTAX, CommandError
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import INT64_MAX, format_double
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,

@@ -19,8 +19,9 @@ from sortedcontainers import SortedList
 from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, free_items
 from meridian_resp.keyspace.digests import EMPTY, joined, mixed
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
+from meridian_resp.keyspace.jobs import NotInMemory
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
-from meridian_resp.keyspace.values import Kind, NotInMemory
 from meridian_resp.protocol.numbers import format_double
 from meridian_resp.types.sorted_sets.ordering import OrderDraft
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES, order_key

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meridian_resp.commands.keys import TYPE_REPLIES
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from tests.harness.command_runner import START_MS, CommandRunner
 
 ZERO, ONE, TWO = b":0\r\n", b":1\r\n", b":2\r\n"

@@ -7,8 +7,9 @@ import pytest
 from meridian_resp.errors import WRONG_TYPE, CommandError
 from meridian_resp.keyspace.database import SHARDS, Database
 from meridian_resp.keyspace.keyspace import Keyspace
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.value_records import PACKED, live_of
-from meridian_resp.keyspace.values import ABSENT, NEVER, Entry, Kind, live_bytes
+from meridian_resp.keyspace.values import ABSENT, NEVER, Entry, live_bytes
 from meridian_resp.types.hashes.value import Hash
 from storage.errors import CorruptionError
 from storage.keys import metadata_key

@@ -13,7 +13,8 @@ from meridian_resp.keyspace.digests import (
     mixed,
     with_value,
 )
-from meridian_resp.keyspace.values import Entry, Kind
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.values import Entry
 
 
 def test_a_string_has_the_digest_that_redis_gives_it() -> None:

@@ -9,13 +9,13 @@ from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.effects import Change
 from meridian_resp.keyspace.keyspace import Keyspace
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.numbered import CEILING_AHEAD_MS, TooFewDatabases
 from meridian_resp.keyspace.system_records import (
     CLOCK_KEY,
     COUNTS_KEY,
     decode_counts,
 )
-from meridian_resp.keyspace.values import Kind
 from meridian_resp.types.hashes.value import Hash
 from storage.errors import DiskFullError
 from storage.keys import metadata_key

@@ -16,8 +16,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.keyspace import Keyspace
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.scanning import scan
-from meridian_resp.keyspace.values import Entry, Kind, Live, live_bytes
+from meridian_resp.keyspace.values import Entry, Live, live_bytes
 from meridian_resp.types.hashes.value import Hash
 from storage.errors import DiskFullError
 from tests.harness.memory_store import MemoryStore

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from meridian_resp.keyspace.database import SHARDS, Database
 from meridian_resp.keyspace.keyspace import Keyspace
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.scanning import (
     EXAMINED_MAX,
     SLICE_RECORDS,
@@ -23,7 +24,6 @@ from meridian_resp.keyspace.scanning import (
     walk_in_slices,
     walk_slot,
 )
-from meridian_resp.keyspace.values import Kind
 from storage import WriteBatch
 from storage.keys import element_key, metadata_key, slot_of
 from storage.records import Record, encode_record, encode_string

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.system_records import (
     CLOCK_KEY,
     COUNTS_KEY,
@@ -17,7 +18,6 @@ from meridian_resp.keyspace.system_records import (
     encode_keyspaces,
     encode_number,
 )
-from meridian_resp.keyspace.values import Kind
 from storage.errors import CorruptionError
 from storage.keys import is_system_key
 from storage.records import Record, encode_record, encode_string, version_of

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from meridian_resp.config.choices import ConsistencyLevel
-from meridian_resp.keyspace.values import NotInMemory
+from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.protocol.replies import Reply
 from meridian_resp.server.dispatch import TICK_BATCH_BYTES_MAX
 from meridian_resp.session.context import Context

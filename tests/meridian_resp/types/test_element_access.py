@@ -11,7 +11,7 @@ from typing import Union
 import pytest
 
 from meridian_resp.keyspace.element_access import WALK_MAX
-from meridian_resp.keyspace.values import NotInMemory
+from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.sets.value import Set
 

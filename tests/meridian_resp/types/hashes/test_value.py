@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.keyspace import Keyspace
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.types.hashes.value import Hash
 from storage.errors import CorruptionError
 from tests.harness.documents import hex_example

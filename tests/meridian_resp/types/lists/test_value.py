@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.keyspace import Keyspace
-from meridian_resp.keyspace.values import Kind
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.types.lists import quicklist
 from meridian_resp.types.lists.value import List, Removal, Splice
 from storage.errors import CorruptionError

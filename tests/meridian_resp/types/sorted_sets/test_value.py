@@ -11,8 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meridian_resp.config.settings import Settings
+from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.keyspace import Keyspace
-from meridian_resp.keyspace.values import Kind, NotInMemory
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES, after_score, order_key, score_of
 from meridian_resp.types.sorted_sets.value import SortedSet
 from storage.errors import CorruptionError

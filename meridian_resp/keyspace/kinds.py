@@ -1,0 +1,31 @@
+"""The types of keys, with their numbers on disk and their names."""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+
+class Kind(enum.IntEnum):
+    """Type of a key. These values are on disk; see docs/formats/keys-and-records.md."""
+
+    STRING = 0
+    LIST = 1
+    SET = 2
+    SORTED_SET = 3
+    HASH = 4
+    STREAM = 5
+    SYSTEM = 15
+    #: In memory only: the key does not exist.
+    ABSENT = 16
+
+
+#: The replies of TYPE.
+TYPE_NAMES: Final[dict[int, str]] = {
+    Kind.STRING: "string",
+    Kind.LIST: "list",
+    Kind.SET: "set",
+    Kind.SORTED_SET: "zset",
+    Kind.HASH: "hash",
+    Kind.STREAM: "stream",
+}
