@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from graphlib import TopologicalSorter
 
 from tests.tidy import exceptions, rules
 from tests.tidy.sources import (
@@ -40,6 +41,18 @@ def test_lines_are_short() -> None:
 def test_modules_have_one_subject() -> None:
     """Above 600 lines, look for a second subject. The check leaves some room beyond that."""
     check(rules.long_modules, product_sources())
+
+
+def test_imports_form_no_cycle() -> None:
+    """Imports in functions and for the type checker count, too."""
+    graph: dict[str, set[str]] = {source.module: set() for source in product_sources()}
+    for source in product_sources():
+        for _, name in source.imports():
+            graph[source.module].add(name if name in graph else name.rpartition(".")[0])
+    for importer, imported in exceptions.CYCLIC_IMPORTS:
+        assert imported in graph[importer], f"no longer an exception: {importer}"
+        graph[importer].remove(imported)
+    TopologicalSorter(graph).prepare()  # raises CycleError with the modules of a cycle
 
 
 def test_modules_are_named_by_a_noun() -> None:
