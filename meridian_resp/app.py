@@ -59,7 +59,7 @@ logger = logging.getLogger("meridian")
 #: a full collection of a large heap would block all clients. The threshold is 1000 objects,
 #: because each may be a block of forty keys: collections of 5000 took 7 to 11 ms during KEYS
 #: (2026-11-25).
-_GC_THRESHOLDS = (1000, 4, 1_000_000)
+_GC_THRESHOLDS = (1000, 4, 1_000_000_000)
 #: How long the reactor may have to wait for the interpreter lock while another thread opens tables
 #: or syncs files. Clients would notice Python's default of 5 ms.
 _SWITCH_INTERVAL_S = 0.0005

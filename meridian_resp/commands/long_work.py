@@ -26,8 +26,8 @@ T = TypeVar("T")
 
 #: Elements that are encoded or compared in one slice. Even, so that pairs stay together.
 SLICE_ITEMS: Final = 1000
-#: Copying a reference takes a tenth of that time.
-_PARTS_COPIED: Final = 10
+#: Copying a reference is faster, but the garbage collector visits each copy.
+_PARTS_COPIED: Final = 5
 #: After this many restarts, a job runs without a pause.
 _RESTARTS_MAX: Final = 3
 

@@ -6,12 +6,13 @@ the client disconnects, its slices are dropped and its task is cancelled.
 
 from __future__ import annotations
 
+import gc
 import logging
 import time
 from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, Union
+from typing import TYPE_CHECKING, Final, Protocol, Union
 
 import attrs
 import trio
@@ -30,6 +31,10 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 logger = logging.getLogger(__name__)
+
+#: The garbage collector counts containers, not their items. Left alone, it would visit the million
+#: items that long work has put into a few lists all at once. So it runs after this many ticks.
+_COLLECTION_PERIOD_TICKS: Final = 16
 
 
 class TurnsPort(Protocol):
@@ -79,6 +84,8 @@ class LongCommands:
         #: Work in slices, one slice per tick each.
         self.slices: deque[tuple[Session, _Work]] = deque()
         self._loading: set[BlockedCommand] = set()
+        #: Consecutive ticks that have left work in `slices`.
+        self._busy_ticks = 0
         # There is at most one per client.
         self._tasks, self._started = trio.open_memory_channel[tuple[Session, Later]](float("inf"))
         self._scopes: dict[Session, trio.CancelScope] = {}
@@ -158,6 +165,9 @@ class LongCommands:
                 self.slices.append((session, work))
             if is_over():
                 break
+        self._busy_ticks = self._busy_ticks + 1 if self.slices else 0
+        if self.slices and not self._busy_ticks % _COLLECTION_PERIOD_TICKS:
+            gc.collect(1)
 
     def _step(self, turns: TurnsPort, session: Session, work: Slices) -> bool:
         """Runs one slice of a command; returns whether there are more."""

@@ -13,6 +13,8 @@ from meridian_resp.types.sorted_sets.scores import order_key
 
 #: Members in one slice.
 SLICE_MEMBERS: Final = 1000
+#: Merging takes several times as long per member.
+_MERGED_MEMBERS: Final = 200
 
 
 def in_order(scores: Mapping[bytes, float]) -> Iterator[list[bytes]]:
@@ -26,7 +28,7 @@ def in_order(scores: Mapping[bytes, float]) -> Iterator[list[bytes]]:
         runs.append(run)
         yield []
     merged = heapq.merge(*runs)
-    while part := list(islice(merged, SLICE_MEMBERS)):
+    while part := list(islice(merged, _MERGED_MEMBERS)):
         yield part
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.protocol.numbers import format_double
-from meridian_resp.protocol.replies import Parts, Reply, bulk
+from meridian_resp.protocol.replies import Parts, Reply
 from meridian_resp.session.outcomes import Outcome
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES, score_of
 
@@ -64,7 +64,8 @@ def _member(key: bytes) -> bytes:
 
 
 def _member_and_score(key: bytes) -> bytes:
-    return _member(key) + bulk(format_double(score_of(key)))
+    member, score = key[SCORE_BYTES:], format_double(score_of(key))
+    return b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(member), member, len(score), score)
 
 
 def _pair(key: bytes) -> bytes:
