@@ -354,8 +354,8 @@ def run_cluster(options: argparse.Namespace) -> str:
 
 
 def run_moves(options: argparse.Namespace) -> str:
-    if options.nodes < 3:
-        raise BenchmarkError("at least 3 nodes are needed")
+    if options.nodes < (2 if set(options.events) == {"join"} else 3):
+        raise BenchmarkError("at least 3 nodes are needed, or 2 for a join")
     settings = moves.Settings(
         nodes=options.nodes,
         events=tuple(options.events),

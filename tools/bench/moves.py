@@ -212,6 +212,15 @@ class _Run:
         self._fill()
         self._touch_all_partitions()
         self._wait(self._is_settled)
+        self._wait_for_compactions()
+
+    def _wait_for_compactions(self) -> None:
+        """Waits for at most a minute. They would make the quiet run look worse than it is."""
+        for _ in range(30):
+            before = self._cpu_seconds()
+            time.sleep(2)
+            if self._cpu_seconds() - before < 0.1 * len(self._nodes):
+                return
 
     def _value(self, number: int) -> bytes:
         start = number * 1_000_003 % _NOISE_BYTES
