@@ -53,7 +53,7 @@ class Routing:
 
     Attributes:
         by_slot: None while no leader can be reached. The list object never changes.
-        leaders: the last known leader of each partition.
+        leaders: the last known leader of each partition, or its likely successor.
         leaderless: since when partitions have had no route.
         wanted: the nodes to which this one needs a connection.
         is_down: all requests are refused, because of `cluster-require-full-coverage`.
@@ -106,10 +106,22 @@ class Routing:
                 self.leaders[number] = peer.node
             elif self.wanted.issuperset(partition.voters):
                 leaderless[number] = self.leaderless.get(number, now)
+                self._show_successor(partition)
             for first, last in partition.slots.ranges:
                 if self.by_slot[first] != route:
                     self.by_slot[first : last + 1] = [route] * (last - first + 1)
         self.leaderless = leaderless
+
+    def _show_successor(self, partition: MapPartition) -> None:
+        """Sends cluster clients to a live replica during an election. Their requests wait there.
+
+        redis-py would use up its retries on the dead leader within milliseconds.
+        """
+        find, last = self._connections.find, self.leaders.get(partition.number)
+        if last is not None and find(last) is None:
+            reachable = [node for node in partition.voters if find(node) is not None]
+            if 2 * len(reachable) > len(partition.voters):
+                self.leaders[partition.number] = reachable[0]
 
     def partition_of(self, slot: int) -> MapPartition:
         """Returns the partition of a slot. Raises CommandError if the map does not serve it."""

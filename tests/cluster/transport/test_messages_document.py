@@ -77,4 +77,4 @@ def test_the_figures_are_those_of_the_options() -> None:
         links_max=4096,
     )
     assert named == TransportOptions()
-    assert f"{OVERHEAD_BYTES} bytes of a datagram are its seal" in TEXT
+    assert f"{OVERHEAD_BYTES} bytes of a datagram are its seal" in " ".join(TEXT.split())

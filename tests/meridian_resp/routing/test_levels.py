@@ -298,3 +298,13 @@ async def test_flushall_during_a_compaction_and_a_power_loss_leaves_all_keys_or_
             exists = f"CONSISTENCY ONE EXISTS {' '.join(keys)}"
             (found,) = {await servers.ask(number, exists) for number in (1, 2, 3)}
     assert found in {0: [len(keys)], None: [0]}.get(steps, [0, len(keys)])
+
+
+async def test_cluster_clients_are_not_sent_to_a_dead_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.held |= {(2, 3), (3, 2)}  # delays the election
+    servers.kill(1)
+    await trio.sleep(0.01)
+    leaders = [row[2][1] for row in await servers.ask(4, "CLUSTER SLOTS")]
+    assert leaders and client_port(1) not in leaders
