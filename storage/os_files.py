@@ -87,6 +87,16 @@ def _catch_bus_errors() -> None:
         logging.getLogger(__name__).warning(text, error)
 
 
+def request_pages(data: Mapped, start: int, end: int) -> None:
+    """Reads just these bytes into the page cache. A page fault would also read all around them."""
+    if isinstance(data, mmap.mmap):
+        first = start - start % mmap.PAGESIZE
+        try:
+            data.madvise(mmap.MADV_WILLNEED, first, end - first)
+        except (OSError, ValueError):
+            pass  # only a hint: the read that follows reports any damage
+
+
 def release_pages(data: Mapped, start: int, end: int) -> None:
     """Removes a part of a map that was read from this process's page table.
 

@@ -33,7 +33,7 @@ from storage.codec import checksum
 from storage.errors import ClosedError, CorruptionError
 from storage.files import FileSystem, Mapped
 from storage.keys import KeyRange
-from storage.os_files import release_pages
+from storage.os_files import release_pages, request_pages
 from storage.records import version_of
 from storage.sstable.block import Block, BlockCodec, stored_length
 from storage.sstable.bloom import open_filter
@@ -164,7 +164,10 @@ class Table:
             # The usual case, without the overhead of `cache.get`: 0.1 us of 2.4 us.
             block = self._cache.recent.get(self._cache_base + index)
             if block is None:
-                block = self._cache.get(self._cache_base + index) or self._load(index)
+                block = self._cache.get(self._cache_base + index)
+                if block is None:
+                    request_pages(self.data, self._offsets[index], self._offsets[index + 1])
+                    block = self._load(index)
             record = block.get(key)
             if record is not None:
                 return record
