@@ -73,6 +73,9 @@ def _hand_back(state: NodeState) -> None:
             successors = group.replicas
         elif now >= group.in_sync_at + options.hand_back_after_s and group.is_settled:
             successors = group.members[:1]
+            preferred = state.links.get(successors[0])
+            if preferred is None or not preferred.awaits_snapshot.isdisjoint(preferred.probes):
+                continue  # its disk is busy, and requests would wait for the fsyncs of the votes
         else:
             continue
         for link in map(state.links.get, successors):

@@ -421,7 +421,9 @@ class _Run:
     def _wait(self, condition: Callable[[], bool], done: threading.Event | None = None) -> None:
         deadline = time.monotonic() + _EVENT_SECONDS + self._settings.megabytes / 2
         done = done or threading.Event()
-        while not condition() and not done.wait(1):
+        # A look takes the first node about 20 ms. Once a second, that would be its p99.
+        pause_s = min(1 + self._settings.megabytes / 250, 5)
+        while not condition() and not done.wait(pause_s):
             if time.monotonic() > deadline:
                 raise BenchmarkError(f"the cluster does not settle: {_status(self._first)}")
 
