@@ -106,6 +106,8 @@ class ControlPlane:
             self._on_request(event.request_id, event.request)
         elif isinstance(event, events.LinkFailed):
             self._duplicates.link_failed(event.endpoint, is_duplicate=event.is_duplicate)
+            if not event.is_duplicate:
+                self._old_copies.note_vacant(event.endpoint)
             for member in state.swim.members():
                 if member.endpoint == event.endpoint:
                     state.log.link_failed(member.node, now)

@@ -8,6 +8,8 @@ Only other nodes can reveal this, so a restarted node waits:
 
 * It votes when all live voters have confirmed that their maps are not newer than its own. If only
   some members answer, it votes after `confirm_s`.
+* At a new address, it lets its start be recorded only when no process with its id answers at the
+  former one. Otherwise a copy of the only voter would displace its original.
 * It serves when the map has its new nonce. It also serves if no member answers for `confirm_s`, or
   if the log has no leader for `leaderless_s` although this node votes.
 
@@ -49,6 +51,8 @@ class OldCopies:
         #: Last log index of each member whose map is not newer.
         self._answered: dict[NodeId, int] = {}
         self._is_confirmed = False
+        self._is_former_address_vacant = False
+        self._probing_s = 0.0
         self._step_at = state.now
         self._remaining_s = state.options.confirm_s
 
@@ -73,7 +77,7 @@ class OldCopies:
         elif start in (0, *self._earlier):
             if start:
                 del self._earlier[: self._earlier.index(start)]
-            if state.metadata.follows != start:
+            if state.metadata.follows != start and not self._former_address():
                 # The leader records a new nonce only if it follows the one in the map.
                 state.metadata = replace(state.metadata, follows=start)
                 state.swim.set_metadata(state.metadata, state.now)
@@ -81,6 +85,7 @@ class OldCopies:
             self._stop_if_old(newer)
 
     def on_node_state(self, node: NodeId, endpoint: Endpoint, reply: NodeStateReply) -> None:
+        self.note_vacant(endpoint)
         state, current = self._state, self._state.map
         if not state.is_unverified or current is None:
             return
@@ -91,8 +96,23 @@ class OldCopies:
             state.log.fetch_map(EpochSeen(node, endpoint, reply.epoch, current.cluster), state.now)
         elif not self._stop_if_old(current):
             self._answered[node] = reply.last_index
-            if not self._is_confirmed and not any(map(self._is_awaited, state.log.status.voters)):
+            is_waiting = any(map(self._is_awaited, state.log.status.voters))
+            if not (self._is_confirmed or is_waiting or self._former_address()):
                 self._confirm()
+
+    def note_vacant(self, endpoint: Endpoint) -> None:
+        """Notes that no process with this node's id answers at an address."""
+        if self._state.map is not None and endpoint == self._former_address():
+            self._is_former_address_vacant = True
+            self.map_changed(self._state.map)
+
+    def _former_address(self) -> Endpoint | None:
+        """Returns another address at which a process with this node's id may still run."""
+        state = self._state
+        if state.map is None or not state.is_unverified or self._is_former_address_vacant:
+            return None
+        recorded = state.map.members[state.own_id].endpoint
+        return None if recorded == state.endpoint else recorded
 
     def deadline(self) -> float | None:
         return self._step_at if self._state.is_unverified else None
@@ -102,6 +122,11 @@ class OldCopies:
         self._step_at = now + _STEP_S
         if state.log.leaderless_ms(now) == 0:
             self._remaining_s = state.options.leaderless_s
+        if former := self._former_address():
+            state.outbox.send(former, NodeStateRequest(0))
+            self._probing_s += _STEP_S
+            if self._probing_s >= state.options.confirm_s:
+                self.note_vacant(former)
         if self._remaining_s > 0:
             self._remaining_s -= _STEP_S
             for node in () if state.map is None else state.map.members:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import shutil
+import signal
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
@@ -73,13 +76,21 @@ def test_a_copied_directory_never_serves_beside_or_after_the_original(tmp_path: 
     with cluster_of(tmp_path, 2) as nodes:
         meet(nodes)
         wait_until(lambda: agree(nodes), 15, "one agreed map")
-        first, original = nodes
+        # The only voter is the hard case, because its copy could elect itself.
+        leader = json.loads(nodes[0].ask("MERIDIAN METADATA"))["leader"]
+        is_first = json.loads(nodes[0].ask("MERIDIAN CLUSTER-STATUS"))["node"] == leader
+        first, original = nodes[::-1] if is_first else nodes
         for number in range(20):
             assert original.ask(f"SET key:{number} original") == b"+OK"
         shutil.copytree(
             original.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("socket")
         )
         copy = ClusterProcess(9, tmp_path / "copy", free_port(), free_port())
+        # The other member answers the copy long before the original does.
+        assert original.server is not None
+        original.server.process.send_signal(signal.SIGSTOP)
+        resume = threading.Timer(2, original.server.process.send_signal, [signal.SIGCONT])
+        resume.start()
         ended = subprocess.run(
             copy.command(), capture_output=True, text=True, timeout=30, check=False
         )
@@ -88,7 +99,7 @@ def test_a_copied_directory_never_serves_beside_or_after_the_original(tmp_path: 
             ended.stdout + ended.stderr
         )
         assert original.ask("PING") == first.ask("PING") == b"+PONG"
-        assert agree(nodes)
+        wait_until(lambda: agree(nodes), 30, "the original still serves")
 
         # The same directory at another address is no copy, once the former process has gone.
         original.kill()
