@@ -49,9 +49,6 @@ def test_imports_form_no_cycle() -> None:
     for source in product_sources():
         for _, name in source.imports():
             graph[source.module].add(name if name in graph else name.rpartition(".")[0])
-    for importer, imported in exceptions.CYCLIC_IMPORTS:
-        assert imported in graph[importer], f"no longer an exception: {importer}"
-        graph[importer].remove(imported)
     TopologicalSorter(graph).prepare()  # raises CycleError with the modules of a cycle
 
 

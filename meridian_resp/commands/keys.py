@@ -34,8 +34,8 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 
 if TYPE_CHECKING:
+    from meridian_resp.keyspace.changes import Change
     from meridian_resp.keyspace.database import Database
-    from meridian_resp.keyspace.effects import Change
     from meridian_resp.session.context import Context
 
 FAST_LOOK: Final = Flag.READONLY | Flag.FAST

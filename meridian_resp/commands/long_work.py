@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
-from meridian_resp.keyspace.large_collections import is_long
+from meridian_resp.keyspace.slices import is_long
 from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.replies import Parts, Reply, integer
 from meridian_resp.session.outcomes import Slices
@@ -149,9 +149,12 @@ def _result(
     target: Database | None,
 ) -> T:
     places = [(context.database, key) for key in sources]
+    log = None if target is None else target.log
     while True:
         try:
-            return context.keyspace.jobs.result(name, places, steps, target=target, locks=True)
+            return context.keyspace.jobs.result(
+                name, places, steps, target=target, log=log, locks=True
+            )
         except NotInMemory as missing:
             if missing.job is None or missing.job.restarts <= _RESTARTS_MAX:
                 raise

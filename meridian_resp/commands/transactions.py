@@ -87,7 +87,7 @@ def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
             return
         if spec.group in _ELEMENT_GROUPS or spec.name in _ELEMENT_COMMANDS:
             for key in keys_of(spec, split_level(given)[1]):
-                database = context.keyspace.find_database(context.database.index, key)
+                database = context.keyspace.state.find_database(context.database.index, key)
                 if database is not None:
                     database.prepare(key, is_written=Flag.READONLY not in spec.flags)
 

@@ -1,4 +1,4 @@
-"""A numbered database of a partition, with a bounded cache of values.
+"""Databases, each with a bounded cache of values, and the state that they share.
 
 The cache is divided into `SHARDS` small dictionaries by the hash of the key, so that only one of
 them is rehashed at a time (rehashing a dictionary of two million keys takes tens of milliseconds).
@@ -13,12 +13,17 @@ them, too. Until then they are in the log of the partition, and stay cached (`is
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
+from meridian_resp.keyspace.changes import EXPIRED, Change
 from meridian_resp.keyspace.collection import Collection, Unloaded
-from meridian_resp.keyspace.value_records import live_of
+from meridian_resp.keyspace.expiry_index import ExpiryIndex
+from meridian_resp.keyspace.jobs import Jobs, Steps
+from meridian_resp.keyspace.slices import read_elements, remove_slice
+from meridian_resp.keyspace.store import Store
+from meridian_resp.keyspace.value_records import live_of, plain_header, write_entry
 from meridian_resp.keyspace.values import (
     ABSENT,
     NEVER,
@@ -30,11 +35,10 @@ from meridian_resp.keyspace.values import (
 )
 from storage import StorageError
 from storage.entry_format import EntryKind, decode_effects
-from storage.keys import metadata_key
-from storage.records import WriteBatch
+from storage.keys import element_prefix, metadata_key, slot_of
+from storage.records import WriteBatch, encode_tombstone
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.keyspace import Keyspace
     from storage.entry_format import KeyCounts
     from storage.group_log import GroupLog
 
@@ -59,21 +63,21 @@ class Database:
         "hot",
         "index",
         "is_flushed",
-        "keyspace",
         "keyspace_id",
         "log",
         "logged_counts",
+        "state",
     )
 
     def __init__(
         self,
-        keyspace: Keyspace,
+        state: KeyspaceState,
         index: int,
         keyspace_id: int,
         batch: WriteBatch,
         log: GroupLog | None = None,
     ) -> None:
-        self.keyspace = keyspace
+        self.state = state
         self.index = index
         #: Part of the storage keys of its records. FLUSHDB and SWAPDB change it.
         self.keyspace_id = keyspace_id
@@ -122,11 +126,15 @@ class Database:
             return live
         if live.kind == NO_KIND:
             return None
-        if live.expire_at_ms and live.expire_at_ms <= self.keyspace.now_ms:
-            if self.keyspace.may_log and not self.keyspace.is_paused:
-                self.keyspace.effects.expire(self, key)
+        if live.expire_at_ms and live.expire_at_ms <= self.state.now_ms:
+            self.expire(key)
             return None
         return live
+
+    def expire(self, key: bytes) -> None:
+        """Deletes an expired key by an effect of the running command, if writes are possible."""
+        if self.state.may_log and not self.state.is_paused:
+            self.state.pending.append((self, key, EXPIRED))
 
     def get_string(self, key: bytes) -> bytes | None:
         """Returns the string at a key, or None.
@@ -152,7 +160,7 @@ class Database:
             if live.value.__class__ is collection:
                 return live.value
             if live.kind == collection.kind:
-                return cast(C, self.keyspace.large.load(self, key, live))
+                return cast(C, self._load_elements(key, live))
         raise CommandError(WRONG_TYPE)
 
     def value_of(self, key: bytes, live: Live) -> bytes | Collection:
@@ -160,7 +168,7 @@ class Database:
         if isinstance(live, bytes):
             return live
         if isinstance(live.value, Unloaded):
-            return self.keyspace.large.load(self, key, live)
+            return self._load_elements(key, live)
         return live.value
 
     def prepare(self, key: bytes, *, is_written: bool) -> None:
@@ -176,13 +184,13 @@ class Database:
             live = self.peek(key)
             if isinstance(live, bytes) or isinstance(live.value, bytes):
                 return
-            value = self.value_of(key, live) if is_living(live, self.keyspace.now_ms) else b""
+            value = self.value_of(key, live) if is_living(live, self.state.now_ms) else b""
         except StorageError:
             return
         if not isinstance(value, bytes):
             value.prepare()
-            if is_written and self.keyspace.jobs.by_place:
-                self.keyspace.jobs.wait_for_locks(self, key)
+            if is_written and self.state.jobs.by_place:
+                self.state.jobs.wait_for_locks(self, key)
 
     def expire_at_ms(self, key: bytes) -> int | None:
         """Returns the expiry of a key (Unix ms, 0 for never), or None if the key does not
@@ -219,15 +227,55 @@ class Database:
         shard = hash(key) & SHARD_MASK
         live = self.cold[shard].pop(key, None)
         if live is None:
-            record = self.keyspace.store.get(storage_key or self.storage_key(key))
+            record = self.state.store.get(storage_key or self.storage_key(key))
             if record is None:
                 return NEVER
-            live = live_of(record, self.keyspace.collections)
-            if live is ABSENT and self.keyspace.memory_limit.bytes_max:
+            live = live_of(record, self.state.collections)
+            if live is ABSENT and self.state.has_memory_limit:
                 return NEVER  # reading deleted keys must not evict others
             self.cache_bytes += live_bytes(key, live)
         self.hot[shard][key] = live
         return live
+
+    def _load_elements(self, key: bytes, entry: Entry) -> Collection:
+        """Returns the collection of a cached entry whose value is `Unloaded`.
+
+        Raises:
+            NotInMemory: this takes more than one slice.
+            StorageError: the elements cannot be read, or some are missing.
+        """
+        unloaded = entry.value
+        assert isinstance(unloaded, Unloaded)
+        steps = self._loading(key, entry.generation, unloaded)
+        target, log = (self, self.log) if unloaded.summary.removals else (None, None)
+        return self.state.jobs.result(unloaded, [(self, key)], steps, target=target, log=log)
+
+    def _loading(self, key: bytes, generation: int, unloaded: Unloaded) -> Steps[Collection]:
+        if unloaded.value is None:
+            store, prefix = self.state.store, element_prefix(self.storage_key(key), generation)
+            unloaded.value = yield from read_elements(store, self.unapplied, prefix, unloaded)
+        value = unloaded.value
+        while unloaded.summary.removals:
+            unloaded.summary = yield from remove_slice(value, unloaded.summary)
+            # Otherwise storage keeps the range, and the next change of the key deletes it.
+            if self.may_write(key):
+                self.peek(key)
+                self.state.note_change(self, key)
+            yield
+        entry = self.peek(key)
+        assert isinstance(entry, Entry) and entry.value is unloaded, "the job would be stale"
+        entry.value = value
+        self.cache_bytes += value.memory_bytes() - unloaded.memory_bytes()
+        return value
+
+    def may_write(self, key: bytes) -> bool:
+        """Returns whether the log accepts appends, and this database still serves the key."""
+        return self.state.may_log and self.state.find_database(self.index, key) is self
+
+    def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Returns the metadata records in [start, end), including changes of this tick."""
+        self.state.write_changes()
+        return self.state.store.scan_keys(start, end, self.unapplied())
 
     def rotate(self, shard: int) -> None:
         """Replaces `cold`, which is empty, by `hot`."""
@@ -276,7 +324,7 @@ class Database:
 
     def drop_cache(self) -> list[dict[bytes, Live]]:
         """Empties the cache and returns the old shards, which the caller frees in slices."""
-        self.keyspace.jobs.cancel(self)
+        self.state.jobs.cancel(self)
         old = [shard for shard in self.hot + self.cold if shard]
         self.cache_bytes = 0
         self.hot = [{} for _ in range(SHARDS)]
@@ -288,6 +336,133 @@ class Database:
         for hot, cold in zip(self.hot, self.cold, strict=True):
             yield from hot.items()
             yield from ((key, live) for key, live in cold.items() if key not in hot)
+
+
+Place = tuple[Database, bytes]
+
+
+class Observer(Protocol):
+    """Is notified of every change. Examples: WATCH, blocked clients, notifications."""
+
+    def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
+        """A key was written or deleted, or has expired. `is_new`: it did not exist before."""
+
+    def emptying(self, database: Database, replacement: Database | None) -> None:
+        """A database is about to be emptied, or to get the contents of another one."""
+
+
+class KeyspaceState:
+    """What all databases of a node share: storage, the time, and the changes of this tick."""
+
+    def __init__(self, store: Store, collections: Mapping[int, type[Collection]]) -> None:
+        self.store = store
+        self.collections = collections
+        self.expiry_index = ExpiryIndex()
+        self.jobs: Jobs[Database] = Jobs()
+        #: The databases that clients can select.
+        self.databases: list[Database] = []
+        #: The databases with cached values.
+        self.all_databases: list[Database] = []
+        #: In a cluster, the database of each slot (`Partitions.here`). Otherwise empty.
+        self.by_slot: list[Database | None] = []
+        #: The effects of the running command.
+        self.pending: list[tuple[Database, bytes, Change]] = []
+        self.has_memory_limit = False
+        #: None if there are no observers, so that the write path has a single check.
+        self.observers: tuple[Observer, ...] | None = None
+        self.now_ms = 0
+        self.version = 0
+        #: Whether the log accepts appends. If not, reading an expired key does not delete it,
+        #: because the tick could not be logged.
+        self.may_log = True
+        #: During CLIENT PAUSE, expired keys are invisible but not deleted.
+        self.is_paused = False
+        #: Set by DEBUG QUICKLIST-PACKED-THRESHOLD; see `write_entry`.
+        self.list_threshold_bytes = 0
+        #: Number of records written since the start, for SAVE and INFO.
+        self.changes = 0
+        #: Size of long records in this tick. APPEND can create megabytes from a few bytes of
+        #: input.
+        self.long_bytes = 0
+        #: Databases with changed keys, in the order of their first change.
+        self.changed: list[Database] = []
+        #: Changed keys that blocked clients wait for, in order.
+        self.ready: dict[Place, None] = {}
+        #: Shards of dropped caches, which are freed in slices.
+        self.garbage: list[dict[bytes, Live]] = []
+        #: Deleted keys that are still cached, with the log entry that must be applied before they
+        #: are dropped; 0 until their tick is appended.
+        self.deleted: dict[Place, int] = {}
+        self.deleted_bytes = 0
+
+    def find_database(self, index: int, key: bytes) -> Database | None:
+        """Returns the database that has a key; None if another node leads its partition."""
+        if not self.by_slot:
+            return self.databases[index]
+        return self.by_slot[slot_of(key)]
+
+    def observe(self, observer: Observer) -> None:
+        """Adds an observer, unless it is already there."""
+        if self.observers is None:
+            self.observers = (observer,)
+        elif observer not in self.observers:
+            self.observers = (*self.observers, observer)
+
+    def unobserve(self, observer: Observer) -> None:
+        left = tuple([one for one in self.observers or () if one is not observer])
+        self.observers = left or None
+
+    @property
+    def cache_bytes(self) -> int:
+        """Estimated memory of all cached values."""
+        return sum([database.cache_bytes for database in self.all_databases])
+
+    def note_change(self, database: Database, key: bytes) -> None:
+        """Marks a key in `hot` as changed. Its records are written at the end of the tick."""
+        if not database.changed:
+            self.changed.append(database)
+        database.changed[key] = None
+
+    def write_changes(self) -> None:
+        """Writes the records of all changed keys to the batches, one per key.
+
+        Called before a commit, and before records are read, for example by a scan.
+        """
+        if not self.changed:
+            return
+        for database in self.changed:
+            for key in database.changed:
+                self.version += 1
+                self._write(database, key)
+            database.changed.clear()
+        self.changed.clear()
+
+    def _write(self, database: Database, key: bytes) -> None:
+        live = database.hot[hash(key) & SHARD_MASK][key]
+        batch, storage_key = database.batch.entries, database.storage_key(key)
+        if isinstance(live, bytes):
+            batch.append((storage_key, plain_header(0, self.version) + live))
+        elif live is ABSENT:
+            if self.has_memory_limit:
+                self.note_deleted(database, key)
+            batch.append((storage_key, encode_tombstone(self.version)))
+        else:
+            if live.expire_at_ms:
+                self.expiry_index.add(live.expire_at_ms, database.keyspace_id, key)
+            write_entry(batch, storage_key, live, self.version, self.list_threshold_bytes)
+
+    def forget_changes(self, database: Database) -> None:
+        """Drops the changes of a database in this tick. Its cached values are wrong then."""
+        if database.changed:
+            database.changed.clear()
+            self.changed.remove(database)
+        database.batch.clear()
+
+    def note_deleted(self, database: Database, key: bytes) -> None:
+        """Remembers a deleted key, which must not count as a value."""
+        if (database, key) not in self.deleted:
+            self.deleted_bytes += live_bytes(key, ABSENT)
+        self.deleted[database, key] = 0
 
 
 def string_in(live: Live | None) -> bytes | None:

@@ -2,69 +2,35 @@
 
 If a handler raises an error, its effects are dropped and nothing has changed. Effects contain only
 absolute times and final values, so applying them needs neither a clock nor randomness.
-
-A plain string is recorded as bytes and a deletion as None, so the most common effects need only a
-tuple.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Union
+from typing import TYPE_CHECKING
 
-import attrs
-
-from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
+from meridian_resp.keyspace.changes import (
+    EVICTED,
+    EXPIRED,
+    Change,
+    Elements,
+    LongRemoval,
+    SetExpiry,
+)
+from meridian_resp.keyspace.collection import Unloaded
 from meridian_resp.keyspace.kinds import Kind
-from meridian_resp.keyspace.values import ABSENT, NO_KIND, Entry, Live
+from meridian_resp.keyspace.values import Entry, Live
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
 
 
-# Not frozen, which would make creation three times slower.
-@attrs.define(eq=False)
-class SetExpiry:
-    """Changes only the expiry of an existing key; 0 removes it."""
-
-    expire_at_ms: int
-
-
-@attrs.define(eq=False)
-class Elements:
-    """Changes the collection at a key. The collection is created if the key does not exist."""
-
-    kind: Kind
-    #: Passed to `Collection.apply`.
-    change: object
-
-
-@attrs.define(eq=False)
-class LongRemoval(Elements):
-    """Removes many neighbouring elements of a list or sorted set, after `Collection.prepare`."""
-
-    #: (index, count) of disjoint ranges, the last range first.
-    change: list[tuple[int, int]]
-
-
-class Removed:
-    """Deletes a key without a command: it has expired, or its memory was needed."""
-
-
-EXPIRED = Removed()
-EVICTED = Removed()
-
-#: bytes: set a plain string; `Entry`: set any value with its expiry; None: delete.
-Change = Union[bytes, Entry, None, Elements, SetExpiry, Removed]
-
-
 class Effects:
-    """The effects of the running command, in order."""
+    """The effects of the running command, in order. `pending` is that of `KeyspaceState`."""
 
     __slots__ = ("pending",)
 
-    def __init__(self) -> None:
-        self.pending: list[tuple[Database, bytes, Change]] = []
+    def __init__(self, pending: list[tuple[Database, bytes, Change]]) -> None:
+        self.pending = pending
 
     def put_string(
         self, database: Database, key: bytes, value: bytes, expire_at_ms: int = 0
@@ -115,43 +81,3 @@ class Effects:
 
     def clear(self) -> None:
         self.pending.clear()
-
-
-def value_after(
-    old: Live, change: Change, collections: Mapping[int, type[Collection]]
-) -> Live | None:
-    """Applies a change to a value; returns the new value, or None if nothing changes.
-
-    Collections are changed in place, so the result may be `old`.
-    """
-    if isinstance(change, (bytes, Entry)):
-        return change
-    exists = isinstance(old, bytes) or old.kind != NO_KIND
-    if isinstance(change, Elements):
-        if not exists:
-            value = collections[change.kind]()
-            value.apply(change.change)
-            return Entry(change.kind, value) if len(value) else None
-        assert isinstance(old, Entry) and old.kind == change.kind, "handlers check the type"
-        assert not isinstance(old.value, (bytes, Unloaded)), "handlers load the value"
-        assert isinstance(change, LongRemoval), "the keyspace applies other changes in place"
-        return _without_ranges(old, old.value, change.change)
-    if not exists:
-        return None
-    if not isinstance(change, SetExpiry):
-        return ABSENT
-    entry = Entry(Kind.STRING, old) if isinstance(old, bytes) else old
-    if isinstance(entry.value, bytes) and not change.expire_at_ms:
-        return entry.value
-    return Entry(entry.kind, entry.value, change.expire_at_ms, entry.generation)
-
-
-def _without_ranges(old: Entry, value: Collection, ranges: list[tuple[int, int]]) -> Entry:
-    if sum([count for _, count in ranges]) == len(value):
-        return ABSENT
-    if not old.generation:
-        for index, count in ranges:
-            value.remove_range(index, count)
-        return old
-    shortened = Unloaded(type(value), Summary.of(value, ranges), value)
-    return Entry(old.kind, shortened, old.expire_at_ms, old.generation)

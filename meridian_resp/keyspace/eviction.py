@@ -16,12 +16,11 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Unloaded
 from meridian_resp.keyspace.database import SHARD_MASK, SHARDS
-from meridian_resp.keyspace.large_collections import is_long
+from meridian_resp.keyspace.slices import is_long
 from meridian_resp.keyspace.values import Entry, Live, live_bytes
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.database import Database
-    from meridian_resp.keyspace.jobs import Place
+    from meridian_resp.keyspace.database import Database, Place
 
 #: Number of keys that a tick may evict (0.2 to 0.5 us each). It grows with the excess up to the
 #: maximum. A tick may always evict as many bytes as it added. Otherwise the excess could

@@ -15,19 +15,16 @@ from __future__ import annotations
 import traceback
 from collections import deque
 from collections.abc import Callable, Generator, Hashable, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar, cast
-
-from meridian_resp.keyspace.effects import SetExpiry
+from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.database import Database
-    from meridian_resp.keyspace.effects import Change
-    from meridian_resp.keyspace.keyspace import Keyspace
+    from storage.group_log import GroupLog
 
 T = TypeVar("T")
 #: Yields after each slice of about half a millisecond, and returns the result.
 Steps = Generator[None, None, T]
-Place = tuple["Database", bytes]
+#: A database. Jobs only compare them.
+D = TypeVar("D")
 
 #: A writer stops waiting for jobs that have not advanced in this many of its own slices. Their
 #: clients are paused then, or the writer is a script, during which nothing else runs.
@@ -65,30 +62,26 @@ class Job:
     """Work in slices. Every command that waits for it may run the next slice.
 
     Attributes:
-        places: the keys that it reads.
-        target: the database that it writes to, if any.
+        log: in a cluster, the log that it writes to, if any.
         waiters: each returns whether a command still needs the job.
         turns: how often it has had the chance to run a slice.
     """
 
-    def __init__(
-        self, steps: Steps[object], places: Sequence[Place], target: Database | None, locks: bool
-    ) -> None:
+    def __init__(self, steps: Steps[object], log: GroupLog | None, locks: bool) -> None:
         self._steps = steps
-        self.places = places
-        self.target = target
+        self.log = log
         self.locks = locks
         self.waiters: list[Callable[[], bool]] = []
         self.restarts = self.turns = 0
         self.is_done = self.is_stale = False
         self.result: object = None
         self.failure: Exception | None = None
-        #: The last entry of the target's log before each of the latest slices.
+        #: The last entry of the log before each of the latest slices.
         self._entries: deque[int] = deque(maxlen=_UNCOMMITTED_SLICES_MAX)
 
     def step(self) -> None:
-        if self.target is not None and self.target.log is not None:
-            self._entries.append(self.target.log.last)
+        if self.log is not None:
+            self._entries.append(self.log.last)
         try:
             next(self._steps)
         except StopIteration as stop:
@@ -106,7 +99,7 @@ class Job:
     @property
     def is_ahead(self) -> bool:
         """Whether the next slice should wait until the replicas have earlier ones."""
-        log = None if self.target is None or self.is_done else self.target.log
+        log = None if self.is_done else self.log
         return log is not None and self._entries[0] > log.applied
 
     def cancel(self) -> None:
@@ -115,25 +108,27 @@ class Job:
         self.result = self.failure = None
 
 
-class Jobs:
-    """The jobs of a node. Implements `Observer`.
+class Jobs(Generic[D]):
+    """The jobs of a node.
 
     Attributes:
         by_place: the jobs that read each key.
     """
 
-    def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace = keyspace
+    def __init__(self) -> None:
         self.by_name: dict[Hashable, Job] = {}
-        self.by_place: dict[Place, list[Job]] = {}
+        self.by_place: dict[tuple[D, bytes], list[Job]] = {}
+        #: The keys that each job reads, and the database that it writes to.
+        self._uses: dict[Job, tuple[list[tuple[D, bytes]], D | None]] = {}
 
     def result(
         self,
         name: Hashable,
-        places: Sequence[Place],
+        places: Sequence[tuple[D, bytes]],
         steps: Steps[T],
         *,
-        target: Database | None = None,
+        target: D | None = None,
+        log: GroupLog | None = None,
         locks: bool = False,
     ) -> T:
         """Returns the result of the job with this name, or raises its error.
@@ -146,11 +141,11 @@ class Jobs:
         """
         job = old = self.by_name.get(name)
         if job is None or job.is_stale:
-            job = Job(steps, list(dict.fromkeys(places)), target, locks)
+            job = Job(steps, log, locks)
             if old is not None:
                 job.waiters, job.restarts = old.waiters, old.restarts + 1
                 self._remove(name)
-            self._add(name, job)
+            self._add(name, job, list(dict.fromkeys(places)), target)
             job.step()
         if not job.is_done:
             raise NotInMemory(job.run(), job)
@@ -161,29 +156,30 @@ class Jobs:
             raise failure
         return cast(T, result)
 
-    def wait_for_locks(self, database: Database, key: bytes) -> None:
+    def wait_for_locks(self, database: D, key: bytes) -> None:
         """Raises NotInMemory if a command should wait before it changes the elements of a key."""
         place = database, key
         locking = [job for job in self.by_place.get(place, ()) if job.locks and not job.is_stale]
         if locking:
             self.result(place, (), _until_ended(locking))
 
-    def _add(self, name: Hashable, job: Job) -> None:
+    def _add(
+        self, name: Hashable, job: Job, places: list[tuple[D, bytes]], target: D | None
+    ) -> None:
         self.by_name[name] = job
-        for place in job.places:
+        self._uses[job] = places, target
+        for place in places:
             self.by_place.setdefault(place, []).append(job)
-        self._keyspace.observe(self)
 
     def _remove(self, name: Hashable) -> None:
         job = self.by_name.pop(name)
         job.cancel()
         job.waiters = []  # they refer to the job
-        for place in job.places:
+        places, _ = self._uses.pop(job)
+        for place in places:
             self.by_place[place].remove(job)
             if not self.by_place[place]:
                 del self.by_place[place]
-        if not self.by_name:
-            self._keyspace.unobserve(self)
 
     def remove_unneeded(self) -> None:
         """Ends the jobs that no command waits for. Must be called between ticks."""
@@ -192,21 +188,16 @@ class Jobs:
             if not job.waiters:
                 self._remove(name)
 
-    def cancel(self, database: Database) -> None:
+    def cancel(self, database: D) -> None:
         """Marks all jobs that use a database as stale."""
-        for job in self.by_name.values():
-            if job.target is database or any(place[0] is database for place in job.places):
+        for job, (places, target) in self._uses.items():
+            if target is database or any(place[0] is database for place in places):
                 job.cancel()
 
-    def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
-        del is_new
-        if not isinstance(change, SetExpiry):
-            for job in self.by_place.get((database, key), ()):
-                job.cancel()
-
-    def emptying(self, database: Database, replacement: Database | None) -> None:
-        del replacement
-        self.cancel(database)
+    def changed(self, database: D, key: bytes) -> None:
+        """Marks the jobs that read a key as stale."""
+        for job in self.by_place.get((database, key), ()):
+            job.cancel()
 
 
 def _until_ended(jobs: list[Job]) -> Steps[None]:

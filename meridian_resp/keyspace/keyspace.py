@@ -15,31 +15,30 @@ counter (Kulkarni et al., "Logical Physical Clocks", 2014).
 from __future__ import annotations
 
 import binascii
-import struct
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, Protocol
+from collections.abc import Iterable, Mapping
+from typing import Final
 
 from meridian_resp.errors import CommandError, key_too_long
-from meridian_resp.keyspace.collection import Collection
-from meridian_resp.keyspace.database import SHARD_MASK, Database
-from meridian_resp.keyspace.effects import (
+from meridian_resp.keyspace.changes import (
     EVICTED,
     EXPIRED,
     Change,
-    Effects,
     Elements,
     LongRemoval,
     Removed,
+    SetExpiry,
     value_after,
 )
+from meridian_resp.keyspace.collection import Collection
+from meridian_resp.keyspace.database import SHARD_MASK, Database, KeyspaceState
+from meridian_resp.keyspace.effects import Effects
 from meridian_resp.keyspace.eviction import Eviction
-from meridian_resp.keyspace.expiry_index import ExpiryIndex
-from meridian_resp.keyspace.jobs import Jobs
 from meridian_resp.keyspace.large_collections import LargeCollections
 from meridian_resp.keyspace.memory_limit import MemoryLimit
 from meridian_resp.keyspace.numbered import NumberedDatabases
-from meridian_resp.keyspace.partitions import Partitions
-from meridian_resp.keyspace.value_records import write_entry
+from meridian_resp.keyspace.partitions import Partitions, PartitionWrite
+from meridian_resp.keyspace.store import Store
+from meridian_resp.keyspace.value_records import plain_header
 from meridian_resp.keyspace.values import (
     ABSENT,
     NEVER,
@@ -49,63 +48,21 @@ from meridian_resp.keyspace.values import (
     Live,
     live_bytes,
 )
-from meridian_resp.keyspace.watches import Watches
-from storage import WriteBatch
+from meridian_resp.keyspace.watches import Watches, key_version
+from storage import StorageError
 from storage.entry_format import next_keyspace
 from storage.keys import (
     PACK_SHORT_KEY,
     SHORT_KEY_BYTES_MAX,
     parse_key,
-    slot_of,
 )
-from storage.records import encode_tombstone
 
 #: With this much room, not every tick sums up the cache sizes. That saves 10 % of a short tick.
 _AMPLE_ROOM_BYTES: Final = 64 << 20
 _TRIM_PERIOD_MS: Final = 5
 _LONG_RECORD_BYTES: Final = 16384
-_plain_header = struct.Struct(">BQ").pack
 _crc16 = binascii.crc_hqx
 _OPEN_BRACE = ord("{")
-
-
-class Store(Protocol):
-    """The methods of the storage engine that the keyspace uses (`storage.Engine`)."""
-
-    def get(self, key: bytes) -> bytes | None:
-        """Returns the newest record of a storage key, which may be a tombstone."""
-
-    def scan(
-        self, start: bytes, end: bytes, batch: WriteBatch | None = None
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Yields the newest record of each storage key in [start, end), including those in
-        `batch`.
-        """
-
-    def scan_keys(
-        self, start: bytes, end: bytes, batch: WriteBatch | None = None
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Like `scan`, but without the elements of collections."""
-
-    def prepare_scan(self, start: bytes) -> bool:
-        """Does a part of the preparation of a scan from `start`; returns whether more is left."""
-
-    def commit(self, batch: WriteBatch) -> int:
-        """Logs and applies a batch; returns the log offset after it.
-
-        Raises:
-            StorageError: the batch was neither logged nor applied.
-        """
-
-
-class Observer(Protocol):
-    """Is notified of every change. Examples: WATCH, blocked clients, notifications."""
-
-    def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
-        """A key was written or deleted, or has expired. `is_new`: it did not exist before."""
-
-    def emptying(self, database: Database, replacement: Database | None) -> None:
-        """A database is about to be emptied, or to get the contents of another one."""
 
 
 class KeyspaceCounters:
@@ -148,53 +105,27 @@ class Keyspace:
         databases: int,
         cache_bytes_max: int,
     ) -> None:
-        self.store = store
-        self.collections = collections
-        self.effects = Effects()
-        self.expiry_index = ExpiryIndex()
+        self.state = state = KeyspaceState(store, collections)
+        # The parts of the state that the server uses all the time. They are never replaced.
+        self.databases, self.ready = state.databases, state.ready
+        self.jobs, self.expiry_index = state.jobs, state.expiry_index
+        self.effects = Effects(state.pending)
         self.counters = KeyspaceCounters()
-        #: None if there are no observers, so that the write path has a single check.
-        self.observers: tuple[Observer, ...] | None = None
-        self.watches = Watches(self)
-        self.now_ms = 0
-        self.version = 0
+        self.watches = Watches(state)
         self.cache_bytes_max = cache_bytes_max
-        #: Whether the log accepts appends. If not, reading an expired key does not delete it,
-        #: because the tick could not be logged.
-        self.may_log = True
-        #: During CLIENT PAUSE, expired keys are invisible but not deleted.
-        self.is_paused = False
         #: Maximum length of a written key; the server sets it from `key-size-max-bytes`.
         self.key_bytes_max = 1 << 29
-        #: Set by DEBUG QUICKLIST-PACKED-THRESHOLD; see `write_entry`.
-        self.list_threshold_bytes = 0
-        #: Number of records written since the start, for SAVE and INFO.
-        self.changes = 0
         self._trimmed_at_ms = 0
-        #: Records of this tick that do not belong to a partition.
-        self.batch = WriteBatch()
-        self.numbered = NumberedDatabases(self, databases)
-        #: The databases that clients can select.
-        self.databases = self.numbered.databases
-        #: The databases with cached values.
-        self.all_databases = list(self.numbered.databases)
+        self.numbered = NumberedDatabases(state, databases)
+        state.databases += self.numbered.databases
+        state.all_databases += self.numbered.databases
         #: None without a cluster.
         self.partitions: Partitions | None = None
-        #: Size of long records in this tick. APPEND can create megabytes from a few bytes of
-        #: input.
-        self.long_bytes = 0
-        #: Databases with changed keys, in the order of their first change.
-        self._changed: list[Database] = []
         #: If not empty, the reason why this tick must not be logged.
         self._abandoned = ""
-        self.jobs = Jobs(self)
-        self.large = LargeCollections(self)
-        self._eviction = Eviction(self.all_databases, self.jobs.by_place, self.large.discard)
-        self.memory_limit = MemoryLimit(self)
-        #: Changed keys that blocked clients wait for, in order.
-        self.ready: dict[tuple[Database, bytes], None] = {}
-        #: Shards of dropped caches, which are freed in slices.
-        self.garbage: list[dict[bytes, Live]] = []
+        self.large = LargeCollections(state)
+        self._eviction = Eviction(state.all_databases, state.jobs.by_place, self.large.discard)
+        self.memory_limit = MemoryLimit(state)
 
     # --- start ---
 
@@ -210,9 +141,9 @@ class Keyspace:
 
     def divide(self) -> Partitions:
         """Divides database 0 into partitions, as on a cluster node. None is led yet."""
-        self.all_databases.clear()
-        self.partitions = Partitions(self)
-        self.databases = [self.partitions.whole]
+        self.state.all_databases.clear()
+        self.partitions = Partitions(self.state)
+        self.databases[:] = [self.partitions.whole]
         return self.partitions
 
     @property
@@ -220,36 +151,14 @@ class Keyspace:
         """Database 0 as it was before this node was in a cluster."""
         return self.numbered.databases[0]
 
-    def find_database(self, index: int, key: bytes) -> Database | None:
-        """Returns the database that has a key; None if another node leads its partition."""
-        if self.partitions is None:
-            return self.databases[index]
-        return self.partitions.here[slot_of(key)]
-
-    def observe(self, observer: Observer) -> None:
-        """Adds an observer, unless it is already there."""
-        if self.observers is None:
-            self.observers = (observer,)
-        elif observer not in self.observers:
-            self.observers = (*self.observers, observer)
-
-    def unobserve(self, observer: Observer) -> None:
-        left = tuple([one for one in self.observers or () if one is not observer])
-        self.observers = left or None
-
-    @property
-    def cache_bytes(self) -> int:
-        """Estimated memory of all cached values."""
-        return sum([database.cache_bytes for database in self.all_databases])
-
     # --- a tick ---
 
     def begin_tick(self, now_ms: int) -> None:
         """Sets the time for all commands of the tick."""
-        self.now_ms = now_ms
+        self.state.now_ms = now_ms
         floor = now_ms << 16
-        if floor > self.version:
-            self.version = floor
+        if floor > self.state.version:
+            self.state.version = floor
 
     def apply(self) -> None:
         """Applies the effects of a command to cached values and counts, and adds them to the tick.
@@ -294,18 +203,20 @@ class Keyspace:
                     database.cache_bytes += live_bytes(key, change) - live_bytes(key, old)
                     self._replace(database, key, old, change)
                     self.large.discard(old)
-                version = self.version = self.version + 1
-                record = _plain_header(0, version) + change
+                version = self.state.version = self.state.version + 1
+                record = plain_header(0, version) + change
                 database.batch.entries.append((storage_key, record))
                 if len(record) > _LONG_RECORD_BYTES:
-                    self.long_bytes += len(record)
-            if self.observers is not None:
+                    self.state.long_bytes += len(record)
+            if self.state.observers is not None or self.jobs.by_place:
                 self._tell(database, key, change, old)
         pending.clear()
 
     def _tell(self, database: Database, key: bytes, change: Change, old: Live) -> None:
+        if not isinstance(change, SetExpiry):
+            self.jobs.changed(database, key)
         is_new = not isinstance(old, bytes) and old.kind == NO_KIND
-        for observer in self.observers or ():
+        for observer in self.state.observers or ():
             observer.changed(database, key, change, is_new=is_new)
 
     def overwrite(self, database: Database, key: bytes, value: bytes) -> bool:
@@ -321,16 +232,16 @@ class Keyspace:
         length = len(key)
         if length > SHORT_KEY_BYTES_MAX or length > self.key_bytes_max:
             return False
-        self.version = version = self.version + 1
+        self.state.version = version = self.state.version + 1
         database.cache_bytes += len(value) - len(old)
         hot[key] = value
         database.batch.entries.append(
             (
                 PACK_SHORT_KEY[length](_crc16(key, 0) & 16383, database.keyspace_id, key),
-                _plain_header(0, version) + value,
+                plain_header(0, version) + value,
             )
         )
-        if self.observers is not None:
+        if self.state.observers is not None or self.jobs.by_place:
             self._tell(database, key, value, old)
         return True
 
@@ -356,7 +267,7 @@ class Keyspace:
                 hot[key] = ABSENT
                 database.cache_bytes += live_bytes(key, ABSENT)
                 if self.memory_limit.bytes_max:
-                    self.memory_limit.note_deleted(database, key)
+                    self.state.note_deleted(database, key)
 
     def _change(self, database: Database, key: bytes, old: Live, change: Change) -> bool:
         """Applies any effect except a plain string; returns False if nothing changes.
@@ -374,7 +285,7 @@ class Keyspace:
             if not value.count:
                 self._change_value(database, key, old, None)
             elif value.changes is None and value.content_bytes > _LONG_RECORD_BYTES:
-                self.long_bytes += 0 if key in database.changed else value.content_bytes
+                self.state.long_bytes += 0 if key in database.changed else value.content_bytes
         elif change is None and old.__class__ is Entry and not old.kind:
             # A string that expires is deleted, such as a lock.
             database.cache_bytes -= len(old.value)
@@ -385,14 +296,14 @@ class Keyspace:
         elif not self._change_value(database, key, old, change):
             return False
         if key not in database.changed:
-            self.note_change(database, key)
+            self.state.note_change(database, key)
         if key in database.awaited:
             self.ready[database, key] = None
         return True
 
     def _change_value(self, database: Database, key: bytes, old: Live, change: Change) -> bool:
         before = 0 if old is NEVER else live_bytes(key, old)
-        new = value_after(old, change, self.collections)
+        new = value_after(old, change, self.state.collections)
         if new is None:
             return False
         size = live_bytes(key, new)
@@ -410,14 +321,8 @@ class Keyspace:
             self.large.adopt(change)
         is_long = size > _LONG_RECORD_BYTES and (isinstance(new, bytes) or not new.generation)
         if is_long and key not in database.changed:
-            self.long_bytes += size
+            self.state.long_bytes += size
         return True
-
-    def note_change(self, database: Database, key: bytes) -> None:
-        """Marks a key in `hot` as changed. Its records are written at the end of the tick."""
-        if not database.changed:
-            self._changed.append(database)
-        database.changed[key] = None
 
     def _replace(self, database: Database, key: bytes, old: Live, new: Live) -> None:
         """Replaces a cached value and updates the counts."""
@@ -431,47 +336,26 @@ class Keyspace:
             self.numbered.has_new_counts = True
         database.hot[hash(key) & SHARD_MASK][key] = new
 
-    # --- the end of a tick ---
+    def look_up_versions(self, database: Database, keys: Iterable[bytes]) -> list[int]:
+        """Returns the versions of keys, after deleting expired ones.
 
-    def write_changes(self) -> None:
-        """Writes the records of all changed keys to the batches, one per key.
-
-        Called by `commit`, and before records are read, for example by a scan.
+        Raises:
+            StorageError: storage cannot be read.
         """
-        if not self._changed:
-            return
-        for database in self._changed:
-            for key in database.changed:
-                self.version += 1
-                self._write(database, key)
-            database.changed.clear()
-        self._changed.clear()
+        wanted = list(keys)
+        for key in wanted:
+            database.get(key)
+        self.apply()
+        return [key_version(database, key) for key in wanted]
 
-    def _write(self, database: Database, key: bytes) -> None:
-        live = database.hot[hash(key) & SHARD_MASK][key]
-        batch, storage_key = database.batch.entries, database.storage_key(key)
-        if isinstance(live, bytes):
-            batch.append((storage_key, _plain_header(0, self.version) + live))
-        elif live is ABSENT:
-            if self.memory_limit.bytes_max:
-                self.memory_limit.note_deleted(database, key)
-            batch.append((storage_key, encode_tombstone(self.version)))
-        else:
-            if live.expire_at_ms:
-                self.expiry_index.add(live.expire_at_ms, database.keyspace_id, key)
-            write_entry(batch, storage_key, live, self.version, self.list_threshold_bytes)
-
-    def scan(self, database: Database, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the metadata records in [start, end), including changes of this tick."""
-        self.write_changes()
-        return self.store.scan_keys(start, end, database.unapplied())
+    # --- the end of a tick ---
 
     @property
     def has_changes(self) -> bool:
         """Returns whether there are changes to commit."""
-        if self._changed or self.batch.entries:
+        if self.state.changed or self.numbered.batch.entries:
             return True
-        return any(database.batch.entries for database in self.all_databases)
+        return any(database.batch.entries for database in self.state.all_databases)
 
     def abandon_tick(self, reason: str) -> None:
         """Makes `commit` undo this tick instead of logging it."""
@@ -491,22 +375,30 @@ class Keyspace:
             StorageError: the log could not be written. All changes since the last commit are
                 undone, including cached values and counts.
         """
-        self.prepare_commit()
-        return self.numbered.commit() if self.batch.entries else None
+        self._prepare_commit()
+        if not self.numbered.batch.entries:
+            return None
+        if self._abandoned:
+            self.numbered.undo_tick()
+            raise StorageError(self.take_abandonment())
+        return self.numbered.commit()
 
-    def prepare_commit(self) -> None:
+    def take_writes(self) -> list[PartitionWrite]:
+        """Returns what this tick has changed in a cluster, to be appended to the logs."""
+        assert self.partitions is not None
+        self._prepare_commit()
+        return self.partitions.take_batches()
+
+    def _prepare_commit(self) -> None:
         """Evicts keys above `maxmemory`, and writes the records of changed keys."""
         if self.memory_limit.bytes_max:
-            self.memory_limit.enforce()
-        if self._changed:
-            self.write_changes()
-
-    def forget_changes(self, database: Database) -> None:
-        """Drops the changes of a database in this tick. Its cached values are wrong then."""
-        if database.changed:
-            database.changed.clear()
-            self._changed.remove(database)
-        database.batch.clear()
+            evicted = self.memory_limit.choose_evictions()
+            for database, key in evicted:
+                self.effects.evict(database, key)
+            if evicted:
+                self.apply()
+        if self.state.changed:
+            self.state.write_changes()
 
     # --- whole databases ---
 
@@ -517,10 +409,10 @@ class Keyspace:
                 if part.may_have_keys:
                     self.flush_database(part)
             return
-        for observer in self.observers or ():
+        for observer in self.state.observers or ():
             observer.emptying(database, None)
-        self.write_changes()
-        self.garbage.extend(database.drop_cache())
+        self.state.write_changes()
+        self.state.garbage.extend(database.drop_cache())
         database.count = database.expiring = 0
         if database.log is None:
             self.numbered.renew_id(database)
@@ -536,7 +428,7 @@ class Keyspace:
         for storage_key, _ in reported:
             parsed = parse_key(storage_key)
             if parsed.generation is None:
-                self.expiry_index.add(self.now_ms, parsed.keyspace_id, parsed.user_key)
+                self.expiry_index.add(self.state.now_ms, parsed.keyspace_id, parsed.user_key)
             else:
                 self.large.drafts.setdefault(storage_key, None)
 
@@ -545,7 +437,7 @@ class Keyspace:
     @property
     def must_trim(self) -> bool:
         """Returns whether `trim` has something to do."""
-        return bool(self.garbage) or self.cache_bytes > self._trimmed_bytes_max
+        return bool(self.state.garbage) or self.state.cache_bytes > self._trimmed_bytes_max
 
     @property
     def _trimmed_bytes_max(self) -> int:
@@ -563,9 +455,9 @@ class Keyspace:
 
         Must be called between ticks, after `commit`, because uncommitted values must stay cached.
         """
-        assert not self._changed
-        if self.garbage:
-            shard = self.garbage.pop()
+        assert not self.state.changed
+        if self.state.garbage:
+            shard = self.state.garbage.pop()
             self.counters.freed_keys += len(shard)
             for live in [live for live in shard.values() if live.__class__ is Entry]:
                 self.large.discard(live)
@@ -576,9 +468,9 @@ class Keyspace:
         if self.memory_limit.bytes_max:
             self.memory_limit.forget_deleted()
         elif (
-            0 <= self.now_ms - self._trimmed_at_ms < _TRIM_PERIOD_MS
+            0 <= self.state.now_ms - self._trimmed_at_ms < _TRIM_PERIOD_MS
             and self.cache_bytes_max - self._eviction.trimmed_bytes > _AMPLE_ROOM_BYTES
         ):
             return
-        self._trimmed_at_ms = self.now_ms
+        self._trimmed_at_ms = self.state.now_ms
         self.counters.evicted_keys += self._eviction.trim(self._trimmed_bytes_max)

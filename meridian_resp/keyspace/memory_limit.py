@@ -1,6 +1,6 @@
 """`maxmemory`: all keys are in memory, and keys are deleted when they take more than the limit.
 
-At the end of each tick, before its commit, `enforce` deletes keys until the values fit again. So
+At the end of each tick, before its commit, keys are deleted until the values fit again. So
 an eviction is an ordinary deletion in the batch of the tick. The order is that of the cache (see
 database.py) or of the expiry index. LRU, LFU and random are the same, an approximate LRU.
 
@@ -25,8 +25,7 @@ from storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from meridian_resp.keyspace.database import Database
-    from meridian_resp.keyspace.keyspace import Keyspace
+    from meridian_resp.keyspace.database import Database, KeyspaceState, Place
 
 #: Keys that a tick deletes in addition to those that make room for what it has added.
 _EVICTIONS_MAX: Final = 1000
@@ -46,22 +45,18 @@ class MemoryLimit:
         is_exceeded: there is no room for another key, and no key may be deleted.
     """
 
-    def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace = keyspace
+    def __init__(self, state: KeyspaceState) -> None:
+        self._state = state
         self.bytes_max = 0
         self.policy = EvictionPolicy.NOEVICTION
         self.is_exceeded = False
-        #: Deleted keys that are still cached, with the log entry that must be applied before they
-        #: are dropped; 0 until their tick is appended.
-        self._deleted: dict[tuple[Database, bytes], int] = {}
-        self._deleted_bytes = 0
         self._bytes_before = 0
         #: The shard of all databases from which keys are taken.
         self._at = 0
 
     @property
     def _used_bytes(self) -> int:
-        return self._keyspace.cache_bytes - self._deleted_bytes
+        return self._state.cache_bytes - self._state.deleted_bytes
 
     @property
     def excess_bytes(self) -> int:
@@ -76,61 +71,56 @@ class MemoryLimit:
         """
         if not self.is_exceeded:
             return sys.maxsize
-        return self.bytes_max + self.bytes_max // 16 + self._deleted_bytes
+        return self.bytes_max + self.bytes_max // 16 + self._state.deleted_bytes
 
     def set(self, bytes_max: int, policy: EvictionPolicy) -> None:
         """Changes the limit; takes effect in this tick."""
         self.bytes_max, self.policy = bytes_max, policy
+        self._state.has_memory_limit = bytes_max > 0
         is_fixed = policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = bytes_max > 0 and is_fixed and self.excess_bytes > 0
 
-    def enforce(self) -> None:
-        """Deletes keys above the limit. Must be called before the commit of the tick."""
-        keyspace = self._keyspace
-        # This notes the deletions. Also, `_evict` may move changed keys out of `hot`.
-        keyspace.write_changes()
+    def choose_evictions(self) -> list[Place]:
+        """Returns keys above the limit. The caller must delete them, and then commit the tick."""
+        state = self._state
+        # This notes the deletions. Also, `_choose` may move changed keys out of `hot`.
+        state.write_changes()
         total = self._used_bytes
         added, self._bytes_before = total - self._bytes_before, total
         excess = total + OVERHEAD_BYTES - self.bytes_max
-        if excess > 0 and keyspace.may_log and not keyspace.is_paused:
-            freed = self._evict(excess, added)
+        if excess > 0 and state.may_log and not state.is_paused:
+            chosen, freed = self._choose(excess, added)
             self.is_exceeded = not freed
             self._bytes_before -= freed
-        else:
-            self.is_exceeded = excess > 0
-
-    def note_deleted(self, database: Database, key: bytes) -> None:
-        """Remembers a deleted key, which must not count as a value."""
-        if (database, key) not in self._deleted:
-            self._deleted_bytes += live_bytes(key, ABSENT)
-        self._deleted[database, key] = 0
+            return chosen
+        self.is_exceeded = excess > 0
+        return []
 
     def forget_deleted(self) -> None:
         """Removes deleted keys from the cache. Must be called after the commit of the tick."""
-        deleted, self._deleted, self._deleted_bytes = self._deleted, {}, 0
+        deleted, self._state.deleted, self._state.deleted_bytes = self._state.deleted, {}, 0
         for (database, key), entry in deleted.items():
             log, shard = database.log, hash(key) & SHARD_MASK
             if log is not None and log.waiting and (entry or log.last) > log.applied:
                 if ABSENT in (database.hot[shard].get(key), database.cold[shard].get(key)):
-                    self._deleted[database, key] = entry or log.last
-                    self._deleted_bytes += live_bytes(key, ABSENT)
+                    self._state.deleted[database, key] = entry or log.last
+                    self._state.deleted_bytes += live_bytes(key, ABSENT)
             else:
                 database.forget_deleted(key)
 
     def forget_earlier(self) -> Generator[None, None, None]:
         """Removes the keys that were deleted before there was a limit, in slices between ticks."""
-        for database in list(self._keyspace.all_databases):
+        for database in list(self._state.all_databases):
             for hot, cold in zip(database.hot, database.cold, strict=True):
                 for key in [key for part in (hot, cold) for key in part if part[key] is ABSENT]:
-                    self.note_deleted(database, key)
+                    self._state.note_deleted(database, key)
                 self.forget_deleted()
                 yield
 
     # --- choosing keys ---
 
-    def _evict(self, excess: int, added: int) -> int:
-        """Deletes keys; returns the number of freed bytes."""
-        keyspace = self._keyspace
+    def _choose(self, excess: int, added: int) -> tuple[list[Place], int]:
+        """Returns keys to delete, and their size in bytes."""
         freed = 0
         chosen: list[tuple[Database, bytes, Live]] = []
         try:
@@ -143,9 +133,7 @@ class MemoryLimit:
             pass  # commands that read this key report the damage
         for database, key, live in chosen:
             database.hot[hash(key) & SHARD_MASK][key] = live
-            keyspace.effects.evict(database, key)
-        keyspace.apply()
-        return freed
+        return [(database, key) for database, key, _ in chosen], freed
 
     def _candidates(self) -> Iterator[tuple[Database, bytes, Live]]:
         """Keys that may be deleted, the best first. They may be missing in the cache."""
@@ -154,7 +142,7 @@ class MemoryLimit:
             return iter(())
         if policy in _ALL_KEYS:
             return self._unused(only_expiring=False)
-        databases = self._keyspace.all_databases
+        databases = self._state.all_databases
         keys = sum([database.count for database in databases])
         expiring = sum([database.expiring for database in databases])
         if policy is EvictionPolicy.VOLATILE_TTL or expiring < keys * _EXPIRING_SHARE_MIN:
@@ -163,7 +151,7 @@ class MemoryLimit:
 
     def _unused(self, *, only_expiring: bool) -> Iterator[tuple[Database, bytes, Live]]:
         """Keys that were not used recently. Each shard is visited at most twice."""
-        databases = self._keyspace.all_databases
+        databases = self._state.all_databases
         shards = SHARDS * len(databases)
         for _ in range(2 * shards):
             index, shard = divmod(self._at % shards, SHARDS)
@@ -182,13 +170,13 @@ class MemoryLimit:
 
     def _expiring_first(self) -> Iterator[tuple[Database, bytes, Live]]:
         """Keys in the order of their expiry."""
-        keyspace = self._keyspace
-        databases = {one.keyspace_id: one for one in keyspace.databases}
-        while first := keyspace.expiry_index.take_first():
+        state = self._state
+        databases = {one.keyspace_id: one for one in state.databases}
+        while first := state.expiry_index.take_first():
             bucket, keyspace_id, key = first
             database = databases.get(keyspace_id)
-            if keyspace.partitions is not None:
-                database = keyspace.find_database(0, key)  # partitions share keyspace ids
+            if state.by_slot:
+                database = state.find_database(0, key)  # partitions share keyspace ids
             if database is not None:
                 live = database.peek(key)
                 # Otherwise the expiry has changed since, and the index has the new one, too.

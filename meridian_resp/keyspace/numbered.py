@@ -13,9 +13,9 @@ new keyspace id, and compaction drops the records of the old one.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from meridian_resp.keyspace.database import Database
+from meridian_resp.keyspace.database import Database, KeyspaceState
 from meridian_resp.keyspace.system_records import (
     CLOCK_KEY,
     COUNTS_KEY,
@@ -32,9 +32,6 @@ from storage.keys import (
     is_system_key,
     parse_key,
 )
-
-if TYPE_CHECKING:
-    from meridian_resp.keyspace.keyspace import Keyspace
 
 #: How many milliseconds of versions are reserved in advance.
 CEILING_AHEAD_MS: Final = 10_000
@@ -63,9 +60,11 @@ class TooFewDatabases(StorageError):
 class NumberedDatabases:
     """The databases that SELECT chooses from, and their system records."""
 
-    def __init__(self, keyspace: Keyspace, count: int) -> None:
-        self._keyspace = keyspace
-        self.databases = [Database(keyspace, one, one, keyspace.batch) for one in range(count)]
+    def __init__(self, state: KeyspaceState, count: int) -> None:
+        self._state = state
+        #: The records of this tick.
+        self.batch = WriteBatch()
+        self.databases = [Database(state, one, one, self.batch) for one in range(count)]
         self.ceiling = 0
         #: Whether this tick has changed the number of keys.
         self.has_new_counts = False
@@ -74,7 +73,7 @@ class NumberedDatabases:
 
     def open(self) -> None:
         """Reads the system records. Raises TooFewDatabases."""
-        record = self._keyspace.store.get(KEYSPACES_KEY)
+        record = self._state.store.get(KEYSPACES_KEY)
         if record is not None:
             ids, self._next_keyspace_id = decode_keyspaces(record)
             for database, keyspace_id in zip(self.databases, ids, strict=False):
@@ -84,12 +83,12 @@ class NumberedDatabases:
                 database.keyspace_id = self._next_keyspace_id
                 self._next_keyspace_id += 1
         self._read_counts()
-        record = self._keyspace.store.get(CLOCK_KEY)
+        record = self._state.store.get(CLOCK_KEY)
         self.ceiling = 0 if record is None else decode_number(record)
-        self._keyspace.version = self.ceiling
+        self._state.version = self.ceiling
 
     def _read_counts(self) -> None:
-        record = self._keyspace.store.get(COUNTS_KEY)
+        record = self._state.store.get(COUNTS_KEY)
         counts = {} if record is None else decode_counts(record)
         for database in self.databases:
             database.count, database.expiring = counts.pop(database.keyspace_id, (0, 0))
@@ -112,56 +111,53 @@ class NumberedDatabases:
         ids = [new_id, *[database.keyspace_id for database in self.databases[1:]]]
         batch = WriteBatch()
         batch.entries.append(
-            (KEYSPACES_KEY, encode_keyspaces(self._keyspace.version, ids, new_id + 1))
+            (KEYSPACES_KEY, encode_keyspaces(self._state.version, ids, new_id + 1))
         )
-        batch.entries.append((COUNTS_KEY, encode_counts(self._keyspace.version, {})))
-        self._keyspace.store.commit(batch)
-        self._keyspace.undivided.keyspace_id, self._next_keyspace_id = new_id, new_id + 1
+        batch.entries.append((COUNTS_KEY, encode_counts(self._state.version, {})))
+        self._state.store.commit(batch)
+        self.databases[0].keyspace_id, self._next_keyspace_id = new_id, new_id + 1
         self._read_counts()
 
     # --- the end of a tick ---
 
     def commit(self) -> int:
         """See `Keyspace.commit`. The batch must not be empty."""
-        batch = self._keyspace.batch
-        if reason := self._keyspace.take_abandonment():
-            self._undo_tick()
-            raise StorageError(reason)
+        batch = self.batch
         changes = len(batch.entries)
         if self.has_new_counts:
             counts = {d.keyspace_id: (d.count, d.expiring) for d in self.databases if d.count}
-            batch.entries.append((COUNTS_KEY, encode_counts(self._keyspace.version, counts)))
-        if self._keyspace.version >= self.ceiling:
-            ceiling = self._keyspace.version + (CEILING_AHEAD_MS << 16)
-            batch.entries.append((CLOCK_KEY, encode_number(self._keyspace.version, ceiling)))
+            batch.entries.append((COUNTS_KEY, encode_counts(self._state.version, counts)))
+        if self._state.version >= self.ceiling:
+            ceiling = self._state.version + (CEILING_AHEAD_MS << 16)
+            batch.entries.append((CLOCK_KEY, encode_number(self._state.version, ceiling)))
         else:
             ceiling = self.ceiling
         try:
-            offset = self._keyspace.store.commit(batch)
+            offset = self._state.store.commit(batch)
         except StorageError:
-            self._undo_tick()
+            self.undo_tick()
             raise
         self.ceiling = ceiling
-        self._keyspace.changes += changes
+        self._state.changes += changes
         self._end_tick()
         return offset
 
     def _end_tick(self) -> None:
-        self._keyspace.batch.clear()
+        self.batch.clear()
         self._undo.clear()
         self.has_new_counts = False
-        self._keyspace.long_bytes = 0
+        self._state.long_bytes = 0
 
-    def _undo_tick(self) -> None:
+    def undo_tick(self) -> None:
         """Undoes everything since the last commit. None of it is in storage."""
         by_id = {database.keyspace_id: database for database in self.databases}
         changed: dict[tuple[int, bytes], None] = {}
-        for storage_key, _ in self._keyspace.batch.entries:
+        for storage_key, _ in self.batch.entries:
             if not is_system_key(storage_key):
                 parsed = parse_key(storage_key)
                 changed[(parsed.keyspace_id, parsed.user_key)] = None
         for one in self.databases:
-            self._keyspace.jobs.cancel(one)
+            self._state.jobs.cancel(one)
         for undo in reversed(self._undo):
             undo()
         by_id.update({database.keyspace_id: database for database in self.databases})
@@ -170,7 +166,7 @@ class NumberedDatabases:
             if database is not None:
                 database.forget(key)
                 if key in database.awaited:
-                    self._keyspace.ready[database, key] = None
+                    self._state.ready[database, key] = None
         self._read_counts()
         self._end_tick()
 
@@ -189,9 +185,10 @@ class NumberedDatabases:
         if first is second:
             return
         for database, replacement in ((first, second), (second, first)):
-            for observer in self._keyspace.observers or ():
+            self._state.jobs.cancel(database)
+            for observer in self._state.observers or ():
                 observer.emptying(database, replacement)
-        self._keyspace.write_changes()
+        self._state.write_changes()
         first_id, second_id = first.keyspace_id, second.keyspace_id
         self._undo.append(lambda: self._restore_id(first, first_id))
         self._undo.append(lambda: self._restore_id(second, second_id))
@@ -207,16 +204,16 @@ class NumberedDatabases:
 
     def _wake_all(self, database: Database) -> None:
         """Makes clients that wait for keys of a database check its new contents."""
-        self._keyspace.ready.update(dict.fromkeys([(database, key) for key in database.awaited]))
+        self._state.ready.update(dict.fromkeys([(database, key) for key in database.awaited]))
 
     def _write_ids(self, database: Database) -> None:
-        self._keyspace.version += 1
+        self._state.version += 1
         ids = [database.keyspace_id for database in self.databases]
-        record = encode_keyspaces(self._keyspace.version, ids, self._next_keyspace_id)
+        record = encode_keyspaces(self._state.version, ids, self._next_keyspace_id)
         database.batch.entries.append((KEYSPACES_KEY, record))
         self.has_new_counts = True
 
     def _restore_id(self, database: Database, keyspace_id: int) -> None:
         database.keyspace_id = keyspace_id
-        self._keyspace.garbage.extend(database.drop_cache())
+        self._state.garbage.extend(database.drop_cache())
         self._wake_all(database)

@@ -14,14 +14,13 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Collection
-from meridian_resp.keyspace.database import SHARDS, Database
+from meridian_resp.keyspace.database import SHARDS, Database, KeyspaceState
 from meridian_resp.keyspace.values import NEVER, Live
 from storage import WriteBatch
 from storage.entry_format import KeyCounts
 from storage.keys import SLOT_COUNT, slot_of, slot_range
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.keyspace import Keyspace
     from storage.group_log import GroupLog
 
 #: No record has this keyspace id.
@@ -40,10 +39,10 @@ class PartitionDatabase(Database):
     log: GroupLog
 
     def __init__(
-        self, keyspace: Keyspace, log: GroupLog, ranges: Sequence[tuple[int, int]]
+        self, state: KeyspaceState, log: GroupLog, ranges: Sequence[tuple[int, int]]
     ) -> None:
         counts = log.counts
-        super().__init__(keyspace, 0, counts.keyspace, WriteBatch(), log)
+        super().__init__(state, 0, counts.keyspace, WriteBatch(), log)
         self.ranges = ranges
         self.count, self.expiring = counts.keys, counts.expiring
 
@@ -65,9 +64,9 @@ class NodeDatabase(Database):
 
     __slots__ = ("_partitions",)
 
-    def __init__(self, keyspace: Keyspace, partitions: Partitions) -> None:
+    def __init__(self, state: KeyspaceState, partitions: Partitions) -> None:
         self._partitions = partitions
-        super().__init__(keyspace, 0, _NO_KEYSPACE, WriteBatch())
+        super().__init__(state, 0, _NO_KEYSPACE, WriteBatch())
 
     @property
     def count(self) -> int:
@@ -144,26 +143,27 @@ class Partitions:
         whole: all of them as one database.
     """
 
-    def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace = keyspace
-        self.here: list[Database | None] = [None] * SLOT_COUNT
+    def __init__(self, state: KeyspaceState) -> None:
+        self._state = state
+        self.here = state.by_slot
+        self.here += [None] * SLOT_COUNT
         self.led: list[PartitionDatabase] = []
-        self.whole = NodeDatabase(keyspace, self)
+        self.whole = NodeDatabase(state, self)
         # It caches the keys of one command, so all shards can be the same dictionary.
-        self._copy = Database(keyspace, 0, _NO_KEYSPACE, WriteBatch())
+        self._copy = Database(state, 0, _NO_KEYSPACE, WriteBatch())
         self._copy.hot = self._copy.hot[:1] * SHARDS
         self._could_log = True
 
     def open(self, log: GroupLog, ranges: Sequence[tuple[int, int]]) -> PartitionDatabase:
         """Begins to serve a partition with these slots. All entries of its log are applied."""
-        keyspace = self._keyspace
-        database = PartitionDatabase(keyspace, log, ranges)
-        keyspace.version = max(keyspace.version, log.version)
+        state = self._state
+        database = PartitionDatabase(state, log, ranges)
+        state.version = max(state.version, log.version)
         self.led.append(database)
-        keyspace.all_databases.append(database)
+        state.all_databases.append(database)
         self._set_slots(ranges, database)
         if database.expiring or log.is_estimate:
-            keyspace.expiry_index.ask_for_sweep()
+            state.expiry_index.ask_for_sweep()
         return database
 
     def _set_slots(self, ranges: Sequence[tuple[int, int]], database: Database | None) -> None:
@@ -172,44 +172,43 @@ class Partitions:
 
     def close(self, database: PartitionDatabase) -> None:
         """Drops the cached values of a partition, and its changes in this tick."""
-        keyspace = self._keyspace
+        state = self._state
         self._set_slots(database.ranges, None)
-        keyspace.forget_changes(database)
-        keyspace.garbage.extend(database.drop_cache())
+        state.forget_changes(database)
+        state.garbage.extend(database.drop_cache())
         self.led.remove(database)
-        keyspace.all_databases.remove(database)
+        state.all_databases.remove(database)
 
     def begin_reading(self, log: GroupLog) -> Database:
         """Returns the applied state of a replica for one command. Call `end_reading` afterwards.
 
         Expired keys are absent, but not deleted.
         """
-        self._could_log, self._keyspace.may_log = self._keyspace.may_log, False
+        self._could_log, self._state.may_log = self._state.may_log, False
         self._copy.keyspace_id = log.counts.keyspace
         return self._copy
 
     def end_reading(self) -> None:
-        self._keyspace.may_log = self._could_log
-        self._keyspace.effects.clear()
-        self._keyspace.jobs.cancel(self._copy)
+        self._state.may_log = self._could_log
+        self._state.pending.clear()
+        self._state.jobs.cancel(self._copy)
         self._copy.hot[0].clear()
 
-    def take_writes(self) -> list[PartitionWrite]:
-        """Returns what this tick has changed, to be appended to the logs."""
-        keyspace = self._keyspace
-        keyspace.prepare_commit()
+    def take_batches(self) -> list[PartitionWrite]:
+        """Ends the tick of each partition; see `Keyspace.take_writes`."""
+        state = self._state
         writes = []
         for database in self.led:
             effects = database.batch.entries
             if effects or database.is_flushed:
                 counts = KeyCounts(database.keyspace_id, database.count, database.expiring)
                 has_new_counts = counts != database.logged_counts
-                if keyspace.long_bytes:
+                if state.long_bytes:
                     effects = list(dict(effects).items())  # only the last change of each key
                 writes.append((database.log.group, effects, [counts] if has_new_counts else []))
-                keyspace.changes += len(effects)
+                state.changes += len(effects)
                 database.logged_counts = counts
                 database.is_flushed = False
                 database.batch = WriteBatch()
-        keyspace.long_bytes = 0
+        state.long_bytes = 0
         return writes

@@ -13,10 +13,11 @@ import itertools
 import random
 import zlib
 from collections.abc import Callable, Generator, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from meridian_resp.keyspace.database import SHARDS, Database
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.values import is_living
 from storage.keys import (
     SLOT_COUNT,
@@ -26,11 +27,6 @@ from storage.keys import (
     user_key_of,
 )
 from storage.records import HAS_EXPIRY, TOMBSTONE, TYPE_MASK, expiry_of
-
-if TYPE_CHECKING:
-    from meridian_resp.keyspace.database import Database
-    from meridian_resp.keyspace.keyspace import Store
-
 
 #: Number of records after which a SCAN call returns, even with fewer keys than requested.
 EXAMINED_MAX: Final = 10_000
@@ -58,18 +54,17 @@ def _walk(database: Database, start: bytes) -> Iterator[tuple[bytes, bytes, int,
 def _walk_part(
     database: Database, start: bytes, end: bytes
 ) -> Iterator[tuple[bytes, bytes, int, bool]]:
-    keyspace = database.keyspace
+    state = database.state
     wanted = database.keyspace_id
-    now_ms = keyspace.now_ms
-    for key, record in keyspace.scan(database, start, end):
+    now_ms = state.now_ms
+    for key, record in database.scan(start, end):
         flags = record[0]
         if keyspace_id_of(key) != wanted or flags & TOMBSTONE:
             yield key, b"", -1, False
             continue
         user_key = user_key_of(key)
         if flags & HAS_EXPIRY and (expiry_of(record) or 0) <= now_ms:
-            if keyspace.may_log and not keyspace.is_paused:
-                keyspace.effects.expire(database, user_key)
+            database.expire(user_key)
             yield key, user_key, -1, False
             continue
         yield key, user_key, flags & TYPE_MASK, True
@@ -131,7 +126,7 @@ def walk_in_slices(
     record.
     """
     start: bytes | None = b""
-    store = database.keyspace.store
+    store = database.state.store
     while start is not None:
         yield from _prepare(store, start)
         walk = _walk(database, start)
@@ -159,15 +154,15 @@ def _prepare(store: Store, start: bytes) -> Generator[None, None, None]:
 
 def walk_expiring(database: Database) -> Generator[None, None, None]:
     """Adds every key with an expiry to the expiry index, in slices."""
-    keyspace = database.keyspace
-    index = keyspace.expiry_index
+    state = database.state
+    index = state.expiry_index
     start: bytes | None = b""
     while start is not None:
-        yield from _prepare(keyspace.store, start)
+        yield from _prepare(state.store, start)
         scanned = (
             (key, record, part.keyspace_id)
             for part, first, end in database.parts(start, SYSTEM_PREFIX)
-            for key, record in keyspace.scan(part, first, end)
+            for key, record in part.scan(first, end)
         )
         for passed, (key, record, keyspace_id) in enumerate(scanned, 1):
             is_wanted = record[0] & HAS_EXPIRY and keyspace_id_of(key) == keyspace_id
@@ -197,8 +192,8 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
     if key is None:
         key = _cached_key(database, rng)
     # If expired keys cannot be deleted, they would be visited again in every call.
-    keyspace = database.keyspace
-    are_kept = keyspace.is_paused or not keyspace.may_log
+    state = database.state
+    are_kept = state.is_paused or not state.may_log
     bound = EXAMINED_MAX if are_kept else None
     return _key_near(database, rng, 0, bound) if key is None else key
 
@@ -225,7 +220,7 @@ def _key_near(
 
 def _cached_key(database: Database, rng: random.Random) -> bytes | None:
     """Returns a key from the first non-empty shard of the cache after a random one."""
-    now_ms = database.keyspace.now_ms
+    now_ms = database.state.now_ms
     start = rng.randrange(SHARDS)
     for part, _, _ in database.parts(b"", SYSTEM_PREFIX):
         for offset in range(SHARDS):
@@ -278,13 +273,13 @@ def _records(database: Database, start: bytes, end: bytes) -> Iterator[tuple[byt
     """Yields (storage key, whether it is an existing key) for every record, without deleting
     any.
     """
-    keyspace = database.keyspace
+    state = database.state
     for part, first, last in database.parts(start, end):
         if not part.may_have_keys:
             continue  # do not read the records of a flushed database
-        for storage_key, record in keyspace.scan(part, first, last):
+        for storage_key, record in part.scan(first, last):
             flags = record[0]
             is_gone = flags & TOMBSTONE or keyspace_id_of(storage_key) != part.keyspace_id
-            if flags & HAS_EXPIRY and (expiry_of(record) or 0) <= keyspace.now_ms:
+            if flags & HAS_EXPIRY and (expiry_of(record) or 0) <= state.now_ms:
                 is_gone = True
             yield storage_key, not is_gone

@@ -45,7 +45,7 @@ _LONG_NAME: Final = 7
 _NAME_BYTES_MAX: Final = 256
 
 _ELEMENT: Final = int(RecordType.ELEMENT)
-_header = struct.Struct(">BQ").pack
+plain_header = struct.Struct(">BQ").pack
 _expiring_header = struct.Struct(">BQQ").pack
 _kind_and_crc = struct.Struct(">BI").pack
 _encode = msgspec.msgpack.Encoder().encode
@@ -78,7 +78,7 @@ def write_entry(
     if entry.expire_at_ms:
         header = _expiring_header(flags | HAS_EXPIRY, version, entry.expire_at_ms)
     else:
-        header = _header(flags, version)
+        header = plain_header(flags, version)
     batch.append((storage_key, header + payload))
 
 
@@ -109,7 +109,10 @@ def _write_elements(
 
 def element_records(prefix: bytes, elements: Iterable[ChangedElement], version: int) -> Records:
     """Returns (storage key, record) for elements of the generation with this prefix."""
-    header, tombstone = _header(_ELEMENT, version), _header(_ELEMENT | TOMBSTONE, version)
+    header, tombstone = (
+        plain_header(_ELEMENT, version),
+        plain_header(_ELEMENT | TOMBSTONE, version),
+    )
     return [
         (prefix + key, tombstone if payload is None else header + payload)
         for key, payload in elements

@@ -18,11 +18,8 @@ from typing import TYPE_CHECKING, Protocol
 from storage.records import version_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from meridian_resp.keyspace.database import Database
-    from meridian_resp.keyspace.effects import Change
-    from meridian_resp.keyspace.keyspace import Keyspace
+    from meridian_resp.keyspace.changes import Change
+    from meridian_resp.keyspace.database import Database, KeyspaceState
 
 
 class Watcher(Protocol):
@@ -37,10 +34,10 @@ class Watcher(Protocol):
 class Watches:
     """All watches of a node."""
 
-    __slots__ = ("_keyspace", "_stale", "_watchers")
+    __slots__ = ("_stale", "_state", "_watchers")
 
-    def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace = keyspace
+    def __init__(self, state: KeyspaceState) -> None:
+        self._state = state
         self._watchers: dict[tuple[int, bytes], set[Watcher]] = {}
         self._stale: set[tuple[Watcher, tuple[int, bytes]]] = set()
 
@@ -55,7 +52,7 @@ class Watches:
             self._stale.add((watcher, place))
         watcher.watched.add(place)
         self._watchers.setdefault(place, set()).add(watcher)
-        self._keyspace.observe(self)
+        self._state.observe(self)
 
     def forget(self, watcher: Watcher) -> None:
         """Drops all watches of a client, but keeps its dirty mark."""
@@ -67,14 +64,14 @@ class Watches:
                 del self._watchers[place]
         watcher.watched.clear()
         if not self._watchers:
-            self._keyspace.unobserve(self)
+            self._state.unobserve(self)
 
     def has_expired(self, watcher: Watcher) -> bool:
         """Returns whether a watched key has expired, even if it is not deleted yet."""
         for place in watcher.watched:
             if (watcher, place) in self._stale:
                 continue
-            database = self._keyspace.find_database(*place)
+            database = self._state.find_database(*place)
             if database is not None and self._is_expired(database, place[1]):
                 return True
         return False
@@ -100,7 +97,7 @@ class Watches:
         """
         for place, watchers in list(self._watchers.items()):
             key = place[1]
-            if self._keyspace.find_database(*place) is not database:
+            if self._state.find_database(*place) is not database:
                 continue
             is_there = not database.is_absent(key)
             comes = replacement is not None and not replacement.is_absent(key)
@@ -121,27 +118,13 @@ class Watches:
     def _is_expired(self, database: Database, key: bytes) -> bool:
         live = database.peek(key)
         # 0 means no expiry; absent keys have 0 as well
-        return not isinstance(live, bytes) and 0 < live.expire_at_ms <= self._keyspace.now_ms
+        return not isinstance(live, bytes) and 0 < live.expire_at_ms <= self._state.now_ms
 
 
 def key_version(database: Database, key: bytes) -> int:
     """Returns the version of a key, including uncommitted writes of this tick."""
-    keyspace = database.keyspace
     start = database.storage_key(key)
-    for storage_key, record in keyspace.scan(database, start, start + b"\0"):
+    for storage_key, record in database.scan(start, start + b"\0"):
         if storage_key == start:
             return version_of(record)
     return 0
-
-
-def look_up_versions(database: Database, keys: Iterable[bytes]) -> list[int]:
-    """Returns the versions of keys, after deleting expired ones.
-
-    Raises:
-        StorageError: storage cannot be read.
-    """
-    wanted = list(keys)
-    for key in wanted:
-        database.get(key)
-    database.keyspace.apply()
-    return [key_version(database, key) for key in wanted]

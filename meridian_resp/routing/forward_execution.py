@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 from meridian_resp import errors
 from meridian_resp.commands.consistency import ALL_LEVELS, split_level
 from meridian_resp.errors import CommandError
-from meridian_resp.keyspace.watches import look_up_versions
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
 from meridian_resp.routing.messages import ANY_TERM, ForwardedReply, Kind, Status
 from meridian_resp.routing.routing import common_slot
@@ -305,7 +304,9 @@ class ForwardExecution:
             self._execute(proxy, commands[0])
         elif kind is Kind.VERSIONS and has_one and common_slot(commands[0]) == request.slot:
             self._replicas.use(proxy, partition, request.level, is_write=False)
-            self._answer(proxy, OK, look_up_versions(partition.database, commands[0]))
+            self._answer(
+                proxy, OK, self._context.keyspace.look_up_versions(partition.database, commands[0])
+            )
         elif kind is Kind.CONFIRM and 0 < abs(request.count) <= len(partition.group.replicas):
             proxy.needs.append((partition.group, request.count))
             self._answer(proxy, OK)
@@ -343,7 +344,7 @@ class ForwardExecution:
 
     def report_running(self, now: float) -> None:
         """Keeps the senders from giving up requests that take long, such as loads."""
-        if now < self._report_at or self._context.keyspace.is_paused:
+        if now < self._report_at or self._context.keyspace.state.is_paused:
             return
         self._report_at = now + self._context.settings.cluster_forward_timeout_ms / 1000 / 4
         for proxy, key in self.running.items():

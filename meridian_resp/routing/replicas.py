@@ -234,7 +234,7 @@ class Replicas:
         if self.map is not None and not self._is_store_busy:
             own = self._keyspace.undivided
             counts = KeyCounts(own.keyspace_id, own.count, own.expiring)
-            adopted = Adopted(counts, self._keyspace.version) if own.count else None
+            adopted = Adopted(counts, self._keyspace.state.version) if own.count else None
             self.core.place(self.map, self._monotonic(), adopted)
         self.has_changed = True
 
@@ -346,10 +346,10 @@ class Replicas:
 
     def take_writes(self) -> list[Write]:
         """Returns what the commands of the tick have changed."""
-        changes = self.partitions.take_writes()
+        changes = self._keyspace.take_writes()
         if not changes:
             return []
-        served, version = self.served, self._keyspace.version
+        served, version = self.served, self._keyspace.state.version
         return [Write(served[n].group, version, effects, counts) for n, effects, counts in changes]
 
     def commit(self, writes: list[Write], now: float) -> list[tuple[Link, list[Message]]]:

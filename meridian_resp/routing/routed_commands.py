@@ -22,7 +22,6 @@ from meridian_resp.commands.key_extraction import keys_of
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import NotInMemory
-from meridian_resp.keyspace.watches import look_up_versions
 from meridian_resp.protocol.replies import error
 from meridian_resp.routing.forward_execution import (
     FOR_PARTITIONS,
@@ -437,8 +436,9 @@ class RoutedCommands:
             must_run_here or local or not (partition.is_full or slot in session.forwarded)
         ):
             self._replicas.use(session, partition, level, is_write)
-            if watched and look_up_versions(partition.database, watched) != [*watched.values()]:
-                session.watch_dirty = True
+            if watched:
+                versions = context.keyspace.look_up_versions(partition.database, watched)
+                session.watch_dirty |= versions != [*watched.values()]
             return None
         if must_run_here:
             raise CommandError(NOT_READY)

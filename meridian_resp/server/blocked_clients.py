@@ -101,7 +101,7 @@ class BlockedClients:
 
     def take_orphans(self) -> list[BlockedCommand]:
         """Removes and returns the commands whose databases no longer exist."""
-        existing = set(self._keyspace.all_databases)
+        existing = set(self._keyspace.state.all_databases)
         orphans = [one for one in self._commands.values() if one.database not in existing]
         for command in orphans:
             self.remove(command.session)

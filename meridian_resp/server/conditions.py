@@ -129,13 +129,13 @@ class Conditions:
             until_ms = max(until_ms, self._pause_until_ms)
         self._pause_until_ms = until_ms
         self._pause_writes_only = writes_only
-        self._keyspace.is_paused = True
+        self._keyspace.state.is_paused = True
         self._derive()
 
     def unpause(self) -> None:
         """Ends the pause. The caller must wake waiting sessions."""
         self._pause_until_ms = 0
-        self._keyspace.is_paused = False
+        self._keyspace.state.is_paused = False
         self._derive()
 
     def end_pause_if_over(self, now_ms: int) -> bool:

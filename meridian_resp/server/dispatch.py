@@ -166,8 +166,8 @@ class Dispatcher:
         context = self._context
         context.session = session
         context.database = session.database
-        keyspace = self._keyspace
-        pending = context.effects.pending
+        state = self._keyspace.state
+        pending = state.pending
         append = session.replies.ready.append
         touched = self.touched
         table = self._plain if session.is_plain and self._conditions.is_plain else _NO_TABLE
@@ -183,7 +183,7 @@ class Dispatcher:
                 is_plain = session.is_plain and self._conditions.is_plain
                 table = self._plain if is_plain else _NO_TABLE
                 big_bytes += _big_bytes(session.replies.ready)
-                if big_bytes > TURN_OUTPUT_BYTES_MAX or keyspace.long_bytes > TICK_BATCH_BYTES_MAX:
+                if big_bytes > TURN_OUTPUT_BYTES_MAX or state.long_bytes > TICK_BATCH_BYTES_MAX:
                     break
                 continue
             at += 1
@@ -196,8 +196,8 @@ class Dispatcher:
                     reply = self._encode(session, runnable, arguments, reply)
                     end = at if session.is_stopped else end
                 if pending:
-                    keyspace.apply()
-                    if keyspace.ready or keyspace.long_bytes > TICK_BATCH_BYTES_MAX:
+                    self._keyspace.apply()
+                    if state.ready or state.long_bytes > TICK_BATCH_BYTES_MAX:
                         end = self._after_write(session, at, end)
             except Exception as failure:
                 reply = self.fail(runnable, failure)
@@ -220,7 +220,7 @@ class Dispatcher:
         if self._keyspace.ready:
             self.serve_blocked()
             self._context.enter(session)
-        return at if self._keyspace.long_bytes > TICK_BATCH_BYTES_MAX else end
+        return at if self._keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX else end
 
     def end_long(self, session: Session) -> None:
         """Must be called when a session's long command has ended."""
@@ -253,7 +253,9 @@ class Dispatcher:
         While writes are paused or refused, or a script is running, the keys stay ready.
         """
         is_script_running = self._conditions.is_busy
-        if self._keyspace.may_log and not (self._keyspace.is_paused or is_script_running):
+        if self._keyspace.state.may_log and not (
+            self._keyspace.state.is_paused or is_script_running
+        ):
             self.blocked.serve(self._run_again)
 
     def time_out_blocked(self) -> None:
@@ -475,7 +477,7 @@ class Dispatcher:
             if context.server.is_in_transaction:
                 return NULL_ARRAY
             level = session.consistency
-            database = self._keyspace.find_database(session.database.index, outcome.keys[0])
+            database = self._keyspace.state.find_database(session.database.index, outcome.keys[0])
             assert database is not None
             self.blocked.add(
                 BlockedCommand(session, runnable, arguments, level, database, outcome)

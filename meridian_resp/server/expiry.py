@@ -76,7 +76,11 @@ class Expiry:
     def _try_cycle(self) -> bool:
         """Runs a cycle if possible; returns whether more keys are due."""
         # During a pause, keys would be removed from the index but could not be deleted.
-        if not self.is_active or self._engine.refusal is not None or self._keyspace.is_paused:
+        if (
+            not self.is_active
+            or self._engine.refusal is not None
+            or self._keyspace.state.is_paused
+        ):
             return False
         started = self._monotonic()
         has_more = self._cycle(started)
@@ -89,12 +93,12 @@ class Expiry:
         deadline = started + CYCLE_S * share
         keyspace = self._keyspace
         self._reactor.begin_tick()
-        due = keyspace.expiry_index.take_due(keyspace.now_ms, _KEYS_PER_STEP)
+        due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
         while due:
             self._look_at(due)
             if self._monotonic() > deadline:
                 break
-            due = keyspace.expiry_index.take_due(keyspace.now_ms, _KEYS_PER_STEP)
+            due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
         has_more = bool(due)
         if not has_more:
             has_more = self._sweep_step()
@@ -114,7 +118,7 @@ class Expiry:
         for keyspace_id, key in due:
             database = by_id.get(keyspace_id)
             if keyspace.partitions is not None:
-                database = keyspace.find_database(0, key)
+                database = keyspace.state.find_database(0, key)
             if database is not None and database.keyspace_id == keyspace_id:
                 try:
                     database.get(key)

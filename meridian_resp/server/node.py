@@ -359,7 +359,7 @@ class Node:
         is_idle = calls == self._calls_seen
         self._calls_seen = calls
         return is_idle and not (
-            keyspace.is_paused
+            keyspace.state.is_paused
             or keyspace.must_trim
             or keyspace.expiry_index.has_due(soon_ms)
             or self.dispatcher.blocked.has_due(soon_ms)

@@ -167,7 +167,7 @@ class Reactor:
         length_s = self._settings.tick_time_max_us / 1e6
         deadline = started + length_s
         self._context.begin_tick(self._io.wall_ms())
-        self._keyspace.may_log = self._engine.refusal is None
+        self._keyspace.state.may_log = self._engine.refusal is None
         self.ticks += 1
         turns.pressure_s = self._engine.delay_s()
         if self._cluster is not None:
@@ -216,7 +216,7 @@ class Reactor:
                     continue
             if session.backlog or session.is_closing or not (session.is_reading or event & HANGUP):
                 is_droppable = session.is_blocked or (
-                    session.is_waiting and self._keyspace.is_paused
+                    session.is_waiting and self._keyspace.state.is_paused
                 )
                 if event & HANGUP or (event & PEER_CLOSED and is_droppable):
                     # As in Redis, commands that wait for keys or for the end of a pause are

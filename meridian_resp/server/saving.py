@@ -55,7 +55,7 @@ class Saving:
 
     async def flush(self) -> None:
         """Flushes and waits. If cancelled, the engine completes the flush. Raises StorageError."""
-        changes = self._keyspace.changes
+        changes = self._keyspace.state.changes
         try:
             await self._engine.flush()
         except StorageError:

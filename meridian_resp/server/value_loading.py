@@ -47,7 +47,7 @@ class ValueLoading:
             await trio.lowlevel.checkpoint()
         if limit.is_exceeded:
             self._end_tick()  # there may be room now
-        for database in list(self._keyspace.all_databases):
+        for database in list(self._keyspace.state.all_databases):
             await self._load(database)
         while limit.bytes_max and limit.excess_bytes > 0 and not limit.is_exceeded:
             self._end_tick()
@@ -62,7 +62,7 @@ class ValueLoading:
         limit, effects = self._keyspace.memory_limit, self._keyspace.effects
         try:
             for _ in walk_in_slices(database, lambda key, _kind: database.cache(key)):
-                if database not in self._keyspace.all_databases:
+                if database not in self._keyspace.state.all_databases:
                     return  # another node leads the partition now
                 effects.clear()
                 if limit.excess_bytes > 0:

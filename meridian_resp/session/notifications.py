@@ -11,13 +11,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.config.redis_values import KeyspaceEvents
-from meridian_resp.keyspace.effects import EVICTED, EXPIRED, Elements, SetExpiry
+from meridian_resp.keyspace.changes import EVICTED, EXPIRED, Elements, SetExpiry
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.values import Entry
 
 if TYPE_CHECKING:
+    from meridian_resp.keyspace.changes import Change
     from meridian_resp.keyspace.database import Database
-    from meridian_resp.keyspace.effects import Change
     from meridian_resp.session.context import Context
 
 _MESSAGES: Final = KeyspaceEvents.KEYSPACE | KeyspaceEvents.KEYEVENT
@@ -57,7 +57,7 @@ class Notifications:
         self._events = events
         self._publishes_misses = KeyspaceEvents.KEY_MISS in events
         keyspace = self._context.keyspace
-        (keyspace.observe if self.is_on else keyspace.unobserve)(self)
+        (keyspace.state.observe if self.is_on else keyspace.state.unobserve)(self)
 
     def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
         """See `Observer.changed`."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 import attrs
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.effects import Change
+    from meridian_resp.keyspace.changes import Change
 
     #: The events of a change of a key, from the arguments, the key and the change.
     Events = Callable[[list[bytes], bytes, Change], tuple[str, ...]]

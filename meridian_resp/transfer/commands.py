@@ -64,7 +64,11 @@ def dump(context: Context, arguments: list[bytes]) -> Reply:
 def restore(context: Context, arguments: list[bytes]) -> Reply:
     """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]."""
     key, ttl, payload = arguments[1:4]
-    database, now_ms, options = context.database, context.keyspace.now_ms, _options(arguments[4:])
+    database, now_ms, options = (
+        context.database,
+        context.keyspace.state.now_ms,
+        _options(arguments[4:]),
+    )
     if database.get(key) is not None and b"REPLACE" not in options:
         raise CommandError("BUSYKEY Target key name already exists.")
     expire_at_ms = integer_argument(ttl)

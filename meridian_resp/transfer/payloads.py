@@ -16,7 +16,7 @@ from typing import Final, cast
 from meridian_resp.errors import CommandError, value_too_long
 from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.jobs import Steps
-from meridian_resp.keyspace.large_collections import slice_length
+from meridian_resp.keyspace.slices import slice_length
 from meridian_resp.protocol.numbers import read_double
 from meridian_resp.transfer.encodings import (
     BAD_FORMAT,

@@ -12,7 +12,7 @@ from typing import Any
 import hiredis
 import pytest
 
-from meridian_resp.keyspace import large_collections, value_records
+from meridian_resp.keyspace import large_collections, slices, value_records
 from tests.harness.simulated_server import request
 
 #: The first letter of a key names its type. All are in one slot.
@@ -33,7 +33,7 @@ State = dict[str, Any]
 
 def use_small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(value_records, "PACKED_BYTES_MAX", 16)
-    monkeypatch.setattr(large_collections, "SLICE_ELEMENTS", 2)
+    monkeypatch.setattr(slices, "SLICE_ELEMENTS", 2)
     monkeypatch.setattr(large_collections, "_FREED_ELEMENTS", 4)
 
 

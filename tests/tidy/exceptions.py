@@ -82,18 +82,3 @@ CORES = (
 
 #: Inside those directories, what is not a core.
 NOT_CORES: Mapping[str, str] = {}
-
-#: Imports that close a cycle, as (importer, imported). These parts share the state of a tick with
-#: the `Keyspace` that owns them, and import it for annotations only.
-CYCLIC_IMPORTS = tuple(
-    (f"meridian_resp.keyspace.{part}", "meridian_resp.keyspace.keyspace")
-    for part in (
-        "database",
-        "jobs",
-        "large_collections",
-        "memory_limit",
-        "numbered",
-        "partitions",
-        "watches",
-    )
-)

@@ -180,7 +180,7 @@ def _packed_threshold(context: Context, arguments: list[bytes]) -> Outcome:
         raise CommandError(BAD_THRESHOLD) from None
     if size > THRESHOLD_BYTES_MAX:
         raise CommandError(BAD_THRESHOLD)
-    context.keyspace.list_threshold_bytes = size
+    context.keyspace.state.list_threshold_bytes = size
     return OK
 
 
@@ -192,7 +192,7 @@ def _reload(context: Context, arguments: list[bytes]) -> Outcome:
     async def reload() -> Reply:
         await server.flush_storage()
         for database in keyspace.databases:
-            keyspace.garbage.extend(database.drop_cache())
+            keyspace.state.garbage.extend(database.drop_cache())
         return OK
 
     return Later(reload)
@@ -209,7 +209,7 @@ def _digest_value(context: Context, arguments: list[bytes]) -> Outcome:
 
 def _loaded(database: Database, key: bytes) -> Live | None:
     """Returns a value with its elements. Loads them at once: their digest takes longer anyway."""
-    part = database.keyspace.find_database(database.index, key) or database
+    part = database.state.find_database(database.index, key) or database
     while True:
         live = part.get(key)
         try:

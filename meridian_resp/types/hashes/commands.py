@@ -23,7 +23,7 @@ from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.commands.random_elements import SLICE_ELEMENTS, random_count, random_elements
 from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import NOT_FLOAT, OVERFLOW, SYNTAX, CommandError, wrong_arguments
-from meridian_resp.keyspace.effects import Elements
+from meridian_resp.keyspace.changes import Elements
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.long_doubles import LongDouble

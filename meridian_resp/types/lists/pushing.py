@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.arguments import bounded_integer_argument, check_value, pop_arguments
 from meridian_resp.commands.declarations import EXTEND, KEY, KEYS, READ_AND_DELETE, integer, word
 from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
-from meridian_resp.keyspace.effects import Elements
+from meridian_resp.keyspace.changes import Elements
 from meridian_resp.keyspace.kinds import Kind
-from meridian_resp.keyspace.large_collections import is_long
+from meridian_resp.keyspace.slices import is_long
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
@@ -27,7 +27,7 @@ from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.lists.value import AtEnd, List, Splice
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.effects import Change
+    from meridian_resp.keyspace.changes import Change
     from meridian_resp.session.context import Context
 
 FAST_GROWTH: Final = Flag.WRITE | Flag.DENYOOM | Flag.FAST

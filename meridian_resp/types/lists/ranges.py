@@ -16,7 +16,7 @@ from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.commands.reading import length_reply, read_collection
 from meridian_resp.errors import NO_SUCH_KEY, SYNTAX, CommandError
 from meridian_resp.keyspace.kinds import Kind
-from meridian_resp.keyspace.large_collections import is_long
+from meridian_resp.keyspace.slices import is_long
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,

@@ -38,7 +38,7 @@ from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sets.value import Set
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.effects import Change
+    from meridian_resp.keyspace.changes import Change
     from meridian_resp.session.context import Context
     from meridian_resp.session.outcomes import Outcome
 

@@ -20,7 +20,7 @@ from meridian_resp.types.sorted_sets.value import SortedSet
 if TYPE_CHECKING:
     from collections.abc import Set as AbstractSet
 
-    from meridian_resp.keyspace.effects import Change
+    from meridian_resp.keyspace.changes import Change
     from meridian_resp.session.context import Context
 
 FAST_GROWTH: Final = Flag.WRITE | Flag.DENYOOM | Flag.FAST

@@ -18,7 +18,7 @@ from meridian_resp.commands.reading import read_collection
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.kinds import Kind
-from meridian_resp.keyspace.large_collections import is_long
+from meridian_resp.keyspace.slices import is_long
 from meridian_resp.protocol.numbers import read_c_double, read_double
 from meridian_resp.protocol.replies import ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply

@@ -26,7 +26,7 @@ from meridian_resp.types.sorted_sets.scores import SCORE_BYTES
 from meridian_resp.types.sorted_sets.value import SortedSet
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.effects import Change
+    from meridian_resp.keyspace.changes import Change
     from meridian_resp.session.context import Context
 
 FAST_WRITE: Final = Flag.WRITE | Flag.FAST

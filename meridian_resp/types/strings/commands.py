@@ -35,7 +35,7 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.effects import Change
+    from meridian_resp.keyspace.changes import Change
     from meridian_resp.session.context import Context
 
 

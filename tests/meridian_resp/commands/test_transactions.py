@@ -115,7 +115,7 @@ def test_unwatch(runner: CommandRunner) -> None:
     runner.run("SET k 2")
     assert runner.run("UNWATCH") == OK
     assert transact(runner, "GET k") == b"*1\r\n$1\r\n2\r\n"
-    assert runner.keyspace.observers is None
+    assert runner.keyspace.state.observers is None
 
 
 def test_another_watch_does_not_clear_a_change(runner: CommandRunner) -> None:

@@ -55,12 +55,12 @@ def test_an_expired_key_is_hidden_but_not_deleted_while_writes_are_refused() -> 
     expired = Record(7, b"v", Kind.STRING, expiry_ms=NOW_MS - 1)
     store.records[metadata_key(1, b"k")] = encode_record(expired)
     database = database_on(store)
-    database.keyspace.may_log = False
+    database.state.may_log = False
     assert database.get(b"k") is None
-    assert database.keyspace.effects.pending == []
-    database.keyspace.may_log = True
+    assert database.state.pending == []
+    database.state.may_log = True
     assert database.get(b"k") is None
-    assert len(database.keyspace.effects.pending) == 1
+    assert len(database.state.pending) == 1
 
 
 def test_another_type_is_refused_as_a_string() -> None:
@@ -93,9 +93,9 @@ def test_peeking_does_not_expire() -> None:
     live = database.peek(b"k")
     assert isinstance(live, Entry)
     assert live.value == b"v"
-    assert database.keyspace.effects.pending == []
+    assert database.state.pending == []
     assert database.get(b"k") is None
-    assert len(database.keyspace.effects.pending) == 1
+    assert len(database.state.pending) == 1
 
 
 def test_forgetting_reads_storage_again() -> None:
@@ -126,9 +126,10 @@ def test_dropping_the_cache_hands_the_shards_over() -> None:
 
 @pytest.mark.parametrize("key", [b"k", b"{a}b", b"\0"])
 def test_storage_keys_carry_the_keyspace(key: bytes) -> None:
-    database = database_on(MemoryStore())
+    keyspace = Keyspace(MemoryStore(), COLLECTIONS, databases=2, cache_bytes_max=1 << 30)
+    database = keyspace.databases[1]
     assert database.storage_key(key) == metadata_key(1, key)
-    database.keyspace.flush_database(database)
+    keyspace.flush_database(database)
     assert database.storage_key(key) == metadata_key(database.keyspace_id, key)
     assert database.keyspace_id == 2
 

@@ -6,8 +6,8 @@ import pytest
 
 from meridian_resp.config.choices import EvictionPolicy
 from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.changes import Change
 from meridian_resp.keyspace.database import Database
-from meridian_resp.keyspace.effects import Change
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.numbered import CEILING_AHEAD_MS, TooFewDatabases
@@ -39,16 +39,18 @@ def opened(
     return keyspace
 
 
-def put(database: Database, key: bytes, value: bytes, expire_at_ms: int = 0) -> None:
+def put(
+    keyspace: Keyspace, database: Database, key: bytes, value: bytes, expire_at_ms: int = 0
+) -> None:
     """Write a string at once, without committing."""
-    database.keyspace.effects.put_string(database, key, value, expire_at_ms)
-    database.keyspace.apply()
+    keyspace.effects.put_string(database, key, value, expire_at_ms)
+    keyspace.apply()
 
 
-def remove(database: Database, key: bytes) -> None:
+def remove(keyspace: Keyspace, database: Database, key: bytes) -> None:
     """Delete a key at once, without committing."""
-    database.keyspace.effects.delete(database, key)
-    database.keyspace.apply()
+    keyspace.effects.delete(database, key)
+    keyspace.apply()
 
 
 def stored(store: MemoryStore, key: bytes, keyspace_id: int = 0) -> Record:
@@ -59,7 +61,7 @@ def stored(store: MemoryStore, key: bytes, keyspace_id: int = 0) -> Record:
 def test_a_plain_string_is_stored_plainly() -> None:
     store = MemoryStore()
     keyspace = opened(store)
-    put(keyspace.databases[0], b"{tag}k\0", b"value")
+    put(keyspace, keyspace.databases[0], b"{tag}k\0", b"value")
     assert keyspace.databases[0].get(b"{tag}k\0") == b"value"
     keyspace.commit()
     record = store.records[metadata_key(0, b"{tag}k\0")]
@@ -71,7 +73,7 @@ def test_a_plain_string_is_stored_plainly() -> None:
 def test_records_decode_to_what_was_written(key: bytes, expire_at_ms: int) -> None:
     store = MemoryStore()
     keyspace = opened(store)
-    put(keyspace.databases[0], key, b"value", expire_at_ms)
+    put(keyspace, keyspace.databases[0], key, b"value", expire_at_ms)
     keyspace.commit()
     record = stored(store, key)
     assert (b"value", expire_at_ms or None, Kind.STRING, False) == (
@@ -87,11 +89,11 @@ def test_versions_grow_with_every_effect() -> None:
     keyspace = opened(store)
     seen = []
     for value in (b"1", b"2", b"3"):
-        put(keyspace.databases[0], b"k", value)
+        put(keyspace, keyspace.databases[0], b"k", value)
         keyspace.commit()
         seen.append(stored(store, b"k").version)
     again = opened(store, now_ms=NOW_MS - 3_600_000)
-    put(again.databases[0], b"k", b"4")
+    put(again, again.databases[0], b"k", b"4")
     again.commit()
     seen.append(stored(store, b"k").version)
     assert sorted(set(seen)) == seen
@@ -100,11 +102,11 @@ def test_versions_grow_with_every_effect() -> None:
 def test_versions_follow_the_clock() -> None:
     """The upper 48 bits of a version are the tick's time when the clock is right."""
     keyspace = opened(MemoryStore())
-    put(keyspace.databases[0], b"k", b"1")
-    assert keyspace.version >> 16 == NOW_MS
+    put(keyspace, keyspace.databases[0], b"k", b"1")
+    assert keyspace.state.version >> 16 == NOW_MS
     keyspace.begin_tick(NOW_MS + 7)
-    put(keyspace.databases[0], b"k", b"2")
-    assert keyspace.version >> 16 == NOW_MS + 7
+    put(keyspace, keyspace.databases[0], b"k", b"2")
+    assert keyspace.state.version >> 16 == NOW_MS + 7
 
 
 def test_the_ceiling_is_logged_before_versions_reach_it() -> None:
@@ -113,22 +115,22 @@ def test_the_ceiling_is_logged_before_versions_reach_it() -> None:
     with_ceiling = 0
     for step in range(100):
         keyspace.begin_tick(NOW_MS + step * 1000)
-        put(keyspace.databases[0], b"k", b"%d" % step)
+        put(keyspace, keyspace.databases[0], b"k", b"%d" % step)
         keyspace.commit()
         with_ceiling += any(key == CLOCK_KEY for key, _ in store.batches[-1])
-        assert keyspace.version < keyspace.numbered.ceiling
+        assert keyspace.state.version < keyspace.numbered.ceiling
     assert 100 * 1000 // CEILING_AHEAD_MS <= with_ceiling <= 11
 
 
 def test_counts_are_written_in_the_batch_that_changed_them() -> None:
     store = MemoryStore()
     keyspace = opened(store)
-    put(keyspace.databases[0], b"a", b"1")
-    put(keyspace.databases[0], b"b", b"1", NOW_MS + 1000)
-    put(keyspace.databases[2], b"c", b"1")
+    put(keyspace, keyspace.databases[0], b"a", b"1")
+    put(keyspace, keyspace.databases[0], b"b", b"1", NOW_MS + 1000)
+    put(keyspace, keyspace.databases[2], b"c", b"1")
     keyspace.commit()
     assert decode_counts(store.records[COUNTS_KEY]) == {0: (2, 1), 2: (1, 0)}
-    put(keyspace.databases[0], b"a", b"2")
+    put(keyspace, keyspace.databases[0], b"a", b"2")
     keyspace.commit()
     assert COUNTS_KEY not in dict(store.batches[-1])
     again = opened(store)
@@ -146,7 +148,7 @@ def test_nothing_to_commit() -> None:
 def test_deleting_what_is_not_there_is_no_change() -> None:
     store = MemoryStore()
     keyspace = opened(store)
-    remove(keyspace.databases[0], b"k")
+    remove(keyspace, keyspace.databases[0], b"k")
     keyspace.effects.set_expiry(keyspace.databases[0], b"k", NOW_MS + 5)
     keyspace.apply()
     assert keyspace.commit() is None
@@ -155,7 +157,7 @@ def test_deleting_what_is_not_there_is_no_change() -> None:
 def test_removing_an_expiry_makes_the_string_plain_again() -> None:
     keyspace = opened(MemoryStore())
     database = keyspace.databases[0]
-    put(database, b"k", b"v", NOW_MS + 1000)
+    put(keyspace, database, b"k", b"v", NOW_MS + 1000)
     keyspace.effects.set_expiry(database, b"k", 0)
     keyspace.apply()
     assert database.peek(b"k") == b"v"
@@ -166,7 +168,7 @@ def test_reading_an_expired_key_deletes_it() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
-    put(database, b"k", b"v", NOW_MS + 10)
+    put(keyspace, database, b"k", b"v", NOW_MS + 10)
     keyspace.begin_tick(NOW_MS + 9)
     assert database.get(b"k") is not None
     keyspace.begin_tick(NOW_MS + 10)
@@ -180,8 +182,8 @@ def test_reading_an_expired_key_deletes_it() -> None:
 
 def test_expiries_are_entered_in_the_calendar() -> None:
     keyspace = opened(MemoryStore())
-    put(keyspace.databases[1], b"a", b"v", NOW_MS + 10)
-    put(keyspace.databases[0], b"b", b"v")
+    put(keyspace, keyspace.databases[1], b"a", b"v", NOW_MS + 10)
+    put(keyspace, keyspace.databases[0], b"b", b"v")
     keyspace.effects.set_expiry(keyspace.databases[0], b"b", NOW_MS + 20)
     keyspace.apply()
     keyspace.commit()
@@ -206,15 +208,15 @@ def test_a_failed_commit_takes_everything_back() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     first, second = keyspace.databases[:2]
-    put(first, b"old", b"1")
+    put(keyspace, first, b"old", b"1")
     keyspace.commit()
     ids = [database.keyspace_id for database in keyspace.databases]
-    put(first, b"old", b"2")
-    put(first, b"new", b"3", NOW_MS + 1000)
+    put(keyspace, first, b"old", b"2")
+    put(keyspace, first, b"new", b"3", NOW_MS + 1000)
     keyspace.flush_database(first)
-    put(first, b"newer", b"4")
+    put(keyspace, first, b"newer", b"4")
     keyspace.numbered.swap(first, second)
-    put(first, b"newest", b"5")
+    put(keyspace, first, b"newest", b"5")
     store.is_full = True
     with pytest.raises(DiskFullError):
         keyspace.commit()
@@ -225,7 +227,7 @@ def test_a_failed_commit_takes_everything_back() -> None:
     assert [first.count, second.count] == [1, 0]
     assert first.expiring == 0
     assert keyspace.commit() is None
-    put(first, b"old", b"6")
+    put(keyspace, first, b"old", b"6")
     keyspace.commit()
     assert opened(store).databases[0].get(b"old") == b"6"
 
@@ -234,12 +236,12 @@ def test_flushing_gives_a_new_keyspace() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
-    put(database, b"k", b"old")
+    put(keyspace, database, b"k", b"old")
     keyspace.commit()
     keyspace.flush_database(database)
     assert database.count == 0
     assert database.get(b"k") is None
-    put(database, b"l", b"new")
+    put(keyspace, database, b"l", b"new")
     keyspace.commit()
     assert frozenset({4, 1, 2, 3}) == keyspace.numbered.live_keyspace_ids
     again = opened(store)
@@ -252,9 +254,9 @@ def test_swapping_exchanges_contents() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     first, second = keyspace.databases[:2]
-    put(first, b"k", b"1")
-    put(first, b"x", b"1", NOW_MS + 99)
-    put(second, b"k", b"2")
+    put(keyspace, first, b"k", b"1")
+    put(keyspace, first, b"x", b"1", NOW_MS + 99)
+    put(keyspace, second, b"k", b"2")
     keyspace.numbered.swap(first, second)
     keyspace.numbered.swap(first, first)
     keyspace.commit()
@@ -271,13 +273,13 @@ def test_the_cache_is_bounded() -> None:
     keyspace = opened(store, cache_bytes_max=200_000)
     database = keyspace.databases[0]
     for number in range(5000):
-        put(database, b"key:%d" % number, b"x" * 50)
+        put(keyspace, database, b"key:%d" % number, b"x" * 50)
         if number % 50 == 49:
             keyspace.commit()
             keyspace.trim()
     for _ in range(600):
         keyspace.trim()
-    assert keyspace.cache_bytes <= 200_000
+    assert keyspace.state.cache_bytes <= 200_000
     assert keyspace.counters.evicted_keys > 3000
     assert database.count == 5000
     assert all(database.get(b"key:%d" % number) == b"x" * 50 for number in range(5000))
@@ -287,9 +289,9 @@ def test_recently_used_keys_survive_an_eviction() -> None:
     store = MemoryStore()
     keyspace = opened(store, cache_bytes_max=100_000)
     database = keyspace.databases[0]
-    put(database, b"hot", b"v")
+    put(keyspace, database, b"hot", b"v")
     for number in range(3000):
-        put(database, b"key:%d" % number, b"x" * 50)
+        put(keyspace, database, b"key:%d" % number, b"x" * 50)
         keyspace.commit()
         keyspace.trim()
         store.reads = 0
@@ -301,13 +303,13 @@ def test_recently_used_keys_survive_an_eviction() -> None:
 def test_dropped_caches_are_freed_in_slices() -> None:
     keyspace = opened(MemoryStore())
     for number in range(1000):
-        put(keyspace.databases[0], b"%d" % number, b"v")
+        put(keyspace, keyspace.databases[0], b"%d" % number, b"v")
     keyspace.flush_database(keyspace.databases[0])
     keyspace.commit()
-    before = len(keyspace.garbage)
+    before = len(keyspace.state.garbage)
     assert before > 100
     keyspace.trim_if_idle()
-    assert before - 1 == len(keyspace.garbage)
+    assert before - 1 == len(keyspace.state.garbage)
 
 
 def test_reported_expired_records_are_due_at_once() -> None:
@@ -333,14 +335,14 @@ def test_counters_can_be_reset() -> None:
 def test_lowering_the_number_of_databases_keeps_their_keys(is_swapped: bool) -> None:
     store = MemoryStore()
     keyspace = opened(store)
-    put(keyspace.databases[3], b"k", b"1")
+    put(keyspace, keyspace.databases[3], b"k", b"1")
     if is_swapped:
         keyspace.numbered.swap(keyspace.databases[3], keyspace.databases[2])
     keyspace.commit()
     with pytest.raises(TooFewDatabases, match="1 keys are in databases beyond the first 2"):
         opened(store, databases=2)
     again = opened(store)
-    remove(again.databases[2 if is_swapped else 3], b"k")
+    remove(again, again.databases[2 if is_swapped else 3], b"k")
     again.commit()
     assert opened(store, databases=2).databases[1].count == 0
 
@@ -349,14 +351,14 @@ def test_a_new_database_never_reuses_a_keyspace_id() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     keyspace.flush_database(keyspace.databases[0])
-    put(keyspace.databases[0], b"k", b"1")
+    put(keyspace, keyspace.databases[0], b"k", b"1")
     keyspace.commit()
     more = opened(store, databases=8)
     assert [database.count for database in more.databases[4:]] == [0] * 4
     ids = [database.keyspace_id for database in more.databases]
     assert len(set(ids)) == 8
     assert [database.keyspace_id for database in opened(store, databases=8).databases] == ids
-    put(more.databases[4], b"k", b"2")
+    put(more, more.databases[4], b"k", b"2")
     more.commit()
     again = opened(store, databases=16)
     assert [again.databases[index].get(b"k") for index in (0, 4, 5)] == [b"1", b"2", None]
@@ -365,33 +367,33 @@ def test_a_new_database_never_reuses_a_keyspace_id() -> None:
 def test_overwriting_is_what_apply_would_do() -> None:
     quick, plain = opened(MemoryStore()), opened(MemoryStore())
     for keyspace in (quick, plain):
-        put(keyspace.databases[0], b"k", b"old")
+        put(keyspace, keyspace.databases[0], b"k", b"old")
         keyspace.commit()
     assert quick.overwrite(quick.databases[0], b"k", b"newer")
-    put(plain.databases[0], b"k", b"newer")
-    assert quick.batch.entries == plain.batch.entries
-    assert quick.version == plain.version
-    assert quick.cache_bytes == plain.cache_bytes
+    put(plain, plain.databases[0], b"k", b"newer")
+    assert quick.numbered.batch.entries == plain.numbered.batch.entries
+    assert quick.state.version == plain.state.version
+    assert quick.state.cache_bytes == plain.state.cache_bytes
     assert quick.databases[0].get(b"k") == b"newer"
 
     database = quick.databases[0]
-    put(database, b"{tag}k", b"v")
-    database.keyspace.effects.put_string(database, b"expires", b"v", quick.now_ms + 1000)
+    put(quick, database, b"{tag}k", b"v")
+    quick.effects.put_string(database, b"expires", b"v", quick.state.now_ms + 1000)
     quick.apply()
-    put(database, b"gone", b"v")
+    put(quick, database, b"gone", b"v")
     quick.effects.delete(database, b"gone")
     quick.apply()
-    quick.write_changes()
-    before = list(quick.batch.entries)
+    quick.state.write_changes()
+    before = list(quick.numbered.batch.entries)
     for key in (b"{tag}k", b"expires", b"gone", b"never", b"zero\0"):
         assert not quick.overwrite(database, key, b"v")
-    assert quick.batch.entries == before
+    assert quick.numbered.batch.entries == before
 
 
 def test_all_observers_are_told_of_all_changes() -> None:
     keyspace = opened(MemoryStore())
     database = keyspace.databases[0]
-    put(database, b"k", b"v")
+    put(keyspace, database, b"k", b"v")
     heard: list[tuple[int, bytes, bool]] = []
 
     class Ear:
@@ -406,21 +408,23 @@ def test_all_observers_are_told_of_all_changes() -> None:
 
     first, second = Ear(1), Ear(2)
     for ear in (first, second, first):
-        keyspace.observe(ear)
+        keyspace.state.observe(ear)
     assert keyspace.overwrite(database, b"k", b"w")
-    remove(database, b"k")
+    remove(keyspace, database, b"k")
     assert heard == [(1, b"k", False), (2, b"k", False)] * 2
-    keyspace.unobserve(first)
-    put(database, b"k", b"v")
+    keyspace.state.unobserve(first)
+    put(keyspace, database, b"k", b"v")
     assert heard[4:] == [(2, b"k", True)]
-    keyspace.unobserve(second)
-    assert keyspace.observers is None
+    keyspace.state.unobserve(second)
+    assert keyspace.state.observers is None
 
 
-def change(database: Database, key: bytes, fields: dict[bytes, bytes | None]) -> None:
+def change(
+    keyspace: Keyspace, database: Database, key: bytes, fields: dict[bytes, bytes | None]
+) -> None:
     """Change a hash at once, without committing."""
-    database.keyspace.effects.change(database, key, Kind.HASH, fields)
-    database.keyspace.apply()
+    keyspace.effects.change(database, key, Kind.HASH, fields)
+    keyspace.apply()
 
 
 def fields_of(database: Database, key: bytes) -> dict[bytes, bytes] | None:
@@ -434,12 +438,12 @@ def test_a_collection_has_one_record_for_each_tick() -> None:
     keyspace = opened(store)
     database = keyspace.databases[0]
     for number in range(100):
-        change(database, b"k", {b"f": b"%d" % number, b"g%d" % number: b""})
+        change(keyspace, database, b"k", {b"f": b"%d" % number, b"g%d" % number: b""})
     keyspace.commit()
     assert [key for key, _ in store.batches[-1]].count(database.storage_key(b"k")) == 1
     assert len(fields_of(opened(store).databases[0], b"k") or ()) == 101
-    change(database, b"k", {b"f": None})
-    change(database, b"k", {b"g%d" % number: None for number in range(100)})
+    change(keyspace, database, b"k", {b"f": None})
+    change(keyspace, database, b"k", {b"g%d" % number: None for number in range(100)})
     assert fields_of(database, b"k") is None
     assert database.count == 0
     keyspace.commit()
@@ -450,12 +454,12 @@ def test_the_last_of_several_types_in_a_tick_stays() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
-    change(database, b"k", {b"f": b"1"})
-    put(database, b"k", b"string")
-    change(database, b"l", {b"f": b"1"})
-    put(database, b"l", b"string")
-    remove(database, b"l")
-    change(database, b"l", {b"f": b"2"})
+    change(keyspace, database, b"k", {b"f": b"1"})
+    put(keyspace, database, b"k", b"string")
+    change(keyspace, database, b"l", {b"f": b"1"})
+    put(keyspace, database, b"l", b"string")
+    remove(keyspace, database, b"l")
+    change(keyspace, database, b"l", {b"f": b"2"})
     keyspace.commit()
     again = opened(store).databases[0]
     assert again.get(b"k") == b"string"
@@ -467,10 +471,10 @@ def test_a_failed_commit_undoes_changes_in_place() -> None:
     store = MemoryStore()
     keyspace = opened(store)
     database = keyspace.databases[0]
-    change(database, b"k", {b"f": b"1"})
+    change(keyspace, database, b"k", {b"f": b"1"})
     keyspace.commit()
-    change(database, b"k", {b"f": b"2", b"g": b"3"})
-    change(database, b"new", {b"f": b"2"})
+    change(keyspace, database, b"k", {b"f": b"2", b"g": b"3"})
+    change(keyspace, database, b"new", {b"f": b"2"})
     store.is_full = True
     with pytest.raises(DiskFullError):
         keyspace.commit()
@@ -490,8 +494,8 @@ def test_a_tick_that_deletes_keys_ends_without_reading_storage(
     for key in (b"a", b"b"):
         keyspace.effects.put_string(database, key, b"1")
     keyspace.apply()
-    remove(database, b"a")
-    remove(database, b"b")
+    remove(keyspace, database, b"a")
+    remove(keyspace, database, b"b")
     keyspace.commit()
     monkeypatch.setattr(store, "get", lambda _key: 1 / 0)
     keyspace.trim()

@@ -205,13 +205,13 @@ class KeyspaceMachine(RuleBasedStateMachine):
     @rule(seconds_back=st.sampled_from([0, 3600]))
     def restart(self, seconds_back: int) -> None:
         """The process dies, what was committed is there again; the clock may have been set."""
-        version = self.keyspace.version
+        version = self.keyspace.state.version
         self.model = copy.deepcopy(self.committed)
         self.open()
         self.keyspace.begin_tick(self.now_ms - seconds_back * 1000)
         self.keyspace.begin_tick(self.now_ms)
         if self.store.batches:
-            assert self.keyspace.version >= version or self.keyspace.version >= (
+            assert self.keyspace.state.version >= version or self.keyspace.state.version >= (
                 self.keyspace.numbered.ceiling
             )
 

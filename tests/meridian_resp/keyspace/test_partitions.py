@@ -53,17 +53,19 @@ class Node:
 
     def put(self, key: bytes, value: bytes) -> None:
         """SET."""
-        database = self.keyspace.find_database(0, key)
+        database = self.keyspace.state.find_database(0, key)
         assert database is not None
         self.keyspace.effects.put_string(database, key, value)
         self.keyspace.apply()
 
     def append(self) -> None:
         """End the tick: its changes are in the logs."""
-        for number, effects, counts in self.partitions.take_writes():
+        for number, effects, counts in self.keyspace.take_writes():
             log = self.logs[number]
             index = log.last + 1
-            log.add(encode_effects(log.group, 1, index, self.keyspace.version, effects, counts))
+            log.add(
+                encode_effects(log.group, 1, index, self.keyspace.state.version, effects, counts)
+            )
 
     def apply(self) -> None:
         """Commit everything that is in the logs."""
@@ -115,7 +117,7 @@ def test_deleted_keys_stay_cached_until_their_deletion_is_applied(node: Node) ->
     node.apply()
     keyspace = node.keyspace
     keyspace.memory_limit.set(1 << 20, EvictionPolicy.NOEVICTION)
-    database = keyspace.find_database(0, b"5")
+    database = keyspace.state.find_database(0, b"5")
     assert database is not None
     keyspace.effects.delete(database, b"5")
     keyspace.apply()
@@ -133,11 +135,11 @@ def test_values_stay_cached_until_they_are_applied(node: Node) -> None:
     for _ in range(1000):
         node.keyspace.trim()
     assert node.partitions.whole.get(b"7") == b"first"
-    assert node.keyspace.cache_bytes
+    assert node.keyspace.state.cache_bytes
     node.apply()
     for _ in range(1000):
         node.keyspace.trim()
-    assert not node.keyspace.cache_bytes
+    assert not node.keyspace.state.cache_bytes
     assert node.partitions.whole.get(b"7") == b"first"
 
 

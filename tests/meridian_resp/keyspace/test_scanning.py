@@ -39,7 +39,7 @@ keys = st.one_of(
 )
 
 
-def filled(present: list[bytes], expired: list[bytes] | None = None) -> Database:
+def filled(present: list[bytes], expired: list[bytes] | None = None) -> tuple[Keyspace, Database]:
     """Database 0 with these keys; others hold keys and elements that must not be seen."""
     store = MemoryStore()
     keyspace = Keyspace(store, {}, databases=2, cache_bytes_max=1 << 30)
@@ -54,10 +54,12 @@ def filled(present: list[bytes], expired: list[bytes] | None = None) -> Database
     keyspace.commit()
     element = element_key(metadata_key(0, b"{tag}set"), 0, 1, b"member")
     store.records[element] = encode_string(1, b"")
-    return database
+    return keyspace, database
 
 
-def walked(database: Database, count: int, between: list[bytes]) -> list[bytes]:
+def walked(
+    keyspace: Keyspace, database: Database, count: int, between: list[bytes]
+) -> list[bytes]:
     """All keys of a whole SCAN; after each step one key of `between` comes or goes."""
     found: list[bytes] = []
     cursor, steps = 0, 0
@@ -67,10 +69,10 @@ def walked(database: Database, count: int, between: list[bytes]) -> list[bytes]:
         if between:
             key = between[steps % len(between)]
             if database.get(key) is None:
-                database.keyspace.effects.put_string(database, key, b"v")
+                keyspace.effects.put_string(database, key, b"v")
             else:
-                database.keyspace.effects.delete(database, key)
-        database.keyspace.apply()
+                keyspace.effects.delete(database, key)
+        keyspace.apply()
         steps += 1
         if not cursor:
             return found
@@ -79,7 +81,7 @@ def walked(database: Database, count: int, between: list[bytes]) -> list[bytes]:
 
 @given(st.lists(keys, unique=True, max_size=40), st.integers(1, 15))
 def test_a_walk_meets_every_key_once(present: list[bytes], count: int) -> None:
-    assert sorted(present) == sorted(walked(filled(present), count, []))
+    assert sorted(present) == sorted(walked(*filled(present), count, []))
 
 
 @given(
@@ -88,7 +90,7 @@ def test_a_walk_meets_every_key_once(present: list[bytes], count: int) -> None:
     st.integers(1, 5),
 )
 def test_a_walk_meets_what_stays(present: list[bytes], changing: list[bytes], count: int) -> None:
-    found = Counter(walked(filled(present), count, changing))
+    found = Counter(walked(*filled(present), count, changing))
     for key in set(present) - set(changing):
         assert found[key] == 1
     assert set(found) <= set(present) | set(changing)
@@ -98,33 +100,33 @@ def test_a_walk_meets_what_stays(present: list[bytes], changing: list[bytes], co
 def test_any_cursor_is_safe(cursor: int) -> None:
     """An invented cursor returns keys of the database or ends the scan."""
     present = [b"{tag}%d" % number for number in range(20)]
-    following, some = scan(filled(present), cursor, 3)
+    following, some = scan(filled(present)[1], cursor, 3)
     assert {key for key, _ in some} <= set(present)
     assert 0 <= following < 2**64
 
 
 def test_a_step_over_nothing_is_bounded() -> None:
     last = max((b"%d" % number for number in range(20_000)), key=slot_of)
-    database = filled([b"%d" % number for number in range(EXAMINED_MAX + 500)] + [last])
+    keyspace, database = filled([b"%d" % number for number in range(EXAMINED_MAX + 500)] + [last])
     for number in range(EXAMINED_MAX + 500):
-        database.keyspace.effects.delete(database, b"%d" % number)
-    database.keyspace.effects.put_string(database, last, b"v")
-    database.keyspace.apply()
+        keyspace.effects.delete(database, b"%d" % number)
+    keyspace.effects.put_string(database, last, b"v")
+    keyspace.apply()
     cursor, some = scan(database, 0, 10)
     assert (cursor > 0, some) == (True, [])
-    assert walked(database, 10, []) == [last]
+    assert walked(keyspace, database, 10, []) == [last]
 
 
 def test_expired_keys_are_passed_over_and_deleted() -> None:
-    database = filled([b"a"], [b"b", b"{tag}c"])
-    assert walked(database, 10, []) == [b"a"]
+    keyspace, database = filled([b"a"], [b"b", b"{tag}c"])
+    assert walked(keyspace, database, 10, []) == [b"a"]
     assert database.count == 1
 
 
 @given(st.lists(keys, unique=True, max_size=30))
 def test_a_walk_in_slices_visits_every_key_once(present: list[bytes]) -> None:
     visited: list[tuple[bytes, int]] = []
-    for _ in walk_in_slices(filled(present), lambda key, kind: visited.append((key, kind))):
+    for _ in walk_in_slices(filled(present)[1], lambda key, kind: visited.append((key, kind))):
         pass
     assert sorted(visited) == sorted((key, int(Kind.STRING)) for key in present)
 
@@ -132,15 +134,15 @@ def test_a_walk_in_slices_visits_every_key_once(present: list[bytes]) -> None:
 def test_long_walks_run_in_slices() -> None:
     present = [b"%d" % number for number in range(20_000)]
     visited: list[bytes] = []
-    slices = sum(1 for _ in walk_in_slices(filled(present), lambda key, _: visited.append(key)))
+    slices = sum(1 for _ in walk_in_slices(filled(present)[1], lambda key, _: visited.append(key)))
     assert slices > 1
     assert sorted(visited) == sorted(present)
 
 
 @pytest.mark.parametrize("work", ["walk", "calendar"])
 def test_a_walk_pins_no_memtable_between_slices(work: str) -> None:
-    database = filled([b"%d" % number for number in range(3 * SLICE_RECORDS)])
-    store = database.keyspace.store
+    _, database = filled([b"%d" % number for number in range(3 * SLICE_RECORDS)])
+    store = database.state.store
     scans: list[weakref.ref[Iterator[tuple[bytes, bytes]]]] = []
 
     class Watched:
@@ -153,7 +155,7 @@ def test_a_walk_pins_no_memtable_between_slices(work: str) -> None:
             scans.append(weakref.ref(scan))
             return scan
 
-    database.keyspace.store = Watched()
+    database.state.store = Watched()
     slices = (
         walk_expiring(database)
         if work == "calendar"
@@ -165,9 +167,8 @@ def test_a_walk_pins_no_memtable_between_slices(work: str) -> None:
 
 
 def test_the_calendar_can_be_filled_from_storage() -> None:
-    database = filled([b"plain"], [b"over"])
-    keyspace = database.keyspace
-    store = keyspace.store
+    keyspace, database = filled([b"plain"], [b"over"])
+    store = keyspace.state.store
     assert isinstance(store, MemoryStore)
     soon = encode_record(Record(1, b"v", expiry_ms=NOW_MS + 500))
     store.records[metadata_key(0, b"soon")] = soon
@@ -182,28 +183,28 @@ def test_the_calendar_can_be_filled_from_storage() -> None:
 def test_random_keys_are_keys() -> None:
     """Every key comes up, no other does, and an empty database has none."""
     present = [b"a", b"b", b"{tag}1", b"{tag}2"]
-    database = filled(present)
+    _, database = filled(present)
     rng = random.Random(5)
     assert {random_key(database, rng) for _ in range(500)} == set(present)
-    assert random_key(filled([]), rng) is None
+    assert random_key(filled([])[1], rng) is None
 
 
 def test_random_key_of_expired_ones() -> None:
-    assert random_key(filled([], [b"a"]), random.Random(5)) is None
+    assert random_key(filled([], [b"a"])[1], random.Random(5)) is None
 
 
 def test_random_key_among_many_tombstones() -> None:
-    database = filled([b"%d" % number for number in range(EXAMINED_MAX + 500)])
+    keyspace, database = filled([b"%d" % number for number in range(EXAMINED_MAX + 500)])
     for number in range(EXAMINED_MAX + 500):
-        database.keyspace.effects.delete(database, b"%d" % number)
+        keyspace.effects.delete(database, b"%d" % number)
     # Hashes differ in each process: two in neighbouring shards are hardly ever both drawn.
     far = hash(b"") ^ (SHARDS // 2)
     names = (b"some%d" % number for number in range(100_000))
     some = next(name for name in names if (hash(name) ^ far) % SHARDS == 0)
     for key in (b"", some):
-        database.keyspace.effects.put_string(database, key, b"v")
-    database.keyspace.apply()
-    database.keyspace.commit()
+        keyspace.effects.put_string(database, key, b"v")
+    keyspace.apply()
+    keyspace.commit()
     rng = random.Random(5)
     assert {random_key(database, rng) for _ in range(60)} == {b"", some}
     database.drop_cache()
@@ -236,7 +237,7 @@ def test_randomkey_does_not_visit_all_expired_keys_at_every_call(is_paused: bool
         keyspace.apply()
     keyspace.commit()
     keyspace.begin_tick(NOW_MS + 2)
-    keyspace.is_paused = is_paused
+    keyspace.state.is_paused = is_paused
     looked_at = 0
     plain_scan = store.scan
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meridian_resp.keyspace.keyspace import Keyspace
-from meridian_resp.keyspace.watches import key_version, look_up_versions
+from meridian_resp.keyspace.watches import key_version
 from tests.harness.command_runner import CommandRunner
 from tests.harness.memory_store import MemoryStore
 
@@ -60,11 +60,11 @@ def test_deletion_and_expiry_are_changes(keyspace: Keyspace) -> None:
 
 
 def test_there_is_no_observer_without_watches(keyspace: Keyspace) -> None:
-    assert keyspace.observers is None
+    assert keyspace.state.observers is None
     client = watching(keyspace, 0, b"k", b"k", b"l")
-    assert keyspace.observers == (keyspace.watches,)
+    assert keyspace.state.observers == (keyspace.watches,)
     keyspace.watches.forget(client)
-    assert keyspace.observers is None
+    assert keyspace.state.observers is None
     assert (client.watched, len(keyspace.watches)) == (set(), 0)
     write(keyspace, 0, b"k")
     assert not client.watch_dirty
@@ -98,14 +98,14 @@ def test_swapping_when_the_last_watch_falls(keyspace: Keyspace) -> None:
     client = watching(keyspace, 0, b"k")
     keyspace.numbered.swap(keyspace.databases[0], keyspace.databases[1])
     assert client.watch_dirty
-    assert keyspace.observers is None
+    assert keyspace.state.observers is None
 
 
 def stale(keyspace: Keyspace, index: int, key: bytes) -> None:
     """A key whose time is over and that nothing has deleted."""
-    write(keyspace, index, key, keyspace.now_ms + 1)
+    write(keyspace, index, key, keyspace.state.now_ms + 1)
     keyspace.commit()
-    keyspace.begin_tick(keyspace.now_ms + 2)
+    keyspace.begin_tick(keyspace.state.now_ms + 2)
 
 
 def swap(keyspace: Keyspace) -> None:
@@ -159,9 +159,9 @@ def test_forgetting_watches_forgets_what_was_expired(keyspace: Keyspace) -> None
     client = watching(keyspace, 0, b"x")
     keyspace.watches.forget(client)
     assert not keyspace.watches._stale
-    write(keyspace, 0, b"x", keyspace.now_ms + 5)
+    write(keyspace, 0, b"x", keyspace.state.now_ms + 5)
     keyspace.watches.watch(client, keyspace.databases[0], b"x")
-    keyspace.begin_tick(keyspace.now_ms + 9)
+    keyspace.begin_tick(keyspace.state.now_ms + 9)
     assert is_dirty(keyspace, client)
 
 
@@ -194,10 +194,10 @@ def test_a_key_whose_time_is_over_is_deleted_before_it_is_looked_at() -> None:
     runner = CommandRunner()
     runner.run("set a 1 px 5")
     runner.run("set b 1")
-    alive = look_up_versions(runner.database, [b"a", b"b"])
+    alive = runner.keyspace.look_up_versions(runner.database, [b"a", b"b"])
     runner.pass_ms(6)
-    found = look_up_versions(runner.database, [b"a", b"b"])
+    found = runner.keyspace.look_up_versions(runner.database, [b"a", b"b"])
     assert found[0] > alive[0] and found[1] == alive[1]
     runner.keyspace.commit()
     runner.run("get a")
-    assert look_up_versions(runner.database, [b"a", b"b"]) == found
+    assert runner.keyspace.look_up_versions(runner.database, [b"a", b"b"]) == found

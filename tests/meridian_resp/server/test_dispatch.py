@@ -457,4 +457,4 @@ def test_a_turn_ends_after_16_mb_of_appends(is_plain: bool) -> None:
     assert done - 3 <= 200 - (len(session.backlog) - session.backlog_at) <= done
     server.step()
     assert client.take() == b"".join(b":%d\r\n" % (300_010 + 10 * n) for n in range(200))
-    assert server.node.keyspace.long_bytes == 0
+    assert server.node.keyspace.state.long_bytes == 0

@@ -188,6 +188,6 @@ async def test_a_damaged_key_does_not_keep_others(
         client = LiveClient(server.io.connect())
         await client.ask(*[f"SET {key} 1 PXAT {START_MS + 100}" for key in ("a", "damaged", "b")])
         server.node.keyspace.databases[0].forget(b"damaged")
-        monkeypatch.setattr(server.node.keyspace.store, "get", get)
+        monkeypatch.setattr(server.node.keyspace.state.store, "get", get)
         await trio.sleep(1)
         assert keys_left(server) == 1

@@ -96,7 +96,7 @@ def test_before_authentication(streams: list[bytes], size: int) -> None:
     data = b"".join(streams)
     for start in range(0, len(data), size):
         exchange(server, client, data[start : start + size])
-    assert server.node.keyspace.changes == 0
+    assert server.node.keyspace.state.changes == 0
     assert server.ask(server.connect(), "AUTH secret", "DBSIZE") == b"+OK\r\n:0\r\n"
 
 

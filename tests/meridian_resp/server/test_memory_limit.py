@@ -66,7 +66,7 @@ def test_unused_keys_are_deleted(policy: str) -> None:
             client, request("SET", f"key:{number}", VALUE), request("MGET", *used)
         )
         assert written.startswith(b"+OK\r\n")
-        assert server.node.keyspace.cache_bytes < LIMIT * 1.05
+        assert server.node.keyspace.state.cache_bytes < LIMIT * 1.05
     # At first, keys are deleted without knowing which ones are used.
     assert server.ask(client, request("EXISTS", *used)) in (b":18\r\n", b":19\r\n", b":20\r\n")
     size = int(server.ask(client, "DBSIZE")[1:])
@@ -128,7 +128,7 @@ def test_all_values_are_loaded() -> None:
         client = server.connect()
         server.ask(client, f"CONFIG SET maxmemory {LIMIT} maxmemory-policy {policy}")
         trio.run(server.node.value_loading.load)
-        assert server.node.keyspace.cache_bytes < LIMIT * 1.5
+        assert server.node.keyspace.state.cache_bytes < LIMIT * 1.5
         assert abs(int(server.ask(client, "DBSIZE")[1:]) - expected) < 15
         assert (server.ask(client, "SET a 1") == OOM) == (policy == "noeviction")
 
@@ -141,7 +141,7 @@ def test_reading_what_is_only_on_disk_takes_no_more_memory() -> None:
     client = server.connect()
     for number in range(400):
         assert server.ask(client, f"GET key:{number}") == b"$1000\r\n%b\r\n" % VALUE.encode()
-    assert LIMIT < server.node.keyspace.cache_bytes < LIMIT * 1.1
+    assert LIMIT < server.node.keyspace.state.cache_bytes < LIMIT * 1.1
     assert server.ask(client, "SET a 1") == OOM
 
 
@@ -150,7 +150,7 @@ def test_a_lower_limit_frees_memory() -> None:
     client = server.connect()
     fill(server, client, 0, 400)
     server.ask(client, f"CONFIG SET maxmemory {LIMIT}")
-    assert LIMIT < server.node.keyspace.cache_bytes < LIMIT * 1.1
+    assert LIMIT < server.node.keyspace.state.cache_bytes < LIMIT * 1.1
     assert server.ask(client, "DBSIZE", "SET a 1") == b":400\r\n" + OOM
 
 
@@ -159,10 +159,10 @@ def test_keys_deleted_before_there_was_a_limit_do_not_count() -> None:
     client = server.connect()
     fill(server, client, 0, 1000)
     server.ask(client, request("DEL", *[f"key:{number}" for number in range(1000)]))
-    assert server.node.keyspace.cache_bytes > LIMIT
+    assert server.node.keyspace.state.cache_bytes > LIMIT
     server.ask(client, f"CONFIG SET maxmemory {LIMIT}")
     trio.run(server.node.value_loading.load)
-    assert server.node.keyspace.cache_bytes == 0
+    assert server.node.keyspace.state.cache_bytes == 0
     assert server.ask(client, "SET a 1") == b"+OK\r\n"
 
 

@@ -22,7 +22,7 @@ async def test_save_brings_everything_into_tables(autojump_clock: object) -> Non
         assert server.engine.statistics().memtable_entries == 0
         assert server.node.last_save() == (START_MS // 1000 + 10, True)
         saving = server.node.saving
-        assert saving.changes_at_last == server.node.keyspace.changes == 2
+        assert saving.changes_at_last == server.node.keyspace.state.changes == 2
 
 
 async def test_a_background_flush(autojump_clock: object) -> None:

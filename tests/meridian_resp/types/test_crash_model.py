@@ -106,7 +106,7 @@ class History:
         assert self.states, f"impossible replies to {requests}: {self.replies}"
         self.requests, self.replies = [], []
         cached = self.keyspace.databases[0].cached()
-        assert self.keyspace.cache_bytes == sum([live_bytes(*one) for one in cached])
+        assert self.keyspace.state.cache_bytes == sum([live_bytes(*one) for one in cached])
 
     def work_in_background(self) -> None:
         chance = self.rng.random()
@@ -118,7 +118,7 @@ class History:
             trio.run(self.server.compact)
             self.unsynced = outcomes(self.states, self.requests, [None] * len(self.requests))
         elif chance < 0.125:
-            self.keyspace.garbage += self.keyspace.databases[0].drop_cache()
+            self.keyspace.state.garbage += self.keyspace.databases[0].drop_cache()
 
 
 @pytest.mark.parametrize("seed", range(effort(1, 100)))

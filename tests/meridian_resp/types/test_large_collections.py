@@ -95,19 +95,19 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Server:
     ],
 )
 def test_a_change_writes_at_most_two_records(server: Server, command: str) -> None:
-    before = server.keyspace.changes
+    before = server.keyspace.state.changes
     server.reply(command)
-    assert 1 <= server.keyspace.changes - before <= 2
+    assert 1 <= server.keyspace.state.changes - before <= 2
 
 
 def test_insertions_at_one_place_move_few_elements(server: Server) -> None:
-    expected, before, rng, pivot = list(NAMES), server.keyspace.changes, Random(1), "e050"
+    expected, before, rng, pivot = list(NAMES), server.keyspace.state.changes, Random(1), "e050"
     for number in range(600):
         is_after = rng.random() < 0.5
         server.reply(f"LINSERT l {'AFTER' if is_after else 'BEFORE'} {pivot} n{number}")
         expected.insert(expected.index(pivot) + is_after, f"n{number}")
         pivot = f"n{number}"
-    assert server.keyspace.changes - before < 600 * 30
+    assert server.keyspace.state.changes - before < 600 * 30
     assert server.restarted().reply("LRANGE l 0 -1") == expected
 
 
@@ -133,7 +133,7 @@ def test_others_are_served_while_a_command_loads(server: Server, commands: list[
     assert len(early) < len(commands) and not cold.slow.take()
     assert early + cold.finish(cold.slow) == parsed(server.ask(server.client, *commands))
     assert cold.restarted().reply("DEBUG DIGEST") == server.reply("DEBUG DIGEST")
-    assert cold.keyspace.observers is None
+    assert cold.keyspace.state.observers is None
 
 
 def test_a_watched_key_that_changes_during_the_load_fails_exec(server: Server) -> None:
@@ -216,7 +216,7 @@ def test_a_draft_survives_compaction_but_not_a_crash(server: Server) -> None:
 def test_a_missing_element_is_an_error_until_the_key_is_deleted(server: Server) -> None:
     batch = WriteBatch()
     for key in server.elements()[50::100]:
-        batch.put(key, encode_tombstone(server.keyspace.version))
+        batch.put(key, encode_tombstone(server.keyspace.state.version))
     server.engine.store.commit(batch)
     cold = server.restarted()
     assert "99 elements" in str(cold.reply("LPOP l"))
@@ -233,7 +233,7 @@ def test_a_collection_larger_than_the_cache_is_loaded_once(server: Server) -> No
         assert cold.begin(cold.client, f"SET {name} v", f"HGET h {name}") == ["OK", "v"]
     for name in NAMES:
         cold.reply(f"GET {name}")
-    assert cold.keyspace.cache_bytes <= 4000
+    assert cold.keyspace.state.cache_bytes <= 4000
 
 
 def test_long_replies_show_one_moment() -> None:

@@ -67,7 +67,7 @@ def test_sources_that_change_meanwhile(name: str, seed: int) -> None:
     assert result in (before, expected(server, name)), f"seed {seed}"
     assert reply == b":%d\r\n" % len(result)
     server.step()
-    assert server.node.keyspace.observers is None
+    assert not server.node.keyspace.jobs.by_name
 
 
 def test_a_client_that_leaves_ends_the_work() -> None:
@@ -77,10 +77,10 @@ def test_a_client_that_leaves_ends_the_work() -> None:
     server.ask(client, request("ZADD", "a", *pairs))
     client.send(request("ZUNIONSTORE", "result", 1, "a"))
     server.tick()
-    assert server.node.keyspace.observers is not None
+    assert server.node.keyspace.jobs.by_name
     client.reset()
     server.step()
-    assert server.node.keyspace.observers is None
+    assert not server.node.keyspace.jobs.by_name
     assert server.ask(other, "EXISTS result") == b":0\r\n"
 
 

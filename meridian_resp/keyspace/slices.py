@@ -1,0 +1,71 @@
+"""Reads and shortens a large collection in slices of about half a millisecond."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
+from meridian_resp.keyspace.jobs import NotInMemory, Steps
+from meridian_resp.keyspace.store import Store
+from storage.errors import CorruptionError
+from storage.records import HEADER_BYTES, RecordType, WriteBatch
+
+#: Limits of a slice that reads or writes records.
+SLICE_ELEMENTS = 300
+_SLICE_BYTES: Final = 128 << 10
+#: Work of up to this many slices is done at once.
+_SLICES_AT_ONCE: Final = 4
+_ELEMENT: Final = int(RecordType.ELEMENT)
+
+
+def slice_length(count: int, content_bytes: int) -> int:
+    """Returns how many of these elements make a slice."""
+    return max(1, min(SLICE_ELEMENTS, _SLICE_BYTES * count // (content_bytes + 1)))
+
+
+def is_long(count: int, content_bytes: int = 0) -> bool:
+    """Returns whether work on `count` elements should be done in slices."""
+    return count > _SLICES_AT_ONCE * slice_length(count, content_bytes)
+
+
+def read_elements(
+    store: Store, unapplied: Callable[[], WriteBatch], prefix: bytes, unloaded: Unloaded
+) -> Steps[Collection]:
+    """Reads the elements whose storage keys begin with `prefix`. Raises StorageError."""
+    summary, value = unloaded.summary, unloaded.collection()
+    start, end = [prefix + bound for bound in summary.bounds]
+    while store.prepare_scan(start):
+        yield
+    records = store.scan(start, end, unapplied())
+    length, skipped = slice_length(summary.count, summary.content_bytes), len(prefix)
+    while True:
+        part = list(islice(records, length))
+        value.load(
+            [(key[skipped:], one[HEADER_BYTES:]) for key, one in part if one[0] == _ELEMENT]
+        )
+        if len(part) < length:
+            break
+        yield
+    if (len(value), value.content_bytes) != (summary.count, summary.content_bytes):
+        problem = (
+            f"a collection has {len(value)} elements of {value.content_bytes} bytes instead"
+            f" of {summary.count} elements of {summary.content_bytes} bytes"
+        )
+        raise CorruptionError("", None, problem)
+    value.track()
+    return value
+
+
+def remove_slice(value: Collection, summary: Summary) -> Steps[Summary]:
+    """Removes some elements of the first range in `summary.removals`; returns the new summary."""
+    try:
+        value.prepare()
+    except NotInMemory as missing:
+        yield from missing.load
+    (index, count), *others = summary.removals
+    left = max(count - SLICE_ELEMENTS, 0)
+    # From the end of the collection inwards, which is fast for a list.
+    value.remove_range(index + left if index else 0, count - left)
+    return Summary.of(value, [(index, left), *others] if left else others)
