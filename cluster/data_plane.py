@@ -1,4 +1,4 @@
-"""What the control plane needs from the server, which implements these protocols."""
+"""The interfaces between the control plane and the server."""
 
 from __future__ import annotations
 

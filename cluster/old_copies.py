@@ -8,8 +8,9 @@ Only other nodes can reveal this, so a restarted node waits:
 
 * It votes when all live voters have confirmed that their maps are not newer than its own. If only
   some members answer, it votes after `confirm_s`.
-* At a new address, it lets its start be recorded only when no process with its id answers at the
-  former one. Otherwise a copy of the only voter would displace its original.
+* If its address has changed, it first checks that no process with its id answers at the old one.
+  Only then may the leader record its start. Otherwise a copy of the only voter would displace its
+  original.
 * It serves when the map has its new nonce. It also serves if no member answers for `confirm_s`, or
   if the log has no leader for `leaderless_s` although this node votes.
 

@@ -44,7 +44,7 @@ class PartitionState(Struct, frozen=True, kw_only=True):
 
 
 class Move(Struct, frozen=True, kw_only=True):
-    """An unfinished move. `waits_for` has the nodes that are down and hold it up."""
+    """An unfinished move. `waits_for` has the dead nodes that block it."""
 
     partition: int
     state: MoveState
@@ -145,7 +145,7 @@ class Overview:
         )
 
     def _divide_parents(self) -> None:
-        """Divide the figures of a partition whose group has not split yet by number of slots."""
+        """Estimates the figures of a pending split's parts from their numbers of slots."""
         families: dict[int, list[MapPartition]] = {}
         for number, child in self._map.partitions.items():
             if not child.voters and number not in self._led and child.parent in self._led:

@@ -1,8 +1,9 @@
 """Finds copies of partitions that are damaged or differ from the others.
 
-The leader and its followers hash their records at the same index of the log. The majority is
-right. A wrong copy is only marked here: it hands over if it leads, and gets a snapshot
-(transfers.py). Damage that a read or a compaction has found needs no comparison.
+The leader and its followers hash their records at the same index of the log. A copy that differs
+from the majority is marked as damaged. The replication core then transfers its leadership, and
+transfers.py replaces it by a snapshot. Damage that a read or a compaction has found needs no
+comparison.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ logger = logging.getLogger(__name__)
 
 _CHECK_S: Final = 2.0
 _ANSWER_S: Final = 3600.0
-#: Digests and comparisons that a node works on for others at the same time.
+#: Limit for concurrent digests and comparisons that other nodes have requested.
 _TASKS_MAX: Final = 128
 _SLOTS_SHOWN: Final = 8
 
@@ -80,8 +81,8 @@ class Repairs:
     async def run(self) -> None:
         """Look for damage, and compare on the schedule, until cancelled."""
         state = self._state
-        #: The share of the interval that is left for each group. It begins at random, so that the
-        #: work is spread and restarts do not put it off forever.
+        #: The fraction of the interval until each group is due. It starts at a random value, which
+        #: spreads the work and keeps frequent restarts from postponing it forever.
         left: dict[Group, float] = {}
         async with trio.open_nursery() as nursery:
             while True:
@@ -246,7 +247,7 @@ class Repairs:
 
 
 def judge(voters: Sequence[str], digests: Mapping[str, Digest]) -> Comparison:
-    """Decide which copies are right."""
+    """Classifies the copies: those that agree with the majority are correct."""
     damaged = tuple([name for name, digest in digests.items() if digest.is_damaged])
     hashes = {n: d.hashes for n, d in digests.items() if d.hashes is not None and not d.is_damaged}
     missing = tuple([name for name in voters if name not in hashes and name not in damaged])

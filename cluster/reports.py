@@ -1,4 +1,4 @@
-"""What a node reports about its data. These figures change too often for the cluster map."""
+"""A node's report about its data. These figures change too often for the cluster map."""
 
 from __future__ import annotations
 

@@ -299,7 +299,7 @@ class Engine:
         """Returns how long writers should pause per tick: 0.0 unless the workers are behind."""
         store, tables = self.store, self._level0_tables()
         if not store.seals and tables <= store.options.level0_tables_slow:
-            return 0.0  # every tick asks
+            return 0.0  # called in every tick
         return pressure.delay_s(self._flusher.waiting(), tables, store.options)
 
     def _level0_tables(self) -> int:
@@ -316,7 +316,7 @@ class Engine:
         self._executor.shares.set(WHOLE_PERCENT if is_hurried else flush, compaction)
 
     def reconfigure(self, options: StorageOptions) -> None:
-        """Takes over the options that may change while running; others stay as they were.
+        """Applies the options that can change at run time, and ignores the others.
 
         Those are `fsync`, `compaction_throughput_mb` and `data_bytes_max`.
 

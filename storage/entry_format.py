@@ -6,9 +6,9 @@
     effect  := key length u32 | value length u32 | key | value
 
 An entry is encoded once, by the node that creates it. `length` covers the whole entry, so that it
-can be cut out of a payload without decoding its body. The format tells entries from batches
-(batch_format.py), which the same log may contain. Integers are big endian. The bytes are described
-in docs/formats/log-entries.md.
+can be cut out of a payload without decoding its body. The format byte distinguishes entries from
+batches (batch_format.py), which the same log may contain. Integers are big endian. The bytes are
+described in docs/formats/log-entries.md.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ def encode_effects(
     """Returns the entry with these (key, value) pairs.
 
     Args:
-        version: the highest one in the group's log up to here.
+        version: the highest record version in the group's log so far.
         counts: those of the partition if they have changed, otherwise empty.
     """
     parts = [b"", bytes((len(counts),))]
@@ -207,7 +207,7 @@ def check_effects(entry: bytes) -> None:
     """Checks that an entry of kind EFFECTS from another node can be applied.
 
     Raises:
-        CorruptionError: the body does not fit the entry, or has something else than data records.
+        CorruptionError: the body does not fit the entry, or has records other than data records.
     """
     try:
         offset = HEADER_BYTES + 5 + entry[HEADER_BYTES] * COUNTS.size

@@ -37,7 +37,7 @@ class GroupLog:
     Attributes:
         group: number of the group, the same on all nodes.
         cluster: id of the cluster in which the group was created.
-        slots: those of the partition after `applied`.
+        slots: the partition's slots as of `applied`.
         is_estimate: `counts` is not exact, because the keys were not counted since a split.
         children: groups that were split off by `take`. The caller removes them from the list.
         start: the entries after this index can be read; the term of this one is known.
@@ -87,7 +87,7 @@ class GroupLog:
         self._counts = COUNTS.pack(*state.counts)
         self._indexes = [index for index, _ in state.terms]
         self._terms = [term for _, term in state.terms]
-        #: The newest one up to `applied`, perhaps earlier ones, and all after it.
+        #: The configuration as of `applied`, all later ones, and possibly earlier ones.
         self._configurations = [state.configuration]
 
     def state(self) -> GroupState:
@@ -245,7 +245,7 @@ class GroupLog:
         return None
 
     def check_invariants(self) -> None:
-        """Assert what the class promises."""
+        """Asserts the invariants of the class."""
         assert self.start <= self.applied <= self.last
         assert len(self.waiting) == self.last - self.applied
         assert self.waiting_bytes == sum(map(len, self.waiting))

@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 
     from storage.memtable import Memtable
 
-_VALUE_NAME: Final = "group/"  # what the names of manifest values for groups begin with
-_DROPPED: Final = b""  # the value of a group that this node had
+_VALUE_NAME: Final = "group/"  # prefix of the manifest values for groups
+_DROPPED: Final = b""  # the value of a dropped group
 _EFFECTS: Final = int(EntryKind.EFFECTS)
 
 

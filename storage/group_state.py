@@ -81,7 +81,7 @@ def encode_split(parts: Sequence[SplitPart]) -> bytes:
 
 
 def decode_split(group: int, data: bytes) -> list[SplitPart]:
-    """Raises `CorruptionError` if the bytes are no split of this group."""
+    """Raises `CorruptionError` if the bytes are not a split of this group."""
     try:
         parts = msgspec.msgpack.decode(data, type=list[SplitPart])
     except msgspec.DecodeError as error:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from storage.store import Store
 
 
-#: Least time between two records of committed positions.
+#: Minimum time between two records of committed positions.
 POSITIONS_INTERVAL_S: Final = 0.25
 _EFFECTS: Final = int(EntryKind.EFFECTS)
 

@@ -58,7 +58,7 @@ class Memtable:
         estimated_bytes: memory use; usually too high, more exact after `reestimate`.
         logged_bytes: size of all batches in the log, including overwritten records.
         puts: number of records stored, including overwritten ones.
-        grouping_at: value of `puts` from which on `group_elements` is due.
+        grouping_at: value of `puts` at which `group_elements` is due.
     """
 
     __slots__ = (

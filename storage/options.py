@@ -1,6 +1,5 @@
 """Options of the storage engine, with their units and limits.
 
-Levels, sizes, the ratio of 10 and the Bloom filter bits per level are from the specification.
 `StorageOptions` is frozen. `Engine.reconfigure` changes the few options that can change at
 runtime.
 """

@@ -269,7 +269,7 @@ class Store:
         return end
 
     def apply(self, entries: Sequence[tuple[bytes, bytes]], length: int) -> None:
-        """Stores the (key, record) pairs of something that takes `length` bytes in the log."""
+        """Stores (key, record) pairs in the memtable. `length` is their size in the log."""
         shards = self._shards
         for key, record in entries:
             shards[key[0]][key] = record
@@ -416,7 +416,7 @@ class Store:
     # Open and close
 
     def begin(self, recovered: RecoveredLog, writer: SegmentWriter | None) -> None:
-        """Takes over what recovery found; `writer` continues the last segment if it can."""
+        """Starts from the recovered state; `writer` continues the last segment if it can."""
         self.group_logs = recovered.groups
         segments = list(recovered.segments)
         current = None

@@ -169,7 +169,8 @@ class TableSet:
         name = table_name(metadata.number)
         if metadata.size:
             return Table(self.files, name, metadata, self.cache, self.damage)
-        # It has no file, and stands for what a damaged table has lost (`Snapshots._rewrite`).
+        # A placeholder without a file, for the lost keys of a damaged table
+        # (`Snapshots._rewrite`).
         problem = CorruptionError(name, None, "its records are lost, and not yet copied again")
         self.damage.tables[name] = problem
         return UnreadableTable(metadata, problem)

@@ -197,7 +197,7 @@ class Bootstrap:
         self._participant.track_pending()
 
     def _changed_claim(self, request: ClaimRequest) -> Claim | str:
-        """Returns the claim after a request, or an error, in Redis' words where it has any."""
+        """Returns the claim after a request, or an error text (that of Redis if it has one)."""
         claim = self.durable.claim
         if self._is_busy:  # a proposal contains the current claim
             return "ERR the cluster is being formed, try again"

@@ -141,7 +141,7 @@ class StartMoves(Value, frozen=True, tag=14):
 
 
 class CancelMove(Value, frozen=True, tag=15):
-    """Leave a partition on its current voters."""
+    """Cancels a move, so the partition keeps its current voters."""
 
     partition: Number
 
@@ -157,7 +157,7 @@ class VoterReport(Value, frozen=True):
 class ReportVoters(Value, frozen=True, tag=26):
     """Record the voters that leaders of groups report; outdated reports are ignored.
 
-    Only committed configurations count, and none that is joint.
+    Leaders report only configurations that are committed and not joint.
     """
 
     reports: tuple[VoterReport, ...]

@@ -64,7 +64,7 @@ def follow(held: ClusterMap, delta: Delta) -> ClusterMap:
 
 
 class DeltaLog:
-    """The newest commands that changed the map, from which deltas are cut."""
+    """The newest commands that changed the map, for building deltas."""
 
     def __init__(self, *, commands_max: int = DELTA_COMMANDS_MAX) -> None:
         self._commands_max = commands_max

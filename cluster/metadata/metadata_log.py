@@ -261,7 +261,7 @@ class MetadataLog:
         if source.cluster is None or self.cluster not in (None, source.cluster):
             return
         wait_s = self._options.log_wait_s
-        # A learner is not told of its removal; the leader just stops sending.
+        # A learner gets no message about its removal; the leader just stops sending.
         is_replicated = self.group is not None and now - self.group.heard_at < wait_s
         self._follower.add_source(source, delay_s=wait_s if is_replicated else 0.0, now=now)
 

@@ -118,7 +118,7 @@ def cancel_move(current: ClusterMap, command: commands.CancelMove) -> ClusterMap
 
 
 def placed_on_voters(current: ClusterMap, partition: MapPartition) -> MapPartition:
-    """Returns the partition with placements that ask for no change of its voters."""
+    """Returns the partition with its placements reset to its current voters."""
     voters = current.voters_of(partition)
     datacenter = current.members[voters[0]].datacenter
     placements = _with_voters(current, partition.placements, datacenter, voters)

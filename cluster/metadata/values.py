@@ -66,7 +66,8 @@ class MapMember(Value, frozen=True):
         start: the nonce of its newest known generation; 0 for none.
         is_set_back: an operator accepted an older copy of its data directory. It has lost votes,
             so it must leave the metadata log before it is accepted again.
-        set_backs: how often an older copy was accepted. Its replicas are recovering after each.
+        set_backs: how often an older copy was accepted. Each time, its replicas count as
+            recovering.
     """
 
     node: NodeId
@@ -390,7 +391,7 @@ class ClusterMap(Value, frozen=True):
             if not names or names != sorted(set(names)) or not all(r for _, r in placements):
                 yield f"{what} has datacenters out of order, or empty ones"
             if len(nodes) != len(set(nodes)) or not all(node in self.members for node in nodes):
-                yield f"{what} has a node twice, or one that is no member"
+                yield f"{what} has a node twice, or one that is not a member"
 
 
 class Claim(Value, frozen=True):
@@ -420,7 +421,7 @@ class InitialCluster(Value, frozen=True):
     settings: Mapping[str, str] = {}
 
     def __post_init__(self) -> None:
-        """Refuse a proposal of which no cluster can be made.
+        """Rejects an invalid proposal.
 
         Raises:
             ValueError: it has a flaw.
@@ -437,7 +438,7 @@ class InitialCluster(Value, frozen=True):
         if len(set(self.voters)) != len(self.voters) or not set(self.voters) <= set(nodes):
             return "its voters are not a set of members"
         if self.proposer not in self.voters:
-            return "its proposer is no voter"
+            return "its proposer is not a voter"
         if len(set(claimants)) != len(claimants) or not set(claimants) <= set(nodes):
             return "its claims are not one per member"
         if not 1 <= self.replicas <= REPLICAS_MAX:

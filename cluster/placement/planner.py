@@ -81,7 +81,7 @@ class _Layout:
         self._salts = {node.node: place_of(node.node) for node in nodes}
 
     def keep(self, old: Mapping[int, Iterable[NodeId]]) -> None:
-        """Keeps the replicas that may stay, after a node that may lead."""
+        """Keeps the replicas that are still allowed, with an eligible leader first."""
         for number, replicas in sorted(old.items()):
             kept = [node for node in replicas if node in self.of_node]
             first = self.pinned.get(number) or next((n for n in kept if n in self.leaders), None)

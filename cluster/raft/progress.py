@@ -166,7 +166,7 @@ class Progress:
             hint_index: its last entry that could match.
         """
         if self.state is ProgressState.REPLICATE:
-            # The member has acknowledged this entry since.
+            # A later reply has acknowledged this entry.
             if previous_index <= self.match:
                 return False
             self.become_probe()

@@ -26,7 +26,7 @@ from storage.entry_format import (
 from storage.errors import CorruptionError
 from storage.group_state import decode_split
 
-#: Half of what the store reads of its log in one call.
+#: Half the size of one read from the write-ahead log.
 _GROWTH_PER_READ = 64 << 10
 _READS_MAX = 16
 
@@ -50,7 +50,7 @@ def send_probes(state: NodeState, link: Link) -> None:
 
 
 def take_match(state: NodeState, link: Link, match: Match) -> None:
-    """Begin to send what the peer lacks."""
+    """Starts sending the entries that the peer lacks."""
     group = state.groups.get(match.group)
     if group is None or group.role is not Role.LEADER or group.term != match.term:
         return
@@ -140,7 +140,7 @@ def take_in_sync(state: NodeState, link: Link, number: int, term: int) -> None:
 
 
 def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> None:
-    """Start again: the peer does not follow any more."""
+    """Restarts the catch-up of a peer that has stopped following."""
     group = state.groups.get(number)
     if group is not None and group.term == term and group.is_sent_to(link):
         state.drop_link(group, link)
@@ -153,7 +153,7 @@ def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> No
 
 
 def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
-    """Accept the leader of this term, and tell it where the logs match."""
+    """Accepts the leader of this term, and replies with the last matching index."""
     group = state.find(probe.group)
     if group is None:
         return
@@ -193,7 +193,7 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
 
 
 def take_log_tail(state: NodeState, link: Link, tail: LogTail) -> None:
-    """Append what this replica lacks, and follow when it is complete.
+    """Appends missing entries, and starts following once the log is complete.
 
     Raises:
         CorruptionError: the entries are malformed, or not the next ones.

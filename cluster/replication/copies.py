@@ -1,4 +1,4 @@
-"""Which copies a node has: it creates the first ones, installs snapshots, and drops copies.
+"""Creates and drops the copies of partitions on this node, and installs snapshots.
 
 No two copies on a node share a slot. A node that gives up a log first saves where it ended
 (`Group.floor`), so it never votes for a candidate that lacks an entry which it has acknowledged.
@@ -35,7 +35,7 @@ class Adopted:
 
     counts: KeyCounts
     version: int
-    """The highest one of its records."""
+    """The highest version of its records."""
 
 
 @attrs.frozen
@@ -154,7 +154,7 @@ def find_needs(state: NodeState) -> list[Need]:
 
 
 def is_needed(state: NodeState, need: Need) -> bool:
-    """Whether the group still waits for this leader. If not, it may have caught up otherwise."""
+    """Whether the group still waits for this leader. It may have caught up from the log."""
     return need.group in state.needing and need.group.term == need.term
 
 
@@ -188,13 +188,13 @@ def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | N
     partition = state.layout.partitions.get(group.number)
     is_same = partition and partition.slots & slots and snapshot.cluster == state.layout.cluster
     if not is_same or snapshot.terms[-1][1] > need.term:
-        raise CorruptionError("", None, f"this is no snapshot of partition {group.number}")
+        raise CorruptionError("", None, f"this is not a snapshot of partition {group.number}")
     if group.has_copy and slots & group.slots != slots:
         return None  # the copy has applied a split meanwhile
     if not is_needed(state, need) or state.is_occupied(group.number, slots):
         return None
     state.append_received()
-    state.stop_following(group)  # a damaged copy follows until now
+    state.stop_following(group)  # a damaged copy was still following
     state.installing[group.number] = slots
     save_floor(state, group)
     return state.save_number + 1

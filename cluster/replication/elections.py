@@ -60,7 +60,7 @@ def _stand(state: NodeState, group: Group, *, is_hand_over: bool) -> None:
 
 
 def _wait_for_votes(state: NodeState, group: Group) -> None:
-    """Give this term an election timeout before the next campaign."""
+    """Schedules the next campaign one election timeout from now."""
     timeout = state.options.election_timeout_s
     state.leaderless[group] = state.now + timeout * (1 + state.random.random())
 
@@ -158,7 +158,7 @@ def has_won(group: Group) -> bool:
     """Whether the votes are enough.
 
     A committed entry is on a majority. Recovering voters may have lost it, so they do not count,
-    unless all voters are there: then the longest log wins. Both sets of a joint configuration must
+    unless all voters vote: then the longest log wins. Both sets of a joint configuration must
     agree. After the loss of a majority, the learners must agree, too: they may have entries that
     the remaining voters lack, including their own promotion.
     """
@@ -206,7 +206,7 @@ def take_take_over(state: NodeState, link: Link, message: TakeOver) -> None:
 
 
 def take_release(state: NodeState, link: Link, message: Release) -> None:
-    """Stop following: this node is no member. It drops its copy when the map agrees."""
+    """Stops following after this node's removal. The copy is dropped when the map agrees."""
     group = state.groups.get(message.group)
     if group is None or group.leader not in (None, link.peer):
         return
@@ -217,7 +217,7 @@ def take_release(state: NodeState, link: Link, message: Release) -> None:
 
 
 def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None:
-    """Elect new leaders for the groups that the peer leads no longer."""
+    """Elect new leaders for the groups that the peer no longer leads."""
     led, lost = dict(message.led), dict(message.lost)
     if max(len(led), len(lost)) > SLOT_COUNT:
         raise CorruptionError("", None, "a node cannot lead so many partitions")
@@ -228,7 +228,7 @@ def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None
         state.learn_leader(number, term, None)
     for group in state.groups.values():
         if group.role is Role.LEADER and led.get(group.number, 0) > group.term:
-            state.step_down(group, led[group.number])  # it was no voter, so it was not asked
+            state.step_down(group, led[group.number])  # it was not a voter, so it was not asked
         if group.leader != link.peer:
             continue
         is_lost = lost.get(group.number) == group.term
@@ -239,7 +239,7 @@ def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None
 
 
 def send_withheld(state: NodeState, messages: list[tuple[Link | None, Message]]) -> None:
-    """Send messages whose save is finished."""
+    """Sends the messages whose journal records are now durable."""
     for link, message in messages:
         if link is not None:
             link.messages.append(message)

@@ -31,9 +31,9 @@ class Group:
     is_damaged: bool = False
     """Records of the copy are wrong or unreadable. Its log is intact and still counts."""
     slots: SlotSet = attrs.field(factory=SlotSet)
-    """Those of the copy."""
+    """The slots of the local copy."""
     configuration: Configuration = attrs.field(init=False)
-    """The newest one in the log."""
+    """The newest configuration in the log."""
     configuration_index: int = 0
     quorum: Quorum = attrs.field(init=False)
     is_joint: bool = False
@@ -47,7 +47,7 @@ class Group:
     term: int = 0
     vote: str | None = None
     is_recovering: bool = False
-    """A power loss may have taken entries that this node has acknowledged."""
+    """Entries that this node has acknowledged may have been lost in a power failure."""
     floor: tuple[int, int] = (0, 0)
     """(term, index) at which the log ended when it was dropped or replaced by a snapshot.
 
@@ -63,7 +63,7 @@ class Group:
 
     # Follower.
     probed_by: Link | None = None
-    """The leader has asked for this replica on this link."""
+    """The link on which the leader's probe arrived."""
     matched: Link | None = None
     """Log tails are accepted from this link."""
     follows: Link | None = None
@@ -75,13 +75,13 @@ class Group:
 
     # Leader.
     receivers: list[Link] = attrs.field(factory=list)
-    """Get the entries of each tick."""
+    """The links to which each tick's entries are sent."""
     in_sync: list[Link] = attrs.field(factory=list)
     """Voters whose acknowledgements count."""
     learners_in_sync: list[Link] = attrs.field(factory=list)
     """The same for nodes that do not vote."""
     in_sync_at: float = 0.0
-    """When the last of them got in sync."""
+    """When a replica last got in sync."""
     ends: list[int] = attrs.field(factory=list)
     """tick, index, tick, index ...: where the log ended in each tick that wrote something."""
     last_tick: int = 0
@@ -149,7 +149,7 @@ class Group:
         """(term, index) that the log of a candidate must reach to get this node's vote."""
         end, target = (self.log.last_term, self.log.last), self.target
         if Quorum.of(Configuration(target.reported), target.removed).has_lost_majority:
-            return end  # the entries up to the floor may be lost with them
+            return end  # the removed nodes may have had the only copies up to the floor
         return max(self.floor, end)
 
     @property
@@ -167,7 +167,7 @@ class Group:
         return link in self.receivers or self.number in link.probes or self.number in link.tails
 
     def check_invariants(self) -> None:
-        """Assert what the class promises."""
+        """Asserts the invariants of the class."""
         self.log.check_invariants()
         assert self.role is not Role.LEADER or self.follows is self.matched is None
         assert self.follows is None or self.matched is None

@@ -1,4 +1,4 @@
-"""What the cluster map says about the groups."""
+"""The groups according to the cluster map."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cluster.slots import SlotSet
 
 @attrs.frozen
 class Target:
-    """What the map says about one group. The default is for a group that the map does not have."""
+    """One group according to the map. The defaults describe a group that is not in the map."""
 
     wanted: tuple[str, ...] = ()
     """The nodes that should vote, the preferred leader first."""

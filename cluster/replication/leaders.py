@@ -1,4 +1,4 @@
-"""Which node leads which group, as far as this node has heard: for routing, not for elections."""
+"""The last known leader of each group. Routing uses it; elections do not."""
 
 from __future__ import annotations
 

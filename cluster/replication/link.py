@@ -19,7 +19,7 @@ class Link:
     is_declining: bool = False
     """The peer wants no leadership."""
 
-    # Own ticks, as far as the peer has acknowledged them.
+    # The newest local ticks that the peer has acknowledged.
     acked: int = 0
     acked_fsynced: int = 0
 
@@ -40,7 +40,7 @@ class Link:
     entries: list[bytes] = attrs.field(factory=list)
     committed: dict[int, int] = attrs.field(factory=dict)
     committed_since: float = 0.0
-    """Since when `committed` has something."""
+    """When the oldest unsent position was added to `committed`."""
     out_of_sync: list[tuple[int, int]] = attrs.field(factory=list)
     in_sync: list[tuple[int, int]] = attrs.field(factory=list)
     is_ack_wanted: bool = False

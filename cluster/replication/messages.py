@@ -1,6 +1,6 @@
 """Messages between the replication cores of two nodes.
 
-What a node sends to a peer in one tick is one list of messages, encoded at once. Its order
+In each tick, a node sends a peer one list of messages, encoded at once. Its order
 matters: messages about single groups come first, then `LogTail`, then `Replicate`.
 """
 
@@ -15,7 +15,7 @@ from storage.group_state import GroupNumber, GroupState, Index, Term
 
 
 class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """What a tick created for the peer, and the acknowledgement of the peer's ticks.
+    """A tick's new entries for the peer, and the acknowledgement of the peer's ticks.
 
     The receiver applies the fields in this order: first `out_of_sync`, then `in_sync`, and only
     then `appended` and `fsynced`.
@@ -59,7 +59,7 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False)
     is_pre_vote: bool
     """Asks only if the vote would be given. `term` is the one that the candidate would begin."""
     is_hand_over: bool
-    """The leader wants this election."""
+    """The election is a leadership transfer."""
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
@@ -101,7 +101,7 @@ class Match(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
 
 
 class TakeOver(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """The leader of this term wants the receiver to lead."""
+    """Transfers leadership to the receiver, like Raft's TimeoutNow."""
 
     group: GroupNumber
     term: Term
@@ -144,7 +144,7 @@ class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class FileRequest(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Asks for a piece of a file, which is named by its place in the offer."""
+    """Asks for a piece of a file, identified by its index in the offer."""
 
     transfer: Index
     file: Index
@@ -185,7 +185,7 @@ class Digest(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
 
 class Differs(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """The receiver's copy is not that of the majority."""
+    """The receiver's copy differs from the majority."""
 
     group: GroupNumber
 
@@ -207,13 +207,13 @@ class Comparison(msgspec.Struct, frozen=True):
     """The result of comparing the copies of a group, by node."""
 
     equal: tuple[str, ...] = ()
-    """They are right: they agree with a majority, or with all others that can be read."""
+    """Correct copies: they agree with a majority, or with all others that can be read."""
     wrong: tuple[str, ...] = ()
-    """They are damaged or differ from the right ones. A right one replaces them."""
+    """Copies that are damaged or differ from the correct ones. They will be replaced."""
     disputed: tuple[str, ...] = ()
-    """They differ, and none has a majority."""
+    """Copies that differ while there is no majority."""
     missing: tuple[str, ...] = ()
-    """They are not in sync, or did not answer."""
+    """Nodes that are not in sync, or did not answer."""
 
 
 class Compared(msgspec.Struct, frozen=True, array_like=True, tag=21):
@@ -235,7 +235,7 @@ _decoder = msgspec.msgpack.Decoder(list[Message])
 
 
 def encode_messages(messages: Sequence[Message]) -> bytes:
-    """Returns the bytes of what a node sends to a peer in one tick."""
+    """Encodes one tick's messages for a peer."""
     return _encoder.encode(messages)
 
 
@@ -249,7 +249,7 @@ def decode_messages(data: bytes) -> list[Message]:
 
 
 class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
-    """What a node must remember of a group besides its log. A later record replaces it."""
+    """The hard state of a group on this node. A later record replaces it."""
 
     group: int
     term: int

@@ -20,7 +20,7 @@ class ReplicationOptions:
     retry_s: float = 1.0
     """How often the leader tries to bring the same replica in sync."""
     commit_delay_s: float = 0.005
-    """How long a committed position waits for other data that it can travel with."""
+    """How long a new commit index waits to be piggybacked on another message."""
     hand_back_after_s: float = 5.0
     """How long all replicas must be in sync before the preferred leader takes over again."""
     hand_overs_max: int = 8

@@ -14,7 +14,7 @@ _CONFIGURATION = int(EntryKind.CONFIGURATION)
 
 
 def take_replicate(state: NodeState, link: Link, message: Replicate) -> None:
-    """Process what the peer's tick created.
+    """Processes a peer's entries and acknowledgements.
 
     Raises:
         CorruptionError: the entries are malformed.

@@ -2,8 +2,8 @@
 
 One step at a time: it splits the group, brings missing nodes in sync as learners, appends a joint
 configuration and then the new one, and reports the voters. Each step follows from the log and the
-map alone, so the next leader continues where this one stopped. A leader that is no voter any more
-hands over (timers.py).
+map alone, so the next leader continues where this one stopped. A leader that is no longer a voter
+transfers its leadership (timers.py).
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def _release_others(state: NodeState, group: Group) -> None:
 
 
 def _report(state: NodeState, group: Group) -> None:
-    """Report the voters, again and again until the map has them."""
+    """Reports the voters repeatedly until the map has them."""
     number, retry_s = group.configuration.number, state.options.retry_s
     last, reported_at = state.reported.get(group.number, (None, 0.0))
     if last != number or state.now >= reported_at + retry_s:

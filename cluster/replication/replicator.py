@@ -78,7 +78,7 @@ class GroupStatistics:
 
     voters: tuple[str, ...]
     in_sync: tuple[str, ...]
-    """Voters that have all entries and were heard lately, this node included."""
+    """Voters that have all entries and have answered recently, this node included."""
     learners: tuple[str, ...]
 
 
@@ -188,7 +188,7 @@ class Replicator:
         state.wake_background()
 
     def take_reports(self) -> list[VoterReport]:
-        """Returns what must be proposed to the metadata log. It repeats until the map has it."""
+        """Returns voter reports for the metadata log. Each is repeated until the map has it."""
         reports = list(self.state.reports.values())
         self.state.reports.clear()
         return reports
@@ -215,7 +215,7 @@ class Replicator:
             for name in sorted(peers):
                 state.heard_at.setdefault(name, state.now)
 
-    # Options and the stop.
+    # Options and shutdown.
 
     def set_fsync_always(self, is_always: bool) -> None:
         """Change whether entries are acknowledged only after their fsync.

@@ -1,4 +1,4 @@
-"""The steady state, sending: append the tick, commit what a majority has, tell the peers."""
+"""The sending side of the steady state: appends the tick, commits entries, builds messages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Write(NamedTuple):
 
     group: Group
     version: int
-    """The highest one in the partition."""
+    """The highest record version in the partition."""
     effects: Sequence[tuple[bytes, bytes]]
     """(key, value) pairs for the storage engine."""
     counts: Sequence[KeyCounts] = ()
@@ -114,7 +114,7 @@ def _pass_on(state: NodeState, created: list[tuple[Group, bytes]]) -> None:
 
 
 def note_sync(state: NodeState) -> None:
-    """Plan the next fsync of the log, and publish what the last one covers."""
+    """Requests the next fsync of the log, and records which ticks are now durable."""
     store, syncing = state.store, state.syncing
     synced, appended = store.synced_offset, store.appended_offset
     is_wanted = state.is_sync_wanted or state.options.is_fsync_always
@@ -166,7 +166,7 @@ def _open_children(state: NodeState, group: Group) -> None:
 
 
 def commit(state: NodeState) -> None:
-    """Commit and apply what a majority has, in the groups led here.
+    """Commits and applies the entries that a majority has acknowledged, in the groups led here.
 
     Counting copies is safe, because the last uncommitted entry is always of this leader's term.
     """
@@ -221,7 +221,7 @@ def quorum_tick(state: NodeState, group: Group) -> int:
 
 
 def announce_leaderships(state: NodeState) -> None:
-    """Tell all peers which groups this node has begun to lead, and which it leads no longer."""
+    """Sends all peers the leaderships that this node has gained and lost."""
     led = [(group.number, group.term) for group in state.won]
     lost = [(group.number, term) for group, term in state.lost.items()]
     for link in state.links.values():
@@ -230,7 +230,7 @@ def announce_leaderships(state: NodeState) -> None:
 
 
 def take_messages(state: NodeState, link: Link) -> list[Message]:
-    """Return what the peer gets at the end of this tick; often nothing."""
+    """Returns this tick's messages for a peer; often none."""
     if link.is_probe_due:
         send_probes(state, link)
     if link.tails:

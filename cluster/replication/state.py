@@ -1,4 +1,4 @@
-"""What one node knows about all its groups, and the steps that several modules need.
+"""The state of all groups on one node, and the operations that several modules share.
 
 Most other modules of the package are functions over this state; `replicator` is the
 interface for the server.
@@ -59,11 +59,11 @@ class NodeState:
     random: Random
     now: float
     records: Mapping[int, JournalRecord]
-    """What the journal had at the start."""
+    """The journal's records at startup."""
     on_background_work: Callable[[], None] | None
     layout: Layout | None = None
     is_clean: bool = False
-    """Only fsynced entries are acknowledged, so a power loss cannot take any."""
+    """Only fsynced entries are acknowledged, so all of them survive a power loss."""
     timers_at: float = float("-inf")
     tick: int = 1
     """Number of the tick that is running."""
@@ -99,7 +99,7 @@ class NodeState:
     lost: dict[Group, int] = attrs.field(factory=dict)
     """Leaderships that ended in this tick, with their terms."""
     hand_overs: dict[Group, float] = attrs.field(factory=dict)
-    """Until when the successor has time to win."""
+    """The deadline of each leadership transfer."""
     leaders: Leaders = attrs.field(factory=Leaders)
     changed: dict[int, None] = attrs.field(factory=dict)
     """Groups whose leader or `is_serving` has changed since the server last looked."""
@@ -118,7 +118,7 @@ class NodeState:
     reported: dict[int, tuple[int, float]] = attrs.field(factory=dict)
     """By group: the configuration that was last reported, and when."""
     corrections: dict[Group, KeyCounts] = attrs.field(factory=dict)
-    """What must be added to estimated key counts."""
+    """Differences between exact and estimated key counts."""
     dropping: dict[int, int] = attrs.field(factory=dict)
     """Groups to remove from the store, each with the number of the save that it waits for."""
     needing: dict[Group, None] = attrs.field(factory=dict)
@@ -132,7 +132,7 @@ class NodeState:
     is_apply_paused: bool = False
     """Followers must not pass the index of a `DigestRequest` in the inbox."""
     damaged: frozenset[int] = frozenset()
-    """The damaged copies, as the peers know them."""
+    """The damaged copies, as last reported to the peers."""
 
     # What waits for an fsync of the log.
     is_sync_wanted: bool = False
@@ -162,7 +162,7 @@ class NodeState:
         if record is not None and record.cluster == layout.cluster:
             group.term, group.vote, group.floor = record.term, record.vote, record.floor
             group.is_recovering = record.boot not in (CLEAN, self.boot)
-        # Without a record, too: the node may have joined the group after the copy was made.
+        # Even without a record: the old directory may predate this node's membership.
         group.is_recovering |= layout.set_backs > (record.set_backs if record else 0)
         self.groups[number] = group
         return group
@@ -173,7 +173,7 @@ class NodeState:
         self.copies[group.number] = group
         self.needing.pop(group, None)
         self.changed[group.number] = None
-        self.save(group)  # with the running boot, before anything is acknowledged
+        self.save(group)  # records the boot id before anything is acknowledged
         if log.last_term > group.term:
             self.step_down(group, log.last_term)
         if group.leader is None:
@@ -355,7 +355,7 @@ class NodeState:
         self.lose_leader(group)
 
     def lose_leader(self, group: Group) -> None:
-        """Campaign soon: replicas in the order of the list, those with a complete log first."""
+        """Schedules a campaign. Replicas that were in sync go first, each kind in list order."""
         others = [name for name in group.replicas if name != group.leader]
         rank = others.index(self.name) if self.name in others else len(others)
         if group.is_damaged or not group.was_in_sync:

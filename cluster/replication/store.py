@@ -1,4 +1,4 @@
-"""What the replication core needs of the storage engine."""
+"""The interface of the storage engine for the replication core."""
 
 from __future__ import annotations
 

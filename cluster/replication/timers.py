@@ -12,7 +12,7 @@ from cluster.replication.state import NodeState
 
 
 def run_timers(state: NodeState, waits: QuorumWaits) -> float:
-    """Look for silent nodes, start campaigns, repeat what was not answered.
+    """Detects silent nodes, starts campaigns and repeats unanswered requests.
 
     Returns:
         After how many seconds to call it again.
@@ -46,7 +46,7 @@ def _leave_silent_nodes(state: NodeState) -> None:
 
 
 def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
-    """Ask successors to campaign, after a short wait for pending replies that would fail."""
+    """Asks successors to campaign. Waits briefly for pending replies, which would then fail."""
     for group, until in list(state.hand_overs.items()):
         successor = group.successor
         if until <= state.now or successor is None:

@@ -149,7 +149,7 @@ class NodeStateReply(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """The cluster of a node, the epoch of its map, and how many keys it holds itself.
 
     `cluster` is None while the node is in none. `leaderless_ms`: for how long this node has known
-    no leader of the metadata log; None if it is no voter.
+    no leader of the metadata log; None if it is not a voter.
     """
 
     token: int
@@ -157,7 +157,7 @@ class NodeStateReply(msgspec.Struct, frozen=True, array_like=True, tag=19):
     epoch: int
     keys: int
     leaderless_ms: int | None
-    #: Of its metadata log.
+    #: The last index of the sender's metadata log.
     last_index: Number = 0
 
 
@@ -197,9 +197,9 @@ class ProposalReply(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class Publications(msgspec.Struct, frozen=True, array_like=True, tag=34):
-    """What clients have published in a tick, as (is_shard, channel, text).
+    """The messages published in a tick, as (is_shard, channel, text).
 
-    Sent to all members. The receiver passes it on to its own clients only.
+    Sent to all members. The receiver delivers them to its own clients only.
     """
 
     messages: list[tuple[bool, bytes, bytes]]
@@ -217,7 +217,7 @@ class GroupConnection(msgspec.Struct, frozen=True, array_like=True, tag=36):
 
 
 class GroupMessages(msgspec.Struct, frozen=True, array_like=True, tag=37):
-    """What a tick has for a peer: replication, forwarded requests and replies, encoded.
+    """One tick's encoded messages for a peer: replication, forwarded requests and replies.
 
     Long ones are sent in parts, one after the other.
     """

@@ -116,7 +116,7 @@ def family_of(address: str) -> socket.AddressFamily:
 
 
 def own_address_towards(peers: Iterable[str], family: socket.AddressFamily) -> str:
-    """The address of this machine from which it reaches the first reachable peer.
+    """Returns the local address of the route to the first reachable peer.
 
     Peers are numeric addresses; those of another family are skipped. Without any, this is the
     address of the default route, or else the loopback address. Nothing is sent.

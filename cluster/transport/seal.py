@@ -122,7 +122,7 @@ class ReplayWindows:
     """A window per sender and generation. The least recently used one is evicted.
 
     After an eviction or a restart of the receiver, a recorded datagram is accepted once more.
-    Gossip tolerates that, because its claims have a precedence.
+    Gossip tolerates that, because an old claim never overrides a newer one.
     """
 
     def __init__(self, windows_max: int = WINDOWS_MAX) -> None:

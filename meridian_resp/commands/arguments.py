@@ -162,7 +162,7 @@ def check_value(context: Context, value: bytes) -> None:
 def check_grown_value(context: Context, length: int) -> None:
     """Refuses a string that a command would make `length` bytes long.
 
-    Redis' own limit on such strings comes first, with Redis' text; then ours.
+    The limit of Redis is checked first, then `value-size-max-bytes`.
 
     Raises:
         CommandError: it would be too long.

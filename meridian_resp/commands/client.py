@@ -49,11 +49,11 @@ HELP = (
     ("KILL <ip:port>", "Close the connection made from <ip:port>."),
     (
         "KILL <option> <value> [<option> <value> [...]]",
-        "Close all connections that fit every option:\n"
+        "Close all connections that match all filters:\n"
         "* ID <id>, USER <name>\n"
-        "* ADDR (<ip:port>|<unixsocket>:0), LADDR the same of this end\n"
+        "* ADDR (<ip:port>|<unixsocket>:0), LADDR (the server's address)\n"
         "* TYPE (NORMAL|MASTER|REPLICA|PUBSUB)\n"
-        "* SKIPME (YES|NO), spare this connection (default: yes)",
+        "* SKIPME (YES|NO), skip this connection (default: yes)",
     ),
     (
         "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)|ID <id> [<id> ...]]",
@@ -71,7 +71,7 @@ HELP = (
         "Switch client-side caching on or off.",
     ),
     ("TRACKINGINFO", "State of client-side caching for this connection."),
-    ("NO-EVICT (ON|OFF)", "Spare this connection when clients are evicted."),
+    ("NO-EVICT (ON|OFF)", "Exclude this connection from client eviction."),
 )
 
 
@@ -281,8 +281,8 @@ SESSION_BYTES = 4096
 def client_line(session: Session, now_s: float, *, running: list[bytes] | None = None) -> str:
     """All properties of a client on one line, without a line break.
 
-    `now_s` is read from the clock of the session's own times. `running` is the subcommand of
-    CLIENT that the client executes right now, if it asks about itself.
+    `now_s` is monotonic time. `running` is the current CLIENT command if this session is the
+    caller.
     """
     queue = session.queue
     queued_bytes = sum(len(part) for _, parts in queue or () for part in parts)

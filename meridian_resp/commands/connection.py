@@ -46,7 +46,7 @@ def check_client_attribute(value: bytes, refusal: str) -> None:
         raise CommandError(refusal)
 
 
-#: The user that all clients are.
+#: The only user.
 DEFAULT_USER = "default"
 
 
@@ -136,7 +136,7 @@ def auth(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "HELLO", arity=-1, flags=HANDSHAKE, group=Group.CONNECTION, since="6.0.0",
-    summary="Agrees on the protocol version; can authenticate and name the client too.",
+    summary="Negotiates the protocol version; can authenticate and name the client too.",
     complexity="O(1)", categories=["@connection"],
     arguments=[
         Argument("arguments", "block", optional=True, arguments=(
@@ -218,7 +218,7 @@ def select(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "QUIT", arity=-1, flags=HANDSHAKE, group=Group.CONNECTION, since="1.0.0",
-    summary="Closes the connection after the replies before it.", complexity="O(1)",
+    summary="Closes the connection after sending pending replies.", complexity="O(1)",
     categories=["@connection"],
 )  # fmt: skip
 def quit_(context: Context, arguments: list[bytes]) -> Reply:

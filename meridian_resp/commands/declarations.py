@@ -11,7 +11,7 @@ from typing import Final
 from meridian_resp.session.registry import Argument, Keys
 
 READ: Final = Keys(("RO", "access"))
-#: Looks at a key but gives nothing of its value away.
+#: Reads a key's metadata, but not its value.
 LOOK: Final = Keys(("RO",))
 READ_AND_UPDATE: Final = Keys(("RW", "access", "update"))
 READ_AND_DELETE: Final = Keys(("RW", "access", "delete"))

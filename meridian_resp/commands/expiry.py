@@ -129,7 +129,7 @@ def _is_met(conditions: frozenset[bytes], current_ms: int, at_ms: int) -> bool:
     keys=[UPDATE], categories=["@keyspace"], arguments=[KEY],
 )  # fmt: skip
 def persist(context: Context, arguments: list[bytes]) -> Reply:
-    """PERSIST key: 1 if it would have expired."""
+    """PERSIST key: 1 if the key had an expiry."""
     if not context.database.expire_at_ms(arguments[1]):
         return ZERO
     context.effects.set_expiry(context.database, arguments[1], 0)

@@ -1,4 +1,4 @@
-"""Walking over keys, and whole databases: SCAN, KEYS, RANDOMKEY, DBSIZE, FLUSHDB, SWAPDB."""
+"""Commands for whole databases: SCAN, KEYS, RANDOMKEY, DBSIZE, FLUSHDB, SWAPDB."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ def _collect_keys(database: Database, matches: Matcher | None) -> Generator[None
         if matches(key):
             add(b"$%d\r\n%b\r\n" % (len(key), key))
 
-    # Pieces, since one buffer that grows has to move now and then: 60 ms at 25 MB, 117 ms at
+    # Pieces avoid reallocating one growing buffer, which takes 60 ms at 25 MB, 117 ms at
     # 50 MB (2026-11-29).
     count = 0
     pieces = [b""]
@@ -196,7 +196,7 @@ def dbsize(context: Context, arguments: list[bytes]) -> Reply:
     history=FLUSH_HISTORY, tips=FLUSH_TIPS,
 )  # fmt: skip
 def flushdb(context: Context, arguments: list[bytes]) -> Reply:
-    """FLUSHDB [ASYNC | SYNC]: both are the same here, nothing has to be waited for."""
+    """FLUSHDB [ASYNC | SYNC]: both modes return immediately."""
     check_flush_arguments(arguments)
     _flush(context, context.database)
     return OK
@@ -211,7 +211,7 @@ def flushdb(context: Context, arguments: list[bytes]) -> Reply:
     history=FLUSH_HISTORY, tips=FLUSH_TIPS,
 )  # fmt: skip
 def flushall(context: Context, arguments: list[bytes]) -> Reply:
-    """FLUSHALL [ASYNC | SYNC]: both are the same here, nothing has to be waited for."""
+    """FLUSHALL [ASYNC | SYNC]: both modes return immediately."""
     check_flush_arguments(arguments)
     keyspace = context.keyspace
     for database in keyspace.databases if keyspace.partitions is None else [context.database]:

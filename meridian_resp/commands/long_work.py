@@ -42,7 +42,7 @@ def in_parts(items: Iterable[T]) -> Iterator[list[T]]:
 def compute(
     context: Context, arguments: list[bytes], sources: Sequence[bytes], size: int, steps: Steps[T]
 ) -> T:
-    """Returns the result of steps that read about `size` elements at the keys `sources`.
+    """Runs `steps`, which read about `size` elements of the keys `sources`; returns the result.
 
     The steps must not use the context, which belongs to other commands between the slices.
     """
@@ -59,7 +59,7 @@ def long_reply(
     count: int,
     encode: Callable[[list[bytes]], bytes],
 ) -> Slices:
-    """Replies with `count` items of the command's first key, as they are at one moment."""
+    """Replies with a consistent view of `count` items of the command's first key."""
 
     def copy() -> Steps[deque[list[bytes]]]:
         parts: deque[list[bytes]] = deque()

@@ -54,7 +54,7 @@ HELP: Final = (
 
 @command(
     "OBJECT", arity=-2, group=Group.GENERIC, since="2.2.3",
-    summary="A container for commands that look into how a value is stored.",
+    summary="A container for commands that show how a value is stored.",
     complexity="Depends on the subcommand.",
 )  # fmt: skip
 def object_container(context: Context, arguments: list[bytes]) -> Reply:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.element_access import ElementAccess
     from meridian_resp.session.context import Context
 
-#: Repeated elements in one slice, and the most that are returned: 2 GB and more of reply.
+#: Limits for a negative count: elements per slice, and in total (a reply of at least 2 GB).
 SLICE_ELEMENTS: Final = 1000
 REPETITIONS_MAX: Final = 1 << 27
 
@@ -38,7 +38,8 @@ def random_elements(
 ) -> Outcome:
     """Returns an array of random elements. `show` encodes the items of one element.
 
-    More than `SLICE_ELEMENTS` repeated elements are shown in slices, while the collection changes.
+    More than `SLICE_ELEMENTS` repeated elements are encoded in slices. The collection may change
+    between them.
     """
     if count >= 0:
         chosen = access.sample(context.random, count)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def read(context: Context, key: bytes) -> Live | None:
-    """The live value of a key, or None; counts a hit or a miss, and publishes a miss."""
+    """Returns the value of a key, or None; counts a hit or a miss, and publishes a miss."""
     live = look_up(context, key)
     if live is None:
         context.server.notifications.missed(context.database, key)
@@ -27,7 +27,7 @@ def read(context: Context, key: bytes) -> Live | None:
 
 
 def look_up(context: Context, key: bytes) -> Live | None:
-    """The live value of a key, or None; counts a hit or a miss."""
+    """Returns the value of a key, or None; counts a hit or a miss."""
     live = context.database.get(key)
     if live is None:
         context.keyspace.counters.misses += 1

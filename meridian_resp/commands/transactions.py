@@ -99,7 +99,7 @@ def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
     categories=["@transaction"],
 )  # fmt: skip
 def discard(context: Context, arguments: list[bytes]) -> Reply:
-    """DISCARD: also forgets what is watched."""
+    """DISCARD: also removes all watches."""
     if context.session.queue is None:
         raise CommandError(DISCARD_WITHOUT_MULTI)
     give_up(context)

@@ -272,8 +272,8 @@ class Parameters:
 
     memtable_size_mb: int = integer(
         "memtable-size-mb", 64, 1, 2048, Section.STORAGE,
-        "Size of a log segment, and so of the memtable that is flushed as one table. With"
-        " maxmemory at most a twentieth of it, or 4 MB.",
+        "Size of a log segment, and so of the memtable that is flushed as one table. maxmemory"
+        " lowers it to 1/20 of that limit, but not below 4 MB.",
         unit="MB", change=Change.NEVER,
     )
     sealed_memtables_max: int = integer(
@@ -283,7 +283,8 @@ class Parameters:
     )
     block_cache_size_mb: int = integer(
         "block-cache-size-mb", 256, 0, 1 << 20, Section.STORAGE,
-        "Memory for table blocks that were read. With maxmemory at most 1/64 of it, or 4 MB.",
+        "Memory for cached table blocks. maxmemory lowers it to 1/64 of that limit, but not"
+        " below 4 MB.",
         unit="MB", change=Change.NEVER,
     )
     compaction_style: CompactionStyle = choice(
@@ -343,9 +344,9 @@ class Parameters:
     bloom_bits_per_level: tuple[int, ...] = row(
         "bloom-bits-per-level", IntegersType(0, 64, count_max=16), (10, 14, 20),
         Section.STORAGE,
-        "Bits per key in the Bloom filters of level 0, 1, 2 and so on; the last number applies to"
-        " all deeper levels. With 10 bits 1% of the needless reads happen, with 14 bits 0.1%,"
-        " with 20 bits 0.01%.", change=Change.NEVER,
+        "Bits per key in the Bloom filters of level 0, 1, 2 and so on; the last number applies"
+        " to all deeper levels. The false positive rate is about 1% with 10 bits, 0.1% with 14"
+        " and 0.01% with 20.", change=Change.NEVER,
     )
 
     # Memory and eviction
@@ -357,17 +358,15 @@ class Parameters:
     )
     maxmemory_bytes: int = memory(
         "maxmemory", 0, 0, Section.MEMORY,
-        "Memory for all keys and values. They are then all in memory, and maxmemory-policy says"
-        " what happens at the limit. With 0 there is none: values beyond cache-size-mb are only"
-        " on disk.",
+        "Memory limit for keys and values. With a limit, all data is kept in memory and"
+        " maxmemory-policy applies. With 0, data beyond cache-size-mb stays on disk.",
         maximum=UINT64_MAX,
     )
     maxmemory_policy: EvictionPolicy = choice(
         "maxmemory-policy", EvictionPolicy.NOEVICTION, Section.MEMORY,
-        "Which keys are deleted at the limit of maxmemory: those not used recently, of all keys"
-        " or of those that expire; or, with volatile-ttl, those that expire first. With"
-        " noeviction, commands that need memory are refused. The policies lru, lfu and random are"
-        " the same.",
+        "Which keys are evicted at maxmemory. The lru, lfu and random policies all use"
+        " approximate LRU; volatile-ttl evicts the keys that expire first. With noeviction,"
+        " commands that need memory are refused.",
     )
     maxmemory_samples: int = integer(
         "maxmemory-samples", 5, 1, INT32_MAX, Section.MEMORY,
@@ -504,8 +503,8 @@ class Parameters:
     )
     replication_backlog_mb: int = integer(
         "replication-backlog-mb", 1024, 0, 1 << 30, Section.CLUSTER,
-        "Total size of the log segments that are kept for other nodes: a node that was away for"
-        " longer needs a copy of all data. With maxmemory at most that size, or 4 MB.",
+        "Total size of the log segments that are kept for lagging replicas. A replica that lags"
+        " further needs a snapshot. maxmemory lowers it to that limit, but not below 4 MB.",
         unit="MB", change=Change.NEVER,
     )
     transfer_throughput_mb: int = integer(
@@ -576,9 +575,8 @@ class Parameters:
     )
     cluster_node_timeout_ms: int = integer(
         "cluster-node-timeout", 15000, 0, INT32_MAX, Section.CLUSTER,
-        "How long silent nodes are tolerated. A suspected node has a time to answer that is"
-        " proportional to this value: with 15000, 4 to 24 s in clusters of up to ten nodes, less"
-        " the more nodes suspect it.", unit="ms",
+        "Scales the time after which a suspected node is declared dead. The default gives 4 to"
+        " 24 s with up to ten nodes. Failover depends on election-timeout instead.", unit="ms",
     )
 
     # Expiry and background work
@@ -646,8 +644,7 @@ class Parameters:
     notify_keyspace_events: KeyspaceEvents = row(
         "notify-keyspace-events", KeyspaceEventsType(), KeyspaceEvents(0),
         Section.OBSERVABILITY,
-        "Classes of keyspace notifications to publish. While there are any, commands take more"
-        " time.",
+        "Classes of keyspace notifications to publish. Enabling any makes all commands slower.",
     )
 
     # Encodings
@@ -706,7 +703,7 @@ class Parameters:
 
     @property
     def default_user(self) -> DefaultUser:
-        """The user that all clients are."""
+        """The only user."""
         return self.user or user_with_password(self.requirepass)
 
 

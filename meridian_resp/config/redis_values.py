@@ -1,4 +1,4 @@
-"""Types of values in a form of Redis: save points, buffer limits, event classes, renames."""
+"""Value types with a syntax from Redis: save points, buffer limits, event classes, renames."""
 
 from __future__ import annotations
 
@@ -254,7 +254,7 @@ class CommandRename:
 class CommandRenamesType(ValueType[tuple[CommandRename, ...]]):
     """`OLD NEW` pairs. Several lines add up; repeated ones count once.
 
-    So the server starts again after CONFIG REWRITE has copied pairs of the command line.
+    CONFIG REWRITE copies pairs from the command line to the file, so a restart sees them twice.
     """
 
     several = True
@@ -309,11 +309,11 @@ class DefaultUser:
 
     @property
     def is_free(self) -> bool:
-        """Returns whether clients are this user without a password."""
+        """Returns whether clients are authenticated without a password."""
         return self.is_enabled and not self.needs_password
 
     def accepts(self, password: bytes) -> bool:
-        """Returns whether a client that gives this password becomes the user."""
+        """Returns whether this password authenticates a client."""
         if not self.is_enabled or not self.needs_password:
             return self.is_enabled
         digest = _sha256(password)

@@ -64,7 +64,7 @@ class Settings(Parameters):
         return value
 
     def located(self, path: str) -> str:
-        """The path of `logfile` or `unixsocket`. As in Redis, a given `dir` comes before it."""
+        """The path of `logfile` or `unixsocket`. As in Redis, it is relative to a given `dir`."""
         is_inside = self.is_like_redis and self.origin("dir").origin is not Origin.DEFAULT
         return os.path.join(self.dir, path) if path and is_inside else path
 

@@ -182,7 +182,7 @@ def split_words(line: str) -> list[str]:
     """Splits a line into words as Redis does.
 
     Raises:
-        UnbalancedQuotesError: see there.
+        UnbalancedQuotesError: a quote is not closed, or no space follows it.
     """
     words: list[str] = []
     at = 0

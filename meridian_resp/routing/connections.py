@@ -3,8 +3,8 @@
 The connection is the link that the node with the smaller id has opened. That node asks with
 `GroupConnection`, and the other one accepts. The other one can also prompt the request.
 
-A node is also a peer of itself, without a link. A request that cannot run at once therefore takes
-the same way wherever its leader turns out to be.
+A node is also a peer of itself, without a link. So a delayed request takes the same code path,
+whichever node becomes its leader.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ PART_BYTES: Final = 1 << 20
 MESSAGE_BYTES_MAX: Final = 4 << 30
 #: Parts wait here while the link has this much to send, so that the control plane can use it, too.
 _LINK_BYTES_MAX: Final = 4 << 20
-#: Least time between two attempts to connect to a node.
+#: Minimum time between two attempts to connect to a node.
 _ASK_INTERVAL_S: Final = 0.1
 #: A connection that is silent for this long is replaced. TCP would take longer to recover.
 _SILENCE_S: Final = 10.0
 
 
 class Peer:
-    """Another node for as long as a connection lasts, or this node.
+    """A connected node, or this node itself. Each new connection gets a new object.
 
     Attributes:
         requests, replies: to be sent at the end of the tick.
@@ -65,7 +65,7 @@ class Peer:
 
     @property
     def queued_bytes(self) -> int:
-        """Size of what waits for the socket."""
+        """Bytes that are not sent yet."""
         return 0
 
     def take_message(self, replication: list[Message]) -> TickMessage:
@@ -134,8 +134,8 @@ class Connections:
 
     Attributes:
         own: this node as a peer.
-        ended: connections whose requests are not given up yet. The server empties it.
-        has_changed: a peer has come, gone or fallen silent. The server resets it.
+        ended: closed connections that may still have pending requests. The server empties it.
+        has_changed: a peer has connected, disconnected or timed out. The server resets it.
     """
 
     def __init__(self, port: ClusterPort, replicas: Replicas, queue_bytes_max: int) -> None:
@@ -247,7 +247,7 @@ class Connections:
         return connection, message
 
     def send(self, replication: list[tuple[Link, list[Message]]], now: float) -> None:
-        """Queues one message for each peer for which the tick has something."""
+        """Queues one message for each peer that has output in this tick."""
         by_link = dict(replication)
         slow = []
         for peer in self.by_node.values():

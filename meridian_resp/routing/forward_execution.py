@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.registry import CommandSpec
     from meridian_resp.session.session import Session
 
-#: While this much waits to be sent to a node, its requests wait.
+#: A node's requests are paused while this many bytes are queued for it.
 PEER_BYTES_MAX: Final = 8 << 20
 #: Requests of a node between two checks of the clock. Each tick runs at least this many.
 _REQUESTS_PER_LOOK: Final = 32
@@ -120,10 +120,10 @@ class ForwardExecution:
     """Executes the requests of all peers. Implements `Outlet` for its sessions.
 
     Args:
-        forget: stops whatever the server does for a session.
+        forget: cancels a session's long or blocked command.
 
     Attributes:
-        received: requests that were not looked at yet, by peer.
+        received: unprocessed requests, by peer.
         running: sessions whose request takes several ticks.
     """
 

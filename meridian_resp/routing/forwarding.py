@@ -126,7 +126,7 @@ class Forwarding:
         late_errors: gets the errors to count.
 
     Attributes:
-        must_retry: parked requests may be able to go on.
+        must_retry: parked requests should be tried again.
     """
 
     def __init__(

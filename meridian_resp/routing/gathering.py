@@ -177,7 +177,7 @@ class Gathering:
             command = [arguments[0], b"%d" % max(cursor, first << 32), *arguments[2:]]
             (reply,) = await ask([partitions[number]], command)
             text, keys = _decode(reply)
-            # The leader goes on into the other ranges of its partition.
+            # The leader's scan continues into the other slot ranges of its partition.
             found += [key for key in keys if slot_of(key) <= last]
             end = (last + 1) << 32
             cursor = min(int(text) or end, end)

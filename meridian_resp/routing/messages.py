@@ -1,4 +1,4 @@
-"""What two nodes send over their data connection. docs/protocols/forwarding.md has the bytes."""
+"""The messages on a data connection; see docs/protocols/forwarding.md."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Status(enum.IntEnum):
     LEADERSHIP_LOST = 2
     """It was executed, but may not be committed. The reply is the error for the client."""
     RUNNING = 3
-    """Not the reply yet: it needs long work, or follows such a request. Its timeout restarts."""
+    """The request is still running, or waits for one that is. The sender restarts its timeout."""
 
 
 class ForwardedRequest(msgspec.Struct, array_like=True, gc=False):
@@ -80,7 +80,7 @@ class ForwardedReply(msgspec.Struct, array_like=True, gc=False):
 
 
 class TickMessage(msgspec.Struct, array_like=True, gc=False):
-    """Everything that a tick has for one peer. The receiver handles the fields in order."""
+    """All messages of one tick for one peer. The receiver handles the fields in order."""
 
     replication: list[Message]
     requests: list[ForwardedRequest]

@@ -59,7 +59,7 @@ LEADERSHIP_LOST: Final = (
 
 
 class Held(Protocol):
-    """Something that may be sent only when enough replicas have its tick."""
+    """A reply or message that waits until enough replicas have acknowledged its tick."""
 
     def release(self) -> None: ...
 
@@ -239,7 +239,7 @@ class Replicas:
         self.has_changed = True
 
     def refresh(self) -> None:
-        """Opens and closes partitions as the core says."""
+        """Opens the partitions that the core has started to serve, and closes the others."""
         numbers = self.core.take_changed()
         if numbers:
             self.has_changed = True

@@ -186,7 +186,7 @@ class RoutedCommands:
         partitions: Sequence[Partition],
         database: Database,
     ) -> None:
-        """Starts a long command again if it loses a partition, and holds its reply back."""
+        """Restarts a long command if a partition closes, and makes its reply wait for a quorum."""
         session = context.session
         level = self._replicas.level_of(session, command.is_write)
 

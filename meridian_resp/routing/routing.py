@@ -29,7 +29,7 @@ FULL_MESH_MEMBERS_MAX: Final = 32
 
 
 class Route(NamedTuple):
-    """The way to a reachable leader, valid for one term."""
+    """The route to a reachable leader, valid for one term."""
 
     peer: Peer
     group: int

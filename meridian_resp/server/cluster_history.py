@@ -68,7 +68,7 @@ class ClusterHistory:
                 verbs = {MemberStatus.LEFT: "was stopped", MemberStatus.DEAD: "died"}
                 yield f"{current.members[seen.node].label} {verbs.get(seen.status, 'is back')}"
         self._map = current
-        # While partitions move, their takeovers are added up until a node fails or returns.
+        # During moves, leader changes are merged into one event until a node fails or returns.
         if self._view is not view and (down != self._down or not current.moves()):
             yield from _takeovers(current, self._view or view, view)
             self._view = view

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: Least time between two checks of timeouts. The timers of the core cause the ticks for them.
+#: Minimum time between two checks of timeouts. They run in ticks that the core's timers request.
 _CHECK_S: Final = 0.1
 #: The timer may be this early, which saves setting it in most ticks.
 _TIMER_EARLY_S: Final = 0.002
@@ -267,7 +267,7 @@ class ClusterServing:
             self._port.request_nowait(ReportVoters(tuple(reports)), lambda answer: None)
 
     def keep_alive(self) -> None:
-        """Shows the peers that this node lives, in the middle of a long command.
+        """Sends keepalives to the peers during a long command.
 
         Does nothing until a tick is overdue, so it may be called often.
         """

@@ -1,7 +1,7 @@
 """Sends replies, and limits the amount of unsent replies.
 
-`Output` also knows which sessions have replies to send in this tick, and which ones must be closed
-at its end, so the parts that reply to clients do not depend on the reactor.
+`Output` also tracks which sessions have replies to send in this tick, and which ones must be
+closed at its end, so the parts that reply to clients do not depend on the reactor.
 """
 
 from __future__ import annotations
@@ -110,8 +110,8 @@ class Output:
     def _end_pending_tick(self, session: Session) -> bytes:
         """Queues the replies of the tick and sends what it can, or returns it for sending.
 
-        In a cluster, a client without a pipeline has one small pending reply. That case needs no
-        look at limits and events.
+        In a cluster, a client without a pipeline has one small pending reply. That case skips the
+        checks of limits and socket events.
         """
         replies = session.replies
         if replies.ready:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from cluster.metadata.views import SlotView
     from cluster.replication.messages import JournalRecord
     from cluster.requests import Answer, Done, Request
-    from cluster.statistics import ClusterStatistics as ClusterStatistics  # named here too
+    from cluster.statistics import ClusterStatistics as ClusterStatistics  # re-exported
     from cluster.transport.messages import PeerMessage
     from cluster.transport.statistics import LinkView
 
@@ -94,7 +94,7 @@ class ClusterPort(Protocol):
         """Sets the actual leaders of partitions, for `slot_view`."""
 
     def group_records(self) -> Mapping[int, JournalRecord]:
-        """Returns what the journal has of each partition."""
+        """Returns the newest journal record of each partition."""
 
     def save_groups(self, records: Sequence[JournalRecord], on_saved: Callable[[], None]) -> None:
         """Saves terms and votes; `on_saved` is called when they are durable."""

@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 
 class MissObserver(Protocol):
-    """What commands report to `Notifications`. The keyspace reports all changes."""
+    """Receives key misses from commands. The keyspace reports all other events."""
 
     def missed(self, database: Database, key: bytes) -> None:
         """Must be called when a command has read a key that does not exist."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Publication(NamedTuple):
-    """A message on a cluster node, until the end of its tick.
+    """A published message that a cluster node queues until the end of the tick.
 
     Attributes:
         awaits_commit: it may reveal changes of this tick.
@@ -40,8 +40,8 @@ class Topics:
 
     Args:
         prefix: prefix of the command names: empty, `p` or `s`.
-        of: returns the subscriptions of a client, which always match `subscribers`.
-        count: returns the number for confirmations.
+        of: returns a client's subscriptions, the inverse of `subscribers`.
+        count: returns the subscription count that a confirmation contains.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Topics:
         return self._confirmation(session, b"subscribe", topic)
 
     def remove(self, session: Session, topic: bytes | None) -> bytes:
-        """Unsubscribes a client from a topic; returns the confirmation, also for None."""
+        """Unsubscribes a client; returns the confirmation. With None, it only confirms."""
         if topic is not None and topic in self.of(session):
             del self.of(session)[topic]
             subscribers = self.subscribers[topic]
@@ -88,10 +88,11 @@ class PubSub:
 
     Args:
         mark_dirty: makes the reactor send the session's replies at the end of the tick.
-        forwarded_bytes_max: limit of messages to other nodes; None without a cluster.
+        forwarded_bytes_max: size limit of a message to other nodes; None without a cluster.
 
     Attributes:
-        outgoing: on a cluster node, the messages of this tick. They come back to `receive`.
+        outgoing: on a cluster node, the messages of this tick. routing/publications.py delivers
+            them on all nodes, including this one.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ class PubSub:
         is_for_shard: bool = False,
         awaits_commit: bool = False,
     ) -> int:
-        """Sends a message to the subscribers on all nodes; returns how many this node has.
+        """Sends a message to the subscribers on all nodes; returns the number of local ones.
 
         Raises:
             CommandError: the message is too long for other nodes.
@@ -144,7 +145,7 @@ class PubSub:
             self.outgoing.append(Publication(False, channel, text, True, is_local))
 
     def receive(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
-        """Delivers messages of a cluster, as (is_shard, channel, text)."""
+        """Delivers (is_shard, channel, text) messages from any node to the local subscribers."""
         for is_for_shard, channel, text in messages:
             (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
 

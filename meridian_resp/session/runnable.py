@@ -3,8 +3,8 @@
 Counting must cost almost nothing. A call increments one integer, and the first call in a tick adds
 the command to a list. At the end of the tick, the duration of the tick is added to the histogram
 of each command in the list. Commands with the flag LONG are timed individually instead, and so are
-all commands while SLOWLOG or LATENCY need shorter times. On a cluster node, a duration ends only
-with the wait of the reply (server/late_replies.py).
+all commands while SLOWLOG or LATENCY need shorter times. On a cluster node, a duration includes
+the time that the reply waits (server/late_replies.py).
 """
 
 from __future__ import annotations

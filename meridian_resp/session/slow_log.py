@@ -81,7 +81,7 @@ class SlowLog:
         self._entries = deque(islice(self._entries, entries_max), maxlen=entries_max)
 
     def clear(self) -> None:
-        """Removes all entries. Ids continue."""
+        """Removes all entries. The ids are not reset."""
         self._entries.clear()
 
 

@@ -16,7 +16,7 @@ BAD_FORMAT: Final = "ERR Bad data format"
 
 _END: Final = 0xFF
 _UNKNOWN_COUNT: Final = 0xFFFF
-#: Length of an integer by the byte in front of it.
+#: The size of an integer, by its encoding byte.
 _LISTPACK_INTEGERS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _ZIPLIST_INTEGERS: Final = {0xFE: 1, 0xC0: 2, 0xF0: 3, 0xD0: 4, 0xE0: 8}
 _LZF_SLICE_BYTES: Final = 2048

@@ -85,7 +85,7 @@ class CompactionJob:
         inputs: newest first: level-0 tables in the order of their level, then level by level.
         output_level: level of the outputs.
         options: format options of the outputs.
-        table_bytes: size from which on an output is finished and the next one is started.
+        table_bytes: size at which an output is finished and the next one is started.
         is_move: the inputs only change their level. No worker is needed.
         pointer: new compaction pointer of the inputs' first level; None leaves it unchanged.
         live_keyspaces: records of other keyspaces are dropped; None drops none.

@@ -22,7 +22,7 @@ SNAPSHOT_PERCENT = 50
 LEAST_FLUSH_PERCENT = 2
 #: A flush should end within this fraction of the time that the next memtable takes to fill.
 _FLUSH_WITHIN = 0.6
-#: Number of sealed memtables from which on a flush gets more CPU; with one more it gets all.
+#: Number of sealed memtables at which a flush gets more CPU; with one more it gets all.
 _FLUSH_HURRIES_AT = 2
 _HURRY_PERCENT = 40
 _HURRY_LEAST_PERCENT = 15

@@ -92,7 +92,7 @@ class _Found:
         name: file name.
         header: None if the segment was preallocated but never used.
         durable_offset: the durable mark in the header.
-        limit_offset: offset from which on a later segment supersedes this one; None if none does.
+        limit_offset: offset from which a later segment supersedes this one; None if none does.
     """
 
     name: str
@@ -324,7 +324,7 @@ def _settle(
 
 
 def _doubtful_from(kept: RecoveredSegment, recovered: RecoveredLog) -> int:
-    """Returns the position in a segment from which on records are not known to be durable."""
+    """Returns the position in a segment from which records are not known to be durable."""
     known = recovered.durable_offset - kept.header.base_offset
     return HEADER_BYTES + known if known > 0 else 0
 

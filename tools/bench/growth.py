@@ -238,7 +238,7 @@ def _last_bytes(channel: socket.socket, tail: bytes) -> bytes:
 
 
 def tables(result: GrowthResult) -> list[tuple[str, list[str], list[list[str]]]]:
-    """Returns the title, circumstances and cells of each table."""
+    """Returns the title, test conditions and cells of each table."""
     sizes = result.settings.sizes
     costs = [["command", "Redis", *[f"{size:,}" for size in sizes]]]
     for cost in result.costs:

@@ -40,7 +40,7 @@ _KILLS = ("kill-sender", "kill-receiver", "kill-leader", "kill-all")
 _FAILURES = ("replace", "return", *_KILLS)
 _BY_REDIS_CLI = ("reshard", "rebalance")
 EVENTS = ("join", "drain", *_FAILURES, *_BY_REDIS_CLI)
-#: Enough for each partition to have some.
+#: Enough counters to cover all partitions.
 COUNTERS = 2000
 _CLIENTS = 20
 _READS_PER_WRITE = 10
@@ -421,7 +421,7 @@ class _Run:
     def _wait(self, condition: Callable[[], bool], done: threading.Event | None = None) -> None:
         deadline = time.monotonic() + _EVENT_SECONDS + self._settings.megabytes / 2
         done = done or threading.Event()
-        # A look takes the first node about 20 ms. Once a second, that would be its p99.
+        # A status request blocks the first node for 20 ms. One per second would dominate p99.
         pause_s = min(1 + self._settings.megabytes / 250, 5)
         while not condition() and not done.wait(pause_s):
             if time.monotonic() > deadline:

@@ -100,6 +100,6 @@ def page(
 
 
 def section(title: str, head: Sequence[str], cells: Sequence[Sequence[str]]) -> str:
-    """Formats a title, the circumstances as a list, and a table."""
+    """Formats a title, the test conditions as a list, and a table."""
     lines = [f"\n## {title}\n", *(f"- {line}" for line in head), ""]
     return "\n".join([*lines, *report.markdown_table(cells[0], cells[1:])])

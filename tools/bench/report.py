@@ -20,7 +20,7 @@ COLUMNS = (
 
 
 def as_text(result: Comparison) -> str:
-    """Formats the circumstances, a table of figures and a table of ratios."""
+    """Formats the test conditions, a table of figures and a table of ratios."""
     cells = [list(COLUMNS)]
     for row in result.rows:
         cells.append(figures_cells(row, "redis", row.redis))

@@ -57,7 +57,7 @@ SPANS: Final = Argument(
     "start-slot_end-slot", "block", multiple=True,
     arguments=(integer("start-slot"), integer("end-slot")),
 )  # fmt: skip
-#: How far Redis' bus port is from its client port.
+#: Offset of Redis' bus port from its client port.
 REDIS_BUS_DISTANCE: Final = 10_000
 NO_ACTION: Final = "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
 NO_FAILOVER: Final = (
@@ -333,7 +333,7 @@ def _give_slot(context: Context, slot: int, node: NodeId) -> Outcome:
 
 @command(
     "REPLICATE", container="cluster", arity=3, flags=CHANGE, group=Group.CLUSTER,
-    since="3.0.0", summary="Gives this node, which must own no slots, copies but no leaderships.",
+    since="3.0.0", summary="Makes this node a follower only. It must own no slots.",
     complexity=COMMITTED, arguments=[NODE_ID],
 )  # fmt: skip
 def cluster_replicate(context: Context, arguments: list[bytes]) -> Outcome:
@@ -409,7 +409,7 @@ def cluster_set_config_epoch(context: Context, arguments: list[bytes]) -> Outcom
 @command(
     "RESET", container="cluster", arity=-2, flags=Flag.ADMIN | Flag.STALE | Flag.NOSCRIPT,
     group=Group.CLUSTER, since="3.0.0",
-    summary="Lets this node belong to no cluster any more.", complexity=COMMITTED,
+    summary="Removes this node from its cluster.", complexity=COMMITTED,
     arguments=[
         Argument("hard_soft", "oneof", optional=True, arguments=(word("hard"), word("soft"))),
     ],

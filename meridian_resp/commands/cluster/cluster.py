@@ -56,11 +56,11 @@ HELP: Final = (
     ("LINKS", "The links between this node and others."),
     ("MEET <ip> <port> [<bus-port>]", "Make contact with a node."),
     ("MYID", "The id of this node."),
-    ("MYSHARDID", "The id of the node that owns what this one serves or copies."),
+    ("MYSHARDID", "The id of this node's shard, which is that of its master."),
     ("NODES", "One line per node: id, address, flags, master, times, epoch, link, slots."),
     ("REPLICAS <node-id>", "The lines of the nodes that replicate a node."),
-    ("REPLICATE <node-id>", "Give this node, which must own no slots, copies but no leaderships."),
-    ("RESET [HARD|SOFT]", "Let this node belong to no cluster any more."),
+    ("REPLICATE <node-id>", "Make this node a follower only. It must own no slots."),
+    ("RESET [HARD|SOFT]", "Remove this node from its cluster."),
     ("SAVECONFIG", "Does nothing: the cluster state of a node is always on disk."),
     ("SET-CONFIG-EPOCH <epoch>", "Set the config epoch of a node that belongs to no cluster."),
     (
@@ -83,7 +83,7 @@ def cluster(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "INFO", container="cluster", arity=2, flags=Flag.STALE, group=Group.CLUSTER, since="3.0.0",
-    summary="State and numbers of the cluster.", complexity="O(1)", tips=CHANGING,
+    summary="State and statistics of the cluster.", complexity="O(1)", tips=CHANGING,
 )  # fmt: skip
 def cluster_info(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER INFO."""
@@ -148,7 +148,7 @@ def cluster_myid(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "MYSHARDID", container="cluster", arity=2, flags=Flag.STALE, group=Group.CLUSTER,
-    since="7.2.0", summary="The id of the node that owns what this one serves or copies.",
+    since="7.2.0", summary="The id of this node's shard, which is that of its master.",
     complexity="O(1)", tips=CHANGING,
 )  # fmt: skip
 def cluster_myshardid(context: Context, arguments: list[bytes]) -> Reply:

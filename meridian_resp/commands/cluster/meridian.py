@@ -35,25 +35,25 @@ if TYPE_CHECKING:
 QUESTION = Flag.ADMIN | Flag.NOSCRIPT | Flag.LOADING | Flag.STALE | Flag.NO_MULTI
 
 HELP = (
-    ("CLUSTER-STATUS", "The cluster in a few numbers, and what is wrong with it."),
+    ("CLUSTER-STATUS", "A summary of the cluster and its problems."),
     ("NODES", "All known nodes: their location, state and load."),
-    ("RING", "The load of each member beside its share."),
+    ("RING", "The load of each member and its target share."),
     ("MAP", "All partitions with their slots, leaders, replicas and sizes."),
     ("EVENTS", "Joins, failures and changes of leaders, as this node saw them."),
     ("PLAN", "What COMMIT would change now."),
     ("COMMIT <epoch>", "Carry out the plan that was shown for this epoch."),
-    ("JOIN <host>[:<port>] ...", "Make contact with nodes, by their gossip ports."),
-    ("FORM", "Form a cluster of the nodes in contact, or of this one alone."),
+    ("JOIN <host>[:<port>] ...", "Connect to nodes at their gossip ports."),
+    ("FORM", "Form a cluster of the connected nodes, or of this one alone."),
     ("DRAIN <node>", "Move all replicas off a node."),
     ("ACTIVATE <node>", "Undo DRAIN or DECOMMISSION."),
     ("DECOMMISSION <node>", "Drain a node, and remove it once it holds nothing."),
-    ("LOSS <node> [<node> ...]", "Show what would be lost with nodes that are permanently lost."),
+    ("LOSS <node> [<node> ...]", "Show which data is lost if these nodes never return."),
     ("ACCEPT-LOSS <epoch> <node> [<node> ...]", "Continue without them; see LOSS for the epoch."),
     ("ACCEPT-OLD-COPY <node>", "Let a node start from an older copy of its data directory."),
     ("REPLACE <old> <new>", "Move all replicas of a member to another one, then remove it."),
-    ("WEIGHT <node> <weight>", "How much a member should take; 0: as the node itself says."),
-    ("SETTING <name> <value>", "Set a setting of the whole cluster; an empty value removes it."),
-    ("UNPIN <slots> ...", "Let the planner decide again about slots that were placed by hand."),
+    ("WEIGHT <node> <weight>", "Set a member's weight; 0 restores its capacity-weight."),
+    ("SETTING <name> <value>", "Change a cluster-wide setting; an empty value removes it."),
+    ("UNPIN <slots> ...", "Let the planner move slots that were placed by hand."),
     ("ABORT <partition>", "Cancel the move of a partition."),
     ("REPAIR <partition>", "Compare the copies of a partition, and replace wrong ones."),
     ("FORCE-SYNC", "Exchange membership tables with every live node now."),
@@ -74,7 +74,7 @@ def meridian(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "CLUSTER-STATUS", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER,
-    since="0.1.0", summary="The cluster in a few numbers, and what is wrong with it, as JSON.",
+    since="0.1.0", summary="A summary of the cluster and its problems, as JSON.",
     complexity="O(P) where P is the number of partitions",
 )  # fmt: skip
 def meridian_cluster_status(context: Context, arguments: list[bytes]) -> Later:
@@ -95,7 +95,7 @@ def meridian_nodes(context: Context, arguments: list[bytes]) -> Later:
 
 @command(
     "RING", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER,
-    since="0.1.0", summary="The load of each member beside its share, as JSON.",
+    since="0.1.0", summary="The load of each member and its target share, as JSON.",
     complexity="O(N+P) where N is the number of nodes and P that of partitions",
 )  # fmt: skip
 def meridian_ring(context: Context, arguments: list[bytes]) -> Later:

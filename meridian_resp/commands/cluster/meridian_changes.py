@@ -1,8 +1,8 @@
 """MERIDIAN's subcommands that change the cluster.
 
-Each becomes a request to the control plane and is answered when that has an answer: for a change
-of the map, when the metadata log has committed it. The answer is JSON, `{"text", "epoch"}`; the
-epoch is that of the changed map, or 0 if the request does not change the map.
+Each sends a request to the control plane and waits for the result. A change of the map is answered
+when the metadata log has committed it. The answer is JSON, `{"text", "epoch"}`; the epoch is that
+of the changed map, or 0 if the request does not change the map.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def ask(context: Context, request: requests.Request, **fields: str) -> Later:
 
 @command(
     "JOIN", container="meridian", arity=-3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Makes contact with nodes at their gossip ports.", complexity="O(N)",
+    summary="Connects to nodes at their gossip ports.", complexity="O(N)",
     arguments=[Argument("host_port", multiple=True)],
 )  # fmt: skip
 def meridian_join(context: Context, arguments: list[bytes]) -> Later:
@@ -80,8 +80,8 @@ def meridian_join(context: Context, arguments: list[bytes]) -> Later:
 
 @command(
     "FORM", container="meridian", arity=2, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Forms a cluster of the nodes in contact, or of this one alone.",
-    complexity="A round among the nodes in contact",
+    summary="Forms a cluster of the connected nodes, or of this one alone.",
+    complexity="A round among the connected nodes",
 )  # fmt: skip
 def meridian_form(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN FORM."""
@@ -136,8 +136,8 @@ def meridian_decommission(context: Context, arguments: list[bytes]) -> Later:
 
 @command(
     "LOSS", container="meridian", arity=-3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Shows what would be lost with nodes that are permanently lost.",
-    complexity="A question to each member", arguments=[Argument("node", multiple=True)],
+    summary="Shows which data is lost if these nodes never return.",
+    complexity="A request to each member", arguments=[Argument("node", multiple=True)],
 )  # fmt: skip
 def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN LOSS node ..."""
@@ -148,7 +148,7 @@ def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
     "ACCEPT-LOSS", container="meridian", arity=-4, flags=CHANGE, group=Group.CLUSTER,
     since="0.1.0",
     summary="Continues without nodes that are permanently lost, with the loss that LOSS showed.",
-    complexity="A question to each member, and a round of the metadata log",
+    complexity="A request to each member, and a round of the metadata log",
     arguments=[Argument("epoch", "integer"), Argument("node", multiple=True)],
 )  # fmt: skip
 def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
@@ -191,7 +191,7 @@ def meridian_replace(context: Context, arguments: list[bytes]) -> Later:
 
 @command(
     "WEIGHT", container="meridian", arity=4, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Sets how much a member should take, compared with others.",
+    summary="Sets a member's weight, which determines its share of the data.",
     complexity=COMMITTED, arguments=[NODE, Argument("weight", "double")],
 )  # fmt: skip
 def meridian_weight(context: Context, arguments: list[bytes]) -> Later:
@@ -202,7 +202,7 @@ def meridian_weight(context: Context, arguments: list[bytes]) -> Later:
 
 @command(
     "SETTING", container="meridian", arity=4, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Sets a setting of the whole cluster.",
+    summary="Changes a cluster-wide setting.",
     complexity=COMMITTED, arguments=[Argument("name"), Argument("value")],
 )  # fmt: skip
 def meridian_setting(context: Context, arguments: list[bytes]) -> Later:
@@ -213,7 +213,7 @@ def meridian_setting(context: Context, arguments: list[bytes]) -> Later:
 
 @command(
     "UNPIN", container="meridian", arity=-3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
-    summary="Lets the planner decide again about slots that were placed by hand.",
+    summary="Lets the planner move slots that were placed by hand.",
     complexity=COMMITTED, arguments=[Argument("slots", multiple=True)],
 )  # fmt: skip
 def meridian_unpin(context: Context, arguments: list[bytes]) -> Later:

@@ -1,9 +1,8 @@
 """Converts values of the cluster to JSON, for MERIDIAN and `/status`.
 
-Frozen values become objects with the names of their attributes, so that what a part of the cluster
-adds to its statistics is shown without a change here. Ids and endpoints are their usual text, sets
-of slots are ranges (`0-99 200`), enumerations their names in lower case. JSON has no infinity: a
-phi beyond what can be computed is null.
+Frozen values become objects with the names of their attributes, so new statistics appear without a
+change here. Ids and endpoints are their usual text, sets of slots are ranges (`0-99 200`),
+enumerations their names in lower case. JSON has no infinity: an infinite phi is null.
 """
 
 from __future__ import annotations

@@ -76,7 +76,7 @@ def slots_reply(picture: ClusterPicture) -> Reply:
 
 
 def _holder(node: PicturedNode) -> Reply:
-    """Address, port, id, and a map of further addresses, of which there are none."""
+    """Returns address, port, id and an empty map of further addresses."""
     return Array([
         text(node.host), integer(node.client_port), text(node.redis_id), Map([]),
     ])  # fmt: skip

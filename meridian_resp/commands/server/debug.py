@@ -69,9 +69,9 @@ THRESHOLD_BYTES_MAX: Final = 4095 << 20
 LOCAL_HOSTS: Final = ("127.0.0.1:", "[::1]:")
 
 HELP = (
-    ("DIGEST", "A signature of all data in hex, the same for the same data on any node."),
-    ("DIGEST-VALUE <key> [<key> ...]", "Signatures of the values of keys in hex."),
-    ("ERROR <string>", "Answer an error with this text, for tests of clients."),
+    ("DIGEST", "A hex digest of all data. Equal data gives equal digests on any node."),
+    ("DIGEST-VALUE <key> [<key> ...]", "Hex digests of the values of keys."),
+    ("ERROR <string>", "Return an error with this text, for tests of clients."),
     ("LOG <message>", "Write <message> to the server's log."),
     ("OBJECT <key>", "How the value of a key is represented."),
     (
@@ -91,7 +91,7 @@ HELP = (
     ),
     (
         "SET-ACTIVE-EXPIRE <0|1>",
-        "With 0, keys whose time is over stay until they are asked for.",
+        "With 0, expired keys are deleted only when they are accessed.",
     ),
     (
         "SET-DISABLE-DENY-SCRIPTS <0|1>",

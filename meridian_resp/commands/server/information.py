@@ -73,8 +73,8 @@ SECONDS_PER_DAY: Final = 86400
 class InfoState:
     """The data for INFO.
 
-    `system` is the name of the operating system, `executable` what was started, `last_save` the
-    Unix second of the last flush into tables and whether it went well.
+    `system` is the name of the operating system, and `executable` the path of the program.
+    `last_save` is the Unix time of the last flush and whether it succeeded.
     """
 
     now_ms: int
@@ -275,7 +275,7 @@ def _stats(state: InfoState) -> Fields:
 
 
 def _rates(server: ServerStatistics) -> Fields:
-    """Operations and kilobytes per second of the last moments; 0 before the first sample."""
+    """Recent operations and kilobytes per second; 0 before the first sample."""
     return [
         ("instantaneous_ops_per_sec", round(server.commands_per_s or 0.0)),
         ("instantaneous_input_kbps", f"{server.input_bytes_per_s / 1024:.2f}"),

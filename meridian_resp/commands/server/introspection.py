@@ -47,7 +47,7 @@ HELP = (
     ("COUNT", "Number of commands."),
     (
         "LIST [FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]",
-        "Names of all commands, or of those that fit the filter.",
+        "Names of all commands, or of those that match the filter.",
     ),
     ("INFO [<command-name> ...]", "Descriptions of the commands named, or of all."),
     ("DOCS [<command-name> ...]", "Documentation of the commands named, or of all."),
@@ -139,7 +139,7 @@ def command_list(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _filtered(specs: Iterator[CommandSpec], kind: bytes, wanted: str) -> Iterator[str]:
-    """Names of the commands that fit one filter. Raises CommandError."""
+    """Names of the commands that match one filter. Raises CommandError."""
     if kind == b"MODULE":
         # There are no modules, so no command belongs to one.
         return iter(())
@@ -165,7 +165,7 @@ def command_getkeys(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "GETKEYSANDFLAGS", container="command", arity=-4, flags=ASKING_ABOUT, group=Group.SERVER,
-    since="7.0.0", summary="Keys among the arguments of a command, with its use of each.",
+    since="7.0.0", summary="Keys among the arguments of a command, with their access flags.",
     complexity="O(N) where N is the number of arguments to the command",
     categories=["@connection"],
 )  # fmt: skip

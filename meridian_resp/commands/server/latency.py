@@ -33,10 +33,10 @@ EVENT = Argument("event")
 
 HELP = (
     ("DOCTOR", "A readable report on latency spikes."),
-    ("GRAPH <event>", "The spikes of an event as a picture of characters."),
+    ("GRAPH <event>", "The spikes of an event as an ASCII graph."),
     ("HISTORY <event>", "Unix time and duration of each spike of an event."),
     ("LATEST", "The latest spike of each event."),
-    ("RESET [<event> ...]", "Forget the spikes of some events, or of all."),
+    ("RESET [<event> ...]", "Delete the spikes of some events, or of all."),
     (
         "HISTOGRAM [COMMAND ...]",
         "Cumulative latency histograms in microseconds, of some commands or of all.",
@@ -88,7 +88,7 @@ def latency_latest(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "RESET", container="latency", arity=-2, flags=ADMINISTRATION, group=Group.SERVER,
-    since="2.8.13", summary="Forgets the spikes of some events, or of all.",
+    since="2.8.13", summary="Deletes the spikes of some events, or of all.",
     complexity="O(1)", tips=["request_policy:all_nodes", "response_policy:all_succeeded"],
     arguments=[Argument("event", optional=True, multiple=True)],
 )  # fmt: skip
@@ -100,7 +100,7 @@ def latency_reset(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "GRAPH", container="latency", arity=3, flags=ADMINISTRATION, group=Group.SERVER,
-    since="2.8.13", summary="The spikes of an event as a picture of characters.",
+    since="2.8.13", summary="The spikes of an event as an ASCII graph.",
     complexity="O(1)", tips=PER_NODE, arguments=[EVENT],
 )  # fmt: skip
 def latency_graph(context: Context, arguments: list[bytes]) -> Reply:
@@ -175,7 +175,7 @@ def latency_help(context: Context, arguments: list[bytes]) -> Reply:
     return help_reply("LATENCY", HELP)
 
 
-#: Characters of the picture in one line, and lines of the picture.
+#: Width and height of the graph in characters.
 COLUMNS: Final = 80
 ROWS: Final = 4
 #: Marks of a line from low to high, and of a line below the top of a column.
@@ -202,7 +202,7 @@ def graph_text(name: str, samples: Iterable[LatencySample], worst_ms: int, now_s
 
 
 def _mark(height: int) -> str:
-    """The mark of a column in a row, for its height above the row's foot in steps."""
+    """Returns the character for a column that reaches this many steps into a row."""
     if height < 0:
         return " "
     return MARKS[height] if height < len(MARKS) else FILLED

@@ -40,7 +40,7 @@ SMALL_PROCESS_BYTES: Final = 200 << 20
 HELP = (
     ("DOCTOR", "A readable report on memory use."),
     ("MALLOC-STATS", "Statistics of the allocator."),
-    ("PURGE", "Give memory that is free back to the operating system."),
+    ("PURGE", "Return free memory to the operating system."),
     ("STATS", "Memory use by purpose."),
     (
         "USAGE <key> [SAMPLES <count>]",
@@ -176,7 +176,7 @@ def memory_malloc_stats(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "PURGE", container="memory", arity=2, group=Group.SERVER, since="4.0.0",
-    summary="Returns memory that is free back to the operating system.",
+    summary="Returns free memory to the operating system.",
     complexity=ALLOCATOR_COST,
     tips=["request_policy:all_shards", "response_policy:all_succeeded"],
 )  # fmt: skip

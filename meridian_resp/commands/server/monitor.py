@@ -1,4 +1,4 @@
-"""MONITOR, and the line by which it shows a command."""
+"""MONITOR and the format of its lines."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def quote(argument: bytes) -> bytes:
 def format_monitor_line(
     now_s: float, database_index: int, address: str, arguments: list[bytes]
 ) -> bytes:
-    """A command as MONITOR shows it, on wire form.
+    """Returns the encoded MONITOR line of a command.
 
     `+1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`: Unix seconds with microseconds, database
     and client address, then every argument quoted. Secrets are not shown.

@@ -2,8 +2,8 @@
 
 Every write is in the log before it is acknowledged, so nothing here is needed for durability. SAVE
 and BGSAVE flush the memtables, after which a start reads no log. They write no RDB file. If Redis
-left one in the data directory, they return an error, because a backup script would copy that one
-and take it for the data of this server.
+left one in the data directory, they return an error, because a backup script would mistake that
+file for the data of this server.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def bgsave(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "LASTSAVE", arity=1, flags=Flag.LOADING | Flag.STALE | Flag.FAST, group=Group.SERVER,
-    since="1.0.0", summary="Unix time of the last flush into tables that went well.",
+    since="1.0.0", summary="Unix time of the last successful flush.",
     complexity="O(1)", categories=["@admin", "@dangerous"], tips=["nondeterministic_output"],
 )  # fmt: skip
 def lastsave(context: Context, arguments: list[bytes]) -> Reply:

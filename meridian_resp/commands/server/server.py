@@ -48,7 +48,7 @@ def time(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "ROLE", arity=1, flags=Flag.NOSCRIPT | Flag.LOADING | Flag.STALE | Flag.FAST,
-    group=Group.SERVER, since="2.8.12", summary="The server's part in replication.",
+    group=Group.SERVER, since="2.8.12", summary="The server's replication role.",
     complexity="O(1)", categories=["@admin", "@dangerous"],
 )  # fmt: skip
 def role(context: Context, arguments: list[bytes]) -> Reply:

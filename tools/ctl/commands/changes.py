@@ -93,7 +93,7 @@ def _add_members(commands: Commands) -> None:
         commands,
         "replace",
         run_replace,
-        "move everything of a node to another one, then remove it",
+        "move a node's replicas to another one, then remove it",
     )
     command.add_argument("old", help=f"the node to remove: {NODE_HELP}")
     command.add_argument("new", help="the node that takes over; it must be a member already")

@@ -31,7 +31,7 @@ def add(commands: Commands) -> None:
     option = command.add_argument
     option("--nodes", type=int, choices=range(2, 10), default=3, metavar="N", help="2 to 9 [3]")
     option("--dir", type=Path, default="meridian-demo", help="for data and logs [%(default)s]")
-    option("--port", type=int, default=7411, help="of the first node; the next has 10 more [7411]")
+    option("--port", type=int, default=7411, help="first node's port, then steps of 10 [7411]")
 
 
 def run(options: argparse.Namespace) -> Iterator[Line]:
