@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
     from meridian_resp.scripting.scripts import Scripts
+    from meridian_resp.server.accounting import Accounting
     from meridian_resp.server.cluster_serving import ClusterServing
     from meridian_resp.server.conditions import Conditions
-    from meridian_resp.server.dispatch import Dispatcher
     from meridian_resp.server.expiry import Expiry
     from meridian_resp.server.io import Io
     from meridian_resp.server.output import Output
@@ -55,7 +55,7 @@ class StatisticsSources:
     conditions: Conditions
     turns: Turns
     output: Output
-    dispatcher: Dispatcher
+    accounting: Accounting
     expiry: Expiry
     pubsub: PubSub
     scripts: Scripts
@@ -95,7 +95,7 @@ def _counters(node: StatisticsSources) -> ServerStatistics:
         connections_rejected=registry.rejected_count,
         input_bytes=node.turns.input_bytes,
         output_bytes=node.output.total_bytes,
-        commands_processed=node.dispatcher.total_calls,
+        commands_processed=node.accounting.total_calls,
         ticks=reactor.ticks,
         commands_per_s=commands_per_s,
         input_bytes_per_s=input_per_s,
@@ -125,9 +125,9 @@ def _counters(node: StatisticsSources) -> ServerStatistics:
             for command in commands
             if command.calls or command.rejected
         ),
-        errors_by_code=dict(node.dispatcher.errors_by_code),
-        read_failures=node.dispatcher.read_failures,
-        last_read_failure=node.dispatcher.last_read_failure,
+        errors_by_code=dict(node.accounting.errors_by_code),
+        read_failures=node.accounting.read_failures,
+        last_read_failure=node.accounting.last_read_failure,
         slow_commands=node.slow_log.total,
     )
 

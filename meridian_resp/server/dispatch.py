@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp import errors
 from meridian_resp.commands.consistency import refusal_of_level, split_level
-from meridian_resp.commands.server.monitor import format_monitor_line
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import NotInMemory
@@ -24,7 +23,6 @@ from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
 from meridian_resp.server.conditions import Conditions, has_writes, needs_map, needs_memory
-from meridian_resp.session.latency import LatencyMonitor
 from meridian_resp.session.outcomes import (
     Later,
     NotYet,
@@ -38,12 +36,12 @@ from meridian_resp.session.registry import CommandSpec, Flag
 from meridian_resp.session.replies import PushedMessage
 from meridian_resp.session.runnable import FORWARDED, Runnable, Runnables
 from meridian_resp.session.session import ReplyMode, Session
-from meridian_resp.session.slow_log import SlowLog
 from storage import StorageError
 
 if TYPE_CHECKING:
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.routed_commands import RoutedCommands
+    from meridian_resp.server.accounting import Accounting
     from meridian_resp.server.long_commands import LongCommands
     from meridian_resp.server.output import Output
     from meridian_resp.session.context import Context
@@ -56,8 +54,7 @@ TURN_OUTPUT_BYTES_MAX: Final = 1 << 20
 TICK_BATCH_BYTES_MAX: Final = 16 << 20
 #: Only replies larger than this count for the limit.
 _BIG_REPLY_BYTES: Final = 16384
-#: Commands that a subscribed client may use in RESP2, where it can't distinguish replies from
-#: messages.
+#: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
 #: Commands that MULTI does not queue.
 _NOT_QUEUED: Final = frozenset({"exec", "discard", "multi", "watch", "quit", "reset"})
@@ -83,8 +80,7 @@ class Dispatcher:
         context: Context,
         runnables: Runnables,
         conditions: Conditions,
-        slow_log: SlowLog,
-        latency: LatencyMonitor,
+        accounting: Accounting,
         output: Output,
         long_commands: LongCommands,
         *,
@@ -95,27 +91,17 @@ class Dispatcher:
         self._runnables = runnables
         self._plain = runnables.plain
         self._conditions = conditions
-        self._slow_log = slow_log
-        self._latency = latency
+        self.accounting = accounting
+        self._touched = accounting.touched
         self._output = output
         self._long_commands = long_commands
         self._router = router
         self.blocked = BlockedClients(context.keyspace)
-        #: Commands called in this tick, without duplicates.
-        self.touched: list[Runnable] = []
-        #: Number of commands executed since the start.
-        self.total_calls = 0
-        #: Number of error replies since the start, by code (INFO errorstats).
-        self.errors_by_code: dict[str, int] = {}
-        #: Number of commands that failed because data could not be read, and the last error.
-        self.read_failures = 0
-        self.last_read_failure = ""
         #: Sessions whose replies of this tick must wait for an fsync of the log.
         self.must_sync: set[Session] = set()
 
     def run_one(self, session: Session, arguments: list[bytes]) -> bool:
-        """Executes one command on the plain path; returns False, without effect, if it needs
-        `run`.
+        """Executes one command on the plain path. Returns False if `run` must execute it.
 
         It has the same steps as `run`, but without the preparations for several commands. Clients
         without pipelining send one command per turn, and this saves a tenth of its cost.
@@ -150,13 +136,12 @@ class Dispatcher:
         session.command_count += 1
         session.last_command = runnable.name
         if not runnable.tick_calls:
-            self.touched.append(runnable)
+            self._touched.append(runnable)
         runnable.tick_calls += 1
         return True
 
     def run(self, session: Session, commands: list[list[bytes]], at: int, end: int) -> int:
-        """Executes commands[at:end] in order; returns the index of the first that was not
-        executed.
+        """Executes commands[at:end] in order; returns the index of the next command.
 
         Stops early if the session closes, is blocked or must wait, has large replies, or has too
         many pending requests to other nodes.
@@ -169,7 +154,7 @@ class Dispatcher:
         state = self._keyspace.state
         pending = state.pending
         append = session.replies.ready.append
-        touched = self.touched
+        touched = self._touched
         table = self._plain if session.is_plain and self._conditions.is_plain else _NO_TABLE
         runnable: Runnable | None = None
         big_bytes = 0
@@ -233,18 +218,6 @@ class Dispatcher:
         if is_exceeded is not self._conditions.is_out_of_memory:
             self._conditions.set_out_of_memory(is_exceeded)
 
-    def end_tick(self, duration_s: float) -> None:
-        """Updates the counters of the commands in the tick that ends now."""
-        touched = self.touched
-        if not touched:
-            return
-        calls = sum([runnable.tick_calls for runnable in touched])
-        self.total_calls += calls
-        share_s = duration_s / calls
-        for runnable in touched:
-            runnable.end_tick(duration_s, share_s)
-        touched.clear()
-
     # --- blocked clients ---
 
     def serve_blocked(self) -> None:
@@ -266,16 +239,14 @@ class Dispatcher:
                 if self._router is not None:  # another leader may have elements by now
                     self._router.confirm_read(command.session, command.wait.keys[0], command.level)
             except CommandError as failure:
-                reply = self.count_error(failure.text)
+                reply = self.accounting.count_error(failure.text)
             self._long_commands.end(command.session, reply)
 
     def unblock(self, session: Session, refusal: str | None) -> bool:
-        """Ends a blocked command with its timeout reply or an error; returns False if there is
-        none.
-        """
+        """Ends a blocked command with null or an error; returns False if there is none."""
         if self.blocked.remove(session) is None:
             return False
-        reply = NULL_ARRAY if refusal is None else self.count_error(refusal)
+        reply = NULL_ARRAY if refusal is None else self.accounting.count_error(refusal)
         self._long_commands.end(session, reply)
         return True
 
@@ -319,8 +290,7 @@ class Dispatcher:
     # --- the gated path ---
 
     def _run_gated(self, session: Session, arguments: list[bytes]) -> bool:
-        """Runs one command with all checks; returns whether the session's next command may run
-        now.
+        """Runs one command with all checks; returns whether the next one may run now.
 
         Sets `session.is_waiting` if this command must run later.
         """
@@ -472,7 +442,7 @@ class Dispatcher:
         else:
             self.account(session, runnable, arguments, time.perf_counter() - started)
         if self._conditions.monitors and not runnable.spec.flags & _NOT_MONITORED:
-            self._feed_monitors(session, arguments)
+            self.accounting.feed_monitors(session, arguments)
         if isinstance(outcome, WaitForKeys):
             if context.server.is_in_transaction:
                 return NULL_ARRAY
@@ -505,7 +475,7 @@ class Dispatcher:
         `level` is the consistency level of the command; by default that of the session.
         """
         runnable.add(took_s)
-        self.total_calls += 1
+        self.accounting.total_calls += 1
         session.last_command = runnable.name
         if level is None:
             level = session.consistency
@@ -515,30 +485,12 @@ class Dispatcher:
         if (level or self._conditions.default_level) == "LINEARIZABLE":
             self.must_sync.add(session)
         if Flag.SCRIPT not in runnable.spec.flags:
-            self.report_slow(session, runnable.spec.flags, arguments, took_s)
-
-    def report_slow(
-        self, session: Session, flags: Flag, arguments: list[bytes], took_s: float
-    ) -> None:
-        """Show a command to SLOWLOG and LATENCY if it was slow."""
-        usec = int(took_s * 1e6)
-        now_s = self._context.now_ms // 1000
-        if 0 <= self._slow_log.threshold_usec <= usec and Flag.SKIP_SLOWLOG not in flags:
-            self._slow_log.add(now_s, usec, arguments, session.address, session.name)
-        if 0 < self._latency.threshold_ms <= usec // 1000:
-            event = "fast-command" if Flag.FAST in flags else "command"
-            self._latency.add(event, now_s, usec // 1000)
+            self.accounting.report_slow(session, runnable.spec.flags, arguments, took_s)
 
     def execute_queued(self, session: Session) -> bytes:
         """Runs the queued commands of a transaction in one batch; returns the reply of EXEC."""
         queue = session.queue or []
         session.queue = None
-        replies = self._run_queue(session, queue)
-        return b"*%d\r\n%b" % (len(replies), b"".join(replies))
-
-    def _run_queue(
-        self, session: Session, queue: list[tuple[CommandSpec, list[bytes]]]
-    ) -> list[bytes]:
         replies = []
         for spec, given in queue:
             runnable = self._runnables.of(spec)
@@ -551,7 +503,7 @@ class Dispatcher:
                 outcome = self.complete(session, runnable, arguments, outcome)
             assert not isinstance(outcome, (Later, WaitForKeys)), f"{spec.full_name}: NO_MULTI"
             replies.append(session.encode(outcome))
-        return replies
+        return b"*%d\r\n%b" % (len(replies), b"".join(replies))
 
     def complete(
         self, session: Session, runnable: Runnable, arguments: list[bytes], outcome: Slices
@@ -567,14 +519,6 @@ class Dispatcher:
         self.account(session, runnable, arguments, time.perf_counter() - started)
         return reply
 
-    def _feed_monitors(self, session: Session, arguments: list[bytes]) -> None:
-        now_s = self._context.now_ms / 1000
-        index = session.database.index
-        line = PushedMessage(format_monitor_line(now_s, index, session.address, arguments))
-        for monitor in self._conditions.monitors:
-            monitor.replies.ready.append(line)
-            self._output.mark_dirty(monitor)
-
     # --- errors ---
 
     def _refuse(self, session: Session, runnable: Runnable | None, text: str) -> bytes:
@@ -587,7 +531,7 @@ class Dispatcher:
                 self._context.enter(session)
                 give_up(self._context)
                 text = errors.exec_aborted(text)
-        return self.count_error(text)
+        return self.accounting.count_error(text)
 
     def _refuse_unknown(self, session: Session, arguments: list[bytes], text: str) -> bytes:
         if arguments[0].lower() in _HTTP_WORDS:
@@ -616,27 +560,25 @@ class Dispatcher:
             return None
         runnable.errors += 1
         if isinstance(failure, CommandError):
-            return error(failure.text) if failure.is_counted else self.count_error(failure.text)
+            return (
+                error(failure.text)
+                if failure.is_counted
+                else self.accounting.count_error(failure.text)
+            )
         if isinstance(failure, StorageError):
-            self.read_failures += 1
-            self.last_read_failure = str(failure)
-            return self.count_error(f"ERR storage can't be read: {failure}")
+            self.accounting.read_failures += 1
+            self.accounting.last_read_failure = str(failure)
+            return self.accounting.count_error(f"ERR storage can't be read: {failure}")
         logger.error("%s: a fault in the server", runnable.name, exc_info=failure)
         kind = type(failure).__name__
-        return self.count_error(f"ERR internal error ({kind}), the command changed nothing")
-
-    def count_error(self, text: str) -> bytes:
-        """Counts an error for INFO errorstats; returns the error reply."""
-        code = text.split(" ", 1)[0]
-        self.errors_by_code[code] = self.errors_by_code.get(code, 0) + 1
-        return error(text)
+        return self.accounting.count_error(
+            f"ERR internal error ({kind}), the command changed nothing"
+        )
 
     def _encode(
         self, session: Session, runnable: Runnable, arguments: list[bytes], outcome: Outcome
     ) -> bytes | None:
-        """Returns the encoded reply on the plain path; None if the command continues in later
-        ticks.
-        """
+        """Returns the encoded reply on the plain path; None for a long command."""
         if not isinstance(outcome, (Slices, Later, WaitForKeys)):
             return session.encode(outcome)
         assert not isinstance(outcome, WaitForKeys), f"{runnable.name} lacks BLOCKING"

@@ -153,12 +153,12 @@ def health(node: Node) -> list[str]:
     """Returns the reasons why the node is not healthy, one sentence each; empty if it is
     healthy.
     """
-    refusal, dispatcher = node.engine.refusal, node.dispatcher
+    refusal, accounting = node.engine.refusal, node.accounting
     reasons = [] if refusal is None else [f"writes are refused: {refusal}"]
-    if dispatcher.read_failures:
+    if accounting.read_failures:
         reasons.append(
-            f"{dispatcher.read_failures} commands have failed because data could not be read, "
-            f"most recently: {dispatcher.last_read_failure}"
+            f"{accounting.read_failures} commands have failed because data could not be read, "
+            f"most recently: {accounting.last_read_failure}"
         )
     if node.cluster is not None and (replication := node.replication()):
         reasons += replication.unserved or unserved(node.cluster.map(), node.cluster.members())

@@ -15,7 +15,7 @@ from meridian_resp.session.replies import PendingReply
 from meridian_resp.session.runnable import FORWARDED
 
 if TYPE_CHECKING:
-    from meridian_resp.server.dispatch import Dispatcher
+    from meridian_resp.server.accounting import Accounting
     from meridian_resp.server.output import Output
     from meridian_resp.session.runnable import Duration, Runnables
     from meridian_resp.session.session import Session
@@ -27,11 +27,11 @@ _REPLIES_MAX: Final = 8
 
 
 class LateReplies:
-    def __init__(self, runnables: Runnables, dispatcher: Dispatcher, output: Output) -> None:
+    def __init__(self, runnables: Runnables, accounting: Accounting, output: Output) -> None:
         assert runnables.unfinished is not None
         self._durations = runnables.unfinished
         self._runnables = runnables.by_full_name
-        self._dispatcher = dispatcher
+        self._accounting = accounting
         self._output = output
         self._turn = 0
         self._sampled: Session | None = None
@@ -40,10 +40,10 @@ class LateReplies:
 
     def count_forwarded(self, took_s: float) -> None:
         """Must be called after the forwarded requests of a tick, before those of clients."""
-        for runnable in self._dispatcher.touched:
+        for runnable in self._accounting.touched:
             levels = runnable.calls_at_level
             levels[FORWARDED] = levels.get(FORWARDED, 0) + runnable.tick_calls
-        self._dispatcher.end_tick(took_s)
+        self._accounting.end_tick(took_s)
         self._durations.clear()
 
     def choose_client(self) -> None:
@@ -70,7 +70,7 @@ class LateReplies:
                 runnable.observe(calls, took_s + now_s - ended_s)
         while self._output.late_errors:
             session, text = self._output.late_errors.pop()
-            self._dispatcher.count_error(text)
+            self._accounting.count_error(text)
             # A reply does not name its command, so in a pipeline this may be a later one.
             if failed := self._runnables.get(session.last_command):
                 failed.errors += 1

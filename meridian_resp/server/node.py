@@ -24,6 +24,7 @@ from meridian_resp.routing.forward_execution import ForwardExecution
 from meridian_resp.routing.publications import PUBLICATION_BYTES_MAX
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.scripting.scripts import Scripts
+from meridian_resp.server.accounting import Accounting
 from meridian_resp.server.beats import REST_S, Beats, next_beat
 from meridian_resp.server.busy_serving import BusyServing
 from meridian_resp.server.cluster_serving import (
@@ -153,12 +154,14 @@ class Node:
             plane = DataPlane(cluster, self.engine, self.context, output, io.monotonic)
             self._router = plane.commands
             self._router.install(self.runnables)
+        self.accounting = Accounting(
+            self.context, self.conditions, self.slow_log, self.latency, output
+        )
         self.dispatcher = Dispatcher(
             self.context,
             self.runnables,
             self.conditions,
-            self.slow_log,
-            self.latency,
+            self.accounting,
             output,
             self.long_commands,
             router=self._router,
@@ -175,7 +178,7 @@ class Node:
                 plane,
                 ForwardExecution(self.context, plane.replicas, self.turns, forget=self._forget),
                 output,
-                LateReplies(self.runnables, self.dispatcher, output),
+                LateReplies(self.runnables, self.accounting, output),
                 self.pubsub,
                 self.settings,
                 monotonic=io.monotonic,
@@ -354,7 +357,7 @@ class Node:
         """Returns whether nothing is due within the next second unless a client sends a
         request.
         """
-        keyspace, calls = self.keyspace, self.dispatcher.total_calls
+        keyspace, calls = self.keyspace, self.accounting.total_calls
         soon_ms = self.io.wall_ms() + round(REST_S * 1000)
         is_idle = calls == self._calls_seen
         self._calls_seen = calls
@@ -368,7 +371,7 @@ class Node:
     def _each_tenth(self, now_s: float) -> None:
         self.rates.sample(
             now_s,
-            self.dispatcher.total_calls,
+            self.accounting.total_calls,
             self.turns.input_bytes,
             self.output.total_bytes,
         )
@@ -533,7 +536,7 @@ class Node:
             conditions=self.conditions,
             turns=self.turns,
             output=self.output,
-            dispatcher=self.dispatcher,
+            accounting=self.accounting,
             expiry=self.expiry,
             pubsub=self.pubsub,
             scripts=self.scripts,
@@ -551,8 +554,8 @@ class Node:
         """See `ServerPort.reset_statistics`."""
         for runnable in self.runnables.by_full_name.values():
             runnable.reset()
-        self.dispatcher.total_calls = 0
-        self.dispatcher.errors_by_code.clear()
+        self.accounting.total_calls = 0
+        self.accounting.errors_by_code.clear()
         self.registry.accepted_count = self.registry.rejected_count = 0
         self.turns.input_bytes = self.output.total_bytes = 0
         self.keyspace.counters.reset()

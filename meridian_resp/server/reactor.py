@@ -125,14 +125,14 @@ class Reactor:
                     await io.wait()
             else:
                 await io.wait()
-            until, calls = monotonic() + _YIELD_AFTER_S, self._dispatcher.total_calls
+            until, calls = monotonic() + _YIELD_AFTER_S, self._dispatcher.accounting.total_calls
             while True:
                 events = self.take_ready()
                 is_due = turns.parked and not turns.parked_for_s(monotonic())
                 if not (events or is_due or self.has_work):
                     break
                 self.tick(events)
-                if beats.is_resting and self._dispatcher.total_calls != calls:
+                if beats.is_resting and self._dispatcher.accounting.total_calls != calls:
                     beats.resume()
                 if turns.pressure_s > _PAUSE_ALL_S:
                     await trio.sleep(turns.pressure_s)
@@ -288,8 +288,8 @@ class Reactor:
         if must_sync:
             must_sync.clear()
             self._sync_wanted.ring()
-        if dispatcher.touched:
-            dispatcher.end_tick(self._io.monotonic() - self._turns.started_s)
+        if dispatcher.accounting.touched:
+            dispatcher.accounting.end_tick(self._io.monotonic() - self._turns.started_s)
         if self._cluster is not None:
             self._cluster.late_replies.end_tick(self._io.monotonic())
         if output.closing:

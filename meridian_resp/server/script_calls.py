@@ -98,7 +98,7 @@ class ScriptCalls:
             self._dispatcher.serve_blocked()
         context.enter(client)
         if took_s > _SLOW_S or not self._conditions.is_plain:
-            self._dispatcher.report_slow(client, NO_FLAGS, run.command, took_s)
+            self._dispatcher.accounting.report_slow(client, NO_FLAGS, run.command, took_s)
 
     def set_protocol(self, version: int) -> None:
         """See `Caller.set_protocol`."""
@@ -143,7 +143,7 @@ class ScriptCalls:
                 return self._call_checked(arguments)
             outcome = given_up
         if not runnable.tick_calls:
-            self._dispatcher.touched.append(runnable)
+            self._dispatcher.accounting.touched.append(runnable)
         runnable.tick_calls += 1
         if isinstance(outcome, bytes):
             return outcome
@@ -154,11 +154,11 @@ class ScriptCalls:
         try:
             runnable = self._dispatcher.find(arguments)
         except CommandError:
-            return self._dispatcher.count_error(UNKNOWN)
+            return self._dispatcher.accounting.count_error(UNKNOWN)
         refusal = self._refusal(runnable, arguments)
         if refusal is not None:
             runnable.rejected += 1
-            return self._dispatcher.count_error(refusal)
+            return self._dispatcher.accounting.count_error(refusal)
         if runnable.is_write:
             self._run.has_written = True
         outcome = self._dispatcher.call(self._session, runnable, arguments)
@@ -172,7 +172,7 @@ class ScriptCalls:
         if isinstance(outcome, WaitForKeys):
             outcome = NULL_ARRAY
         if isinstance(outcome, Later):
-            return self._dispatcher.count_error(WAITS)
+            return self._dispatcher.accounting.count_error(WAITS)
         return session.encode(outcome)
 
     def _refusal(self, runnable: Runnable, arguments: list[bytes]) -> str | None:

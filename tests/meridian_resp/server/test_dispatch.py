@@ -184,7 +184,7 @@ def test_a_fault_in_a_slice_is_an_error_reply(caplog: pytest.LogCaptureFixture) 
 def test_errors_are_counted_by_code() -> None:
     server, client = server_and_client()
     server.ask(client, "SET a x", "INCR a", "NOSUCH", "GET", "EXEC")
-    assert server.node.dispatcher.errors_by_code == {"ERR": 4}
+    assert server.node.accounting.errors_by_code == {"ERR": 4}
     increase = server.node.runnables.by_full_name["incr"]
     assert (increase.calls, increase.errors, increase.rejected) == (1, 1, 0)
     assert server.node.runnables.by_full_name["get"].rejected == 1
@@ -420,7 +420,7 @@ def test_calls_are_counted_on_both_paths() -> None:
     runnables = server.node.runnables.by_full_name
     assert runnables["get"].calls == 4
     assert runnables["config|get"].calls == 1
-    assert server.node.dispatcher.total_calls == 5
+    assert server.node.accounting.total_calls == 5
     assert sum(runnables["get"].duration_buckets) == 4
 
 

@@ -1,0 +1,82 @@
+"""Records executed commands for INFO, SLOWLOG, LATENCY and MONITOR.
+
+The plain path of dispatch calls nothing here. It adds each command to `touched`, and `end_tick`
+counts all calls of the tick at once (session/runnable.py).
+"""
+
+from __future__ import annotations
+
+from meridian_resp.commands.server.monitor import format_monitor_line
+from meridian_resp.protocol.replies import error
+from meridian_resp.server.conditions import Conditions
+from meridian_resp.server.output import Output
+from meridian_resp.session.context import Context
+from meridian_resp.session.latency import LatencyMonitor
+from meridian_resp.session.registry import Flag
+from meridian_resp.session.replies import PushedMessage
+from meridian_resp.session.runnable import Runnable
+from meridian_resp.session.session import Session
+from meridian_resp.session.slow_log import SlowLog
+
+
+class Accounting:
+    def __init__(
+        self,
+        context: Context,
+        conditions: Conditions,
+        slow_log: SlowLog,
+        latency: LatencyMonitor,
+        output: Output,
+    ) -> None:
+        self._context = context
+        self._conditions = conditions
+        self._slow_log = slow_log
+        self._latency = latency
+        self._output = output
+        #: Commands called in this tick, without duplicates. The list object never changes.
+        self.touched: list[Runnable] = []
+        #: Number of commands executed since the start.
+        self.total_calls = 0
+        #: Number of error replies since the start, by code (INFO errorstats).
+        self.errors_by_code: dict[str, int] = {}
+        #: Number of commands that failed because data could not be read, and the last error.
+        self.read_failures = 0
+        self.last_read_failure = ""
+
+    def end_tick(self, duration_s: float) -> None:
+        """Updates the counters of the commands in the tick that ends now."""
+        touched = self.touched
+        if not touched:
+            return
+        calls = sum([runnable.tick_calls for runnable in touched])
+        self.total_calls += calls
+        share_s = duration_s / calls
+        for runnable in touched:
+            runnable.end_tick(duration_s, share_s)
+        touched.clear()
+
+    def count_error(self, text: str) -> bytes:
+        """Counts an error for INFO errorstats; returns the error reply."""
+        code = text.split(" ", 1)[0]
+        self.errors_by_code[code] = self.errors_by_code.get(code, 0) + 1
+        return error(text)
+
+    def report_slow(
+        self, session: Session, flags: Flag, arguments: list[bytes], took_s: float
+    ) -> None:
+        """Adds a command to SLOWLOG and LATENCY if it was slow."""
+        usec = int(took_s * 1e6)
+        now_s = self._context.now_ms // 1000
+        if 0 <= self._slow_log.threshold_usec <= usec and Flag.SKIP_SLOWLOG not in flags:
+            self._slow_log.add(now_s, usec, arguments, session.address, session.name)
+        if 0 < self._latency.threshold_ms <= usec // 1000:
+            event = "fast-command" if Flag.FAST in flags else "command"
+            self._latency.add(event, now_s, usec // 1000)
+
+    def feed_monitors(self, session: Session, arguments: list[bytes]) -> None:
+        now_s = self._context.now_ms / 1000
+        index = session.database.index
+        line = PushedMessage(format_monitor_line(now_s, index, session.address, arguments))
+        for monitor in self._conditions.monitors:
+            monitor.replies.ready.append(line)
+            self._output.mark_dirty(monitor)
