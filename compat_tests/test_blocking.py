@@ -178,7 +178,9 @@ def test_other_types_wake_no_client(both: Both) -> None:
     ],
     ids=["rename", "copy", "lmove", "sort", "move", "swapdb", "multi"],
 )
-def test_how_a_list_comes_into_being(both: Both, commands: list[tuple[Argument, ...]]) -> None:
+def test_every_way_to_create_a_list_wakes_a_client(
+    both: Both, commands: list[tuple[Argument, ...]]
+) -> None:
     both.do("RPUSH", "source", "a", "b")
     waiting = both.another()
     block(waiting, "BRPOP", "k", 0)

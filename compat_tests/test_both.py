@@ -38,7 +38,7 @@ REPLIES = {
 
 @pytest.mark.parametrize("raw", REPLIES)
 def test_a_reply_ends_where_its_bytes_end(raw: bytes) -> None:
-    """No prefix of a reply is complete, the reply itself is, and what follows is not taken."""
+    """A prefix of a reply is incomplete, and bytes after the reply are not consumed."""
     for length in range(len(raw)):
         assert end_of_reply(raw[:length]) is None
     assert end_of_reply(raw) == len(raw)

@@ -36,7 +36,7 @@ def test_every_known_difference_is_a_row_of_four_cells() -> None:
     assert {row.replace("\\|", "").count("|") for row in rows} == {5}
 
 
-def test_sub_commands_differ_from_arguments() -> None:
+def test_subcommands_differ_from_arguments() -> None:
     """`OBJECT HELP` names a subcommand, `DEL key` names none."""
     page = "| `DEL key [key ...]` | x |\n| `OBJECT HELP` | x |\n| `PING [message]` | x |\n"
     redis = dict.fromkeys(("del", "object", "object|help", "ping"), "facts")

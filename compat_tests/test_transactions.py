@@ -259,7 +259,7 @@ def test_watch_ends_with_exec_unwatch_and_the_connection(both: Both) -> None:
 
 
 def test_watch_twice_and_in_two_databases(both: Both) -> None:
-    """A key is watched in the database it was watched in, once."""
+    """A watch applies to the database that was selected at WATCH."""
     other = both.another()
     both.do("WATCH", "key", "key")
     both.do("SELECT", "1")

@@ -123,7 +123,6 @@ def complaint_about_make(words: list[str]) -> str:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_document_has_one_title_and_begins_with_it(name: str) -> None:
-    """The title is what an index shows; a second one is a second document."""
     text = text_of(name)
     assert len(titles_of(text)) == 1, titles_of(text)
     assert text.startswith("# ")

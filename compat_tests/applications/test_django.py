@@ -64,7 +64,7 @@ def test_cache(client: Any, django: Any, alias: str) -> None:
 
 
 def test_django_redis(client: Any, django: Any) -> None:
-    """What it adds to the cache of Django, and a session that expires."""
+    """Tests its additions to Django's cache, and a session that expires."""
     from django.contrib.sessions.backends.cache import SessionStore
     from django.core.cache import caches
 

@@ -343,7 +343,7 @@ class ForwardExecution:
             proxy.peer.replies.append(answer)
 
     def report_running(self, now: float) -> None:
-        """Keeps the senders from giving up requests that take long, such as loads."""
+        """Sends `RUNNING` for long requests, so that they do not time out at their senders."""
         if now < self._report_at or self._context.keyspace.state.is_paused:
             return
         self._report_at = now + self._context.settings.cluster_forward_timeout_ms / 1000 / 4

@@ -52,7 +52,7 @@ def test_equal_maps_have_equal_bytes(seed: int) -> None:
     assert encode(shuffled) == data
 
 
-def test_a_proposed_cluster_survives_its_bytes() -> None:
+def test_a_proposed_cluster_round_trips() -> None:
     claims = Claim(node_id(0), SlotSet.parse("0-5 9"), 3), Claim(node_id(1), SlotSet())
     initial = msgspec.structs.replace(
         initial_of([member(0), member(1)], *claims), replicas=2, settings={"b": "1", "a": "2"}
@@ -60,7 +60,7 @@ def test_a_proposed_cluster_survives_its_bytes() -> None:
     assert decode(encode(initial), InitialCluster) == initial
 
 
-def test_the_digest_is_of_what_followers_hold() -> None:
+def test_the_digest_excludes_remembered_results() -> None:
     current = run(first_map(2), SetSetting("name", "value"))
     assert current.results and len(current.digest()) == DIGEST_BYTES
     assert current.digest() == current.published().digest()

@@ -20,8 +20,7 @@ from cluster.identity import (
 
 
 @given(st.binary(min_size=16, max_size=16))
-def test_ids_survive_their_bytes(packed: bytes) -> None:
-    """Sixteen bytes and 36 characters are the same id."""
+def test_ids_round_trip(packed: bytes) -> None:
     text = id_from_bytes(packed)
     assert packed == id_to_bytes(text)
     assert text == parse_id(text.upper())
@@ -37,7 +36,7 @@ def test_new_ids_are_random_uuids(seed: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "a" * 36, "0" * 32, "{" + "0" * 34 + "}", "00000000-0000"])
-def test_other_texts_are_no_ids(text: str) -> None:
+def test_invalid_ids_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match="not a UUID"):
         parse_id(text)
 
@@ -61,7 +60,6 @@ def test_endpoints_are_read_and_written(text: str, endpoint: Endpoint) -> None:
     "text", ["", ":1", "a:0", "a:65536", "a:x", "[::1", "[::1]x", "a:-1", "a:1:2"]
 )
 def test_wrong_endpoints_are_refused(text: str) -> None:
-    """A port outside 1 to 65535 or a missing host is an error, not a guess."""
     with pytest.raises(ValueError, match=r"endpoint|host|port"):
         parse_endpoint(text, 7400)
 

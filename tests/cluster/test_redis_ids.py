@@ -20,6 +20,6 @@ def test_forty_digits_come_back_as_the_same_id() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "abc", "f" * 40, "0" * 41])
-def test_other_texts_are_no_ids(text: str) -> None:
+def test_invalid_ids_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match="not a UUID"):
         from_redis_id(text)

@@ -53,7 +53,7 @@ def test_the_answer_does_not_depend_on_the_order_of_nodes(count: int, key: str) 
     assert Ring(nodes).preference_list(key, count) == Ring(nodes[::-1]).preference_list(key, count)
 
 
-def test_a_new_node_only_takes() -> None:
+def test_keys_move_only_to_a_new_node() -> None:
     nodes = nodes_of([(0, 0, i) for i in range(11)])
     before, after = Ring(nodes[:10]), Ring(nodes)
     moved = [key for key in KEYS if before.node_of(key) != after.node_of(key)]

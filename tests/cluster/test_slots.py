@@ -16,7 +16,6 @@ def test_slots_are_those_of_redis_cluster() -> None:
 
 @given(slots, slots)
 def test_slot_sets_are_sets(first: set[int], second: set[int]) -> None:
-    """Union, difference, intersection, membership, size and order are those of sets of numbers."""
     one, other = SlotSet.of(first), SlotSet.of(second)
     assert sorted(first) == list(one)
     assert len(first) == len(one)
@@ -48,7 +47,7 @@ def test_halves_are_disjoint_and_equal(numbers: set[int]) -> None:
 
 
 @pytest.mark.parametrize("slot", [-1, SLOT_COUNT])
-def test_other_numbers_are_no_slots(slot: int) -> None:
+def test_invalid_slots_are_refused(slot: int) -> None:
     with pytest.raises(ValueError, match="not a slot"):
         SlotSet.of([slot])
 

@@ -1,4 +1,4 @@
-"""Runs commands on a keyspace in memory, without a server: one call, one reply on wire form.
+"""Runs commands on a keyspace in memory, without a server: one call, one encoded reply.
 
 The runner does what dispatch does for the plain case: it looks the command up, checks its arity,
 calls the handler, applies the effects and commits a tick per command (or leaves the tick open
@@ -76,7 +76,7 @@ class RunnerServer:
 
 
 class NoOutlet:
-    """Sends nothing: replies are looked at where they are made."""
+    """Sends nothing; tests read the replies directly."""
 
     def end_tick(self, session: Session, wait_offset: int | None) -> None: ...
 

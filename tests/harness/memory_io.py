@@ -182,7 +182,7 @@ class MemoryIo:
     """`Io` in memory.
 
     Attributes:
-        now_s: the clock without what its readings cost, when no other clock was given.
+        now_s: the time, excluding the cost of readings. Used if no other clock is given.
         reading_s: what a reading of the clock costs.
     """
 
@@ -226,7 +226,7 @@ class MemoryIo:
         self._interests.pop(number, None)
 
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
-        """See `Io.poll`; what was reported last comes last."""
+        """See `Io.poll`; sockets are reported round-robin."""
         self._is_woken = False
         ready = self._ready()
         numbers = [number for number, _ in ready]

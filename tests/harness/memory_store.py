@@ -39,7 +39,7 @@ class MemoryStore:
     def scan(
         self, start: bytes, end: bytes, batch: WriteBatch | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Newest record of each key in [start, end) in order, an open batch laid over."""
+        """Newest record of each key in [start, end) in order, including the uncommitted batch."""
         if self._sorted is None or len(self._sorted) != len(self.records):
             self._sorted = sorted(self.records)
         first, last = bisect_left(self._sorted, start), bisect_left(self._sorted, end)

@@ -45,12 +45,12 @@ class Host:
 
     @property
     def command(self) -> tuple[str, ...]:
-        """The words before a program's own."""
+        """The command prefix that runs a program in this namespace."""
         return ("ip", "netns", "exec", self.namespace)
 
 
 class Hub:
-    """The namespace that all cables lead to."""
+    """The namespace with the bridges."""
 
     def __init__(self, namespace: str, hosts: Sequence[Host]) -> None:
         self._namespace = namespace
@@ -80,7 +80,7 @@ def add_default_route(host: Host) -> None:
 
 @contextmanager
 def hosts_on_a_hub(count: int) -> Iterator[Hub]:
-    """So many hosts that reach each other."""
+    """Creates connected hosts."""
     prefix = f"meridian-{os.getpid()}"
     namespace = f"{prefix}-hub"
     hosts = [

@@ -46,7 +46,7 @@ def path_of(version: int) -> Path:
 
 
 def handshakes() -> tuple[Handshake, Handshake]:
-    """The two sides, before they have said anything: node 1 connects to node 2."""
+    """The two sides, before their first message: node 1 connects to node 2."""
     initiator = Handshake(identity_of(1), SECRET, is_outgoing=True, challenge=b"i" * 32)
     acceptor = Handshake(
         identity_of(2, cluster=None), SECRET, is_outgoing=False, challenge=b"a" * 32

@@ -86,7 +86,7 @@ class SimulatedServer:
         self.node.listeners.add(self.io.listener)
 
     def cluster_parts(self, keyspace: Keyspace) -> ClusterParts | None:
-        """What makes the server a node of a cluster; None if it is none."""
+        """Returns the parts of a cluster node; None for a single server."""
         del keyspace
         return None
 
@@ -175,7 +175,7 @@ class LiveClient:
         self.client = client
 
     async def ask(self, *commands: str | bytes) -> bytes:
-        """Send commands as one chunk; what has come back when all tasks are at rest."""
+        """Send commands as one chunk; return the replies once all tasks are idle."""
         self.send(*commands)
         return await self.take()
 
@@ -184,7 +184,7 @@ class LiveClient:
         self.client.send(b"".join([line(command) for command in commands]))
 
     async def take(self) -> bytes:
-        """What has come when all tasks are at rest."""
+        """Returns the replies once all tasks are idle."""
         await trio.testing.wait_all_tasks_blocked()
         return self.client.take()
 

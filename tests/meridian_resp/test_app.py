@@ -120,7 +120,6 @@ def test_a_file_is_no_unix_socket(tmp_path: Path) -> None:
 
 
 def test_nothing_to_listen_on() -> None:
-    """No port and no Unix socket is a mistake."""
     with pytest.raises(OSError, match="set port, or unixsocket"):
         listen(Settings(port=0))
 

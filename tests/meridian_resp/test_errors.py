@@ -40,7 +40,6 @@ def test_unknown_commands_show_their_arguments() -> None:
 
 
 def test_unknown_commands_are_cut() -> None:
-    """A name of any length and arguments of any number make a short text."""
     text = errors.unknown_command(b"x" * 1000, [b"y" * 1000] * 1000)
     assert "'" + "x" * 128 + "'" in text
     assert len(text) < 400
@@ -62,7 +61,6 @@ def test_limits_are_named_with_their_options() -> None:
 
 
 def test_refused_writes_say_why() -> None:
-    """The reason stands inside a MISCONF error, which clients know from Redis."""
     text = errors.writes_refused("no space left on the device")
     assert text.startswith("MISCONF ")
     assert "no space left on the device" in text

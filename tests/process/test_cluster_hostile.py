@@ -72,7 +72,7 @@ def stranger(directory: Path, name: str, secret: str) -> ClusterProcess:
 
 
 def be_refused(foreign: ClusterProcess, target: ClusterProcess) -> None:
-    """Let a node of another cluster knock, until its own log says that it was refused."""
+    """Connects a node of another cluster, and waits until it logs the refusal."""
     foreign.start()
     try:
         command = f"CLUSTER MEET {target.address} {target.port} {target.gossip_port}"

@@ -23,7 +23,7 @@ def ctl(node: ClusterProcess, *words: str) -> int:
 
 
 def is_noticed(asked: ClusterProcess, lost: list[ClusterProcess]) -> bool:
-    """Whether the asked node holds these for dead."""
+    """Whether the asked node considers these dead."""
     return all("fail" in asked.nodes()[f"{n.address}:{n.port}"][2].split(",") for n in lost)
 
 

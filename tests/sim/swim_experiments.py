@@ -58,7 +58,7 @@ def formed(
     options: SwimOptions | None = None,
     is_wire: bool = False,
 ) -> World:
-    """Return a world of nodes that all know each other and have nothing more to tell.
+    """Return a world of nodes that all know each other and have no pending gossip.
 
     Raises:
         AssertionError: they had not found each other after two minutes.

@@ -1,4 +1,4 @@
-"""A network for bare membership cores: an event heap, virtual time, and all that goes wrong.
+"""A network for bare membership cores: an event heap, virtual time, and faults.
 
 Datagrams are lost, delayed and doubled; the reliable link is only delayed, or cut by a partition.
 A slow node handles nothing while it stalls: what arrives waits, and its timers fire late, as in a
@@ -60,7 +60,7 @@ class Machine:
 
 
 class Network(VirtualTime):
-    """Time and the ways between machines."""
+    """Virtual time and the routes between machines."""
 
     def __init__(self, options: NetworkOptions, rng: Random) -> None:
         super().__init__()

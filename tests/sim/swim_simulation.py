@@ -104,7 +104,7 @@ def check_death(nodes: int, seed: int) -> bool:
 
 
 def calm_of(nodes: int, seed: int, slow_share: float, duration_s: float) -> Calm:
-    """Let a formed cluster be for a while, with heartbeats, at 2 % loss."""
+    """Runs a formed cluster without failures, with heartbeats, at 2 % loss."""
     world = formed(nodes, seed, network=NetworkOptions(loss=0.02))
     world.forget_changes()
     world.slow_down(slow_share)
@@ -126,7 +126,7 @@ def check_calm(nodes: int, calm: Calm) -> bool:
 
 
 def check_traffic(well: dict[int, Calm]) -> bool:
-    """What a node sends by gossip does not depend on how many there are, when all are well."""
+    """In a healthy cluster, gossip traffic per node does not depend on the number of nodes."""
     gossip = {n: calm.bytes_per_s - calm.heartbeat_bytes_per_s for n, calm in well.items()}
     return row(
         "bytes sent per node and second, 2 % loss: gossip + heartbeats",

@@ -48,8 +48,8 @@ class Node:
 class World:
     """Nodes by number. `is_wire` sends every packet through the codec and checks its size.
 
-    `changes` and the events of the nodes are all kept while `is_remembering`; in hundreds of
-    nodes and minutes they are gigabytes, so that a watcher has to do.
+    `changes` and the events of the nodes are all kept while `is_remembering`; large simulations
+    use a watcher instead, because the events would take gigabytes.
     """
 
     def __init__(
@@ -106,7 +106,7 @@ class World:
         return chosen
 
     def forget_changes(self) -> None:
-        """Drop what was said so far, and keep nothing from now on."""
+        """Drops the recorded events and stops recording."""
         self.is_remembering = False
         self.changes.clear()
         for node in self.nodes:

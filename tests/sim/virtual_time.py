@@ -1,7 +1,7 @@
-"""Time that passes only when a simulation says so: one heap of events, in a fixed order.
+"""Virtual time: one heap of events, in a fixed order.
 
-Events of the same moment happen in the order in which they were planned, so what follows from a
-seed follows from it every time.
+Events of the same moment happen in the order in which they were planned, so a seed replays
+exactly.
 """
 
 from __future__ import annotations

@@ -36,7 +36,6 @@ def test_round_trip(
 
 @given(ENTRIES, st.data())
 def test_every_cut_is_noticed(entries: list[tuple[bytes, bytes]], data: st.DataObject) -> None:
-    """A batch that lost bytes at its end, or gained some, is damage."""
     whole = encode_batch(make_batch(entries))
     end = data.draw(st.integers(0, len(whole) - 1))
     with pytest.raises(CorruptionError):
@@ -77,7 +76,6 @@ def test_taking_effects_in_portions_is_the_same(
 
 
 def test_newer_formats_are_refused() -> None:
-    """An unknown format, flag or operation is not guessed at."""
     whole = bytearray(encode_batch(make_batch([(b"k", b"v")])))
     for place, value in ((0, 2), (1, 1), (batch_format.HEADER_BYTES, 3)):
         changed = bytearray(whole)

@@ -19,14 +19,12 @@ from storage.errors import CorruptionError
 
 @given(st.integers(0, U64_MAX), st.binary(max_size=5), st.binary(max_size=5))
 def test_varint_round_trip(value: int, before: bytes, after: bytes) -> None:
-    """A varint reads back at any place and says where it ends."""
     data = before + encode_varint(value) + after
     assert (value, len(data) - len(after)) == decode_varint(data, len(before))
 
 
 @given(st.integers(0, U64_MAX))
 def test_varint_cut_short(value: int) -> None:
-    """Every proper prefix of a varint is damage, not another number."""
     data = encode_varint(value)
     for end in range(len(data)):
         with pytest.raises(CorruptionError):
@@ -34,7 +32,6 @@ def test_varint_cut_short(value: int) -> None:
 
 
 def test_varint_beyond_64_bits() -> None:
-    """Ten bytes that exceed 64 bits, and eleven bytes, are refused."""
     with pytest.raises(CorruptionError):
         decode_varint(b"\xff" * 9 + b"\x02")
     with pytest.raises(CorruptionError):
@@ -43,7 +40,6 @@ def test_varint_beyond_64_bits() -> None:
 
 @given(st.binary(max_size=300))
 def test_blob_round_trip(value: bytes) -> None:
-    """A blob reads back; one byte less is damage."""
     data = encode_blob(value)
     assert (value, len(data)) == decode_blob(data)
     with pytest.raises(CorruptionError):

@@ -26,8 +26,7 @@ from storage import errors
         (errors.ClosedError(), "the storage engine is not open"),
     ],
 )
-def test_texts(error: errors.StorageError, text: str) -> None:
-    """Each error names the thing, the place and what was wrong."""
+def test_errors_name_the_file_and_the_problem(error: errors.StorageError, text: str) -> None:
     assert text == str(error)
 
 

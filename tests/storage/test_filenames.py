@@ -14,14 +14,12 @@ NUMBERS = st.integers(0, 2**64 - 1)
 
 @given(NUMBERS)
 def test_numbered_names_round_trip(number: int) -> None:
-    """Every kind of numbered name gives back its kind and number."""
     assert (FileKind.SEGMENT, number) == parse_name(filenames.segment_name(number))
     assert (FileKind.TABLE, number) == parse_name(filenames.table_name(number))
     assert (FileKind.MANIFEST, number) == parse_name(filenames.manifest_name(number))
 
 
 def test_names_without_number() -> None:
-    """CURRENT, LOCK and temporary files are told apart."""
     assert parse_name("CURRENT") == (FileKind.CURRENT, 0)
     assert parse_name("LOCK") == (FileKind.LOCK, 0)
     assert parse_name(filenames.temporary_name("CURRENT")) == (FileKind.TEMPORARY, 0)

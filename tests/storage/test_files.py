@@ -17,8 +17,7 @@ def files(request: pytest.FixtureRequest, tmp_path: Path) -> FileSystem:
     return OsFileSystem(str(tmp_path)) if request.param == "real" else CrashableFileSystem()
 
 
-def test_same_answers(files: FileSystem) -> None:
-    """Writing, cutting, reserving and reading give the same on both."""
+def test_real_and_simulated_files_behave_alike(files: FileSystem) -> None:
     file = files.create("a")
     file.append(b"0123456789")
     file.write_at(8, b"abc")

@@ -35,7 +35,6 @@ def test_slots_are_those_of_redis_cluster(user_key: bytes, slot: int) -> None:
 
 @given(KEYSPACES, USER_KEYS)
 def test_metadata_key_round_trip(keyspace_id: int, user_key: bytes) -> None:
-    """A metadata key gives back slot, keyspace and user key, and is known as one."""
     key = keys.metadata_key(keyspace_id, user_key)
     expected = keys.ParsedKey(keys.slot_of(user_key), keyspace_id, user_key)
     assert expected == keys.parse_key(key)
@@ -49,7 +48,6 @@ def test_metadata_key_round_trip(keyspace_id: int, user_key: bytes) -> None:
 def test_element_key_round_trip(
     user_key: bytes, generation: int, kind: int, element: bytes
 ) -> None:
-    """An element key gives back all its parts and lies behind its metadata key."""
     metadata = keys.metadata_key(7, user_key)
     key = keys.element_key(metadata, generation, kind, element)
     parsed = keys.parse_key(key)
@@ -96,7 +94,6 @@ def test_ranges_enclose_exactly_their_slot() -> None:
 
 @pytest.mark.parametrize("key", [b"", b"\x00\x01", b"\x00\x01\x00\x00\x00\x00abc"])
 def test_damaged_keys_are_refused(key: bytes) -> None:
-    """Bytes that are no storage key raise CorruptionError."""
     with pytest.raises(CorruptionError):
         keys.parse_key(key)
 

@@ -27,8 +27,7 @@ ACTIONS = st.lists(
 
 
 @given(ACTIONS)
-def test_against_a_dict(actions: list[tuple[str, object]]) -> None:
-    """Puts, scans and sorting bit by bit in any order give a sorted dict's."""
+def test_a_memtable_behaves_like_a_sorted_dict(actions: list[tuple[str, object]]) -> None:
     with patch.object(key_order, "_STEP_KEYS", 1):
         compare_with_a_dict(actions)
 

@@ -71,7 +71,6 @@ def test_commits_are_read_back_across_seals() -> None:
 
 
 def test_sealing_nothing_does_nothing() -> None:
-    """An empty memtable is not sealed."""
     store = open_store(CrashableFileSystem())
     spare(store)
     assert not store.seal()
@@ -142,7 +141,7 @@ def fill_until_estimated(store: Store, keys: int) -> None:
 
 
 def test_overwrites_do_not_seal() -> None:
-    """The estimate counts every overwrite; the new one finds that there is no need."""
+    """The rough estimate counts overwrites, but the sampled one prevents the seal."""
     store = open_store(CrashableFileSystem(), segment_bytes=1 << 16)
     fill_until_estimated(store, keys=1)
     spare(store)

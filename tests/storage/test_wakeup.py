@@ -19,7 +19,6 @@ async def test_a_ring_before_waiting_is_remembered_once() -> None:
 
 
 async def test_wait_ends_by_itself(autojump_clock: trio.testing.MockClock) -> None:
-    """With a limit, waiting ends then."""
     started = trio.current_time()
     await Wakeup().wait(2.5)
     assert trio.current_time() - started == 2.5

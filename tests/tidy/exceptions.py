@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 #: Files that may read the wall clock.
 WALL_CLOCK: Mapping[str, str] = {
-    "meridian_resp/server/io.py": "the reactor's port to the world; the simulator has its own",
-    "storage/engine.py": "the default of a clock that is handed in; stamps files",
+    "meridian_resp/server/io.py": "the reactor's real clock; the simulator has its own",
+    "storage/engine.py": "the default for the injected clock, which timestamps files",
     "tools/bench/machine.py": "a measurement carries its date",
 }
 

@@ -27,7 +27,6 @@ from tools.connection import (
     ],
 )
 def test_addresses_are_read(text: str, expected: Address) -> None:
-    """host:port, :port, a host alone and the path of a socket are addresses."""
     assert parse_address(text) == expected
 
 

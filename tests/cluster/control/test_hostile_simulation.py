@@ -1,6 +1,6 @@
 """Forged messages to whole control planes; `FORGED_MESSAGES` says how many for each node.
 
-`FORGED_SEED` chooses others of them.
+`FORGED_SEED` selects other messages.
 """
 
 from __future__ import annotations

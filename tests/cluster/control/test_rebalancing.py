@@ -28,7 +28,7 @@ def is_still(world: CalmWorld) -> bool:
     return world.is_agreed() and not map_of(world.machines[0]).moves()
 
 
-def test_a_new_member_gets_its_share_unasked() -> None:
+def test_a_new_member_gets_its_share_automatically() -> None:
     world = CalmWorld(3)
     world.meet()
     late = world.world.add(world.options)
@@ -54,7 +54,7 @@ def test_without_auto_rebalance_nothing_moves_until_a_plan_is_committed() -> Non
     assert nothing.text == "there is nothing to do"
 
 
-def test_a_setting_of_the_cluster_comes_before_a_node_s_option() -> None:
+def test_a_cluster_setting_overrides_the_option_of_a_node() -> None:
     world = CalmWorld(3, options=BY_HAND)
     world.meet()
     late = world.world.add(BY_HAND)

@@ -42,7 +42,6 @@ def make_file(durable: int | None = None) -> tuple[bytes, int]:
 
 
 def test_header_round_trip() -> None:
-    """A header says its number, whose it is, and how much is durable."""
     assert len(HEADER.encode(1234)) == HEADER_BYTES
     assert decode_header(HEADER.encode(1234) + b"more", "file") == (HEADER, 1234)
 
@@ -136,7 +135,6 @@ def test_an_unknown_kind_is_refused() -> None:
 
 
 def test_the_documented_journal() -> None:
-    """The example of the document is read as described, and writing it gives its bytes."""
     data = hex_example("cluster-journal.md")
     adopted = Record(RecordKind.CLUSTER_JOINED, bytes(range(16)))
     state = Record(RecordKind.RAFT_HARD_STATE, b"vote")

@@ -26,13 +26,11 @@ THIRD_LIFE = Identity(NODE, Generation(3, 0x1122334455667788))
 
 
 def test_round_trip() -> None:
-    """What is written is read, up to the largest numbers."""
     for identity in (THIRD_LIFE, Identity(NODE, Generation((1 << 63) - 1, (1 << 64) - 1))):
         assert decode_identity(encode_identity(identity)) == identity
 
 
 def test_the_documented_file() -> None:
-    """The example of the document is what this version writes."""
     document = ROOT / "docs" / "formats" / "cluster-journal.md"
     assert f"```text\n{encode_identity(THIRD_LIFE).decode()}```" in document.read_text(
         encoding="utf-8"
@@ -40,7 +38,7 @@ def test_the_documented_file() -> None:
 
 
 def test_every_byte_is_checked() -> None:
-    """A changed bit anywhere, or a cut, is damage: a wrong id would be another node's."""
+    """A flipped bit or a truncation anywhere is detected."""
     data = encode_identity(THIRD_LIFE)
     for position in range(len(data)):
         damaged = bytearray(data)

@@ -58,7 +58,7 @@ def test_what_was_synced_is_found_in_order() -> None:
 
 
 def test_a_rewrite_replaces_everything() -> None:
-    """Unsynced records go as well; the former file is removed; appending goes on."""
+    """Unsynced records and the old file are removed, and appending still works."""
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
     save(journal, ONE)
@@ -189,8 +189,7 @@ class Workload:
     """A seeded sequence of appends, syncs and rewrites on one disk.
 
     Attributes:
-        states: everything that may be found, oldest first: the last durable one, and what was
-            begun since.
+        states: the states that recovery may find: the last durable one, then all later ones.
         failures: how many calls were answered by an error.
     """
 
@@ -282,7 +281,7 @@ def test_crash_at_every_call() -> None:
 
 
 def test_crash_while_opening() -> None:
-    """Opening rewrites; a power cut in the middle of that loses nothing either."""
+    """Opening rewrites the journal. A power failure meanwhile loses nothing."""
     files = CrashableFileSystem()
     workload = Workload(files)
     workload.run()
@@ -306,7 +305,7 @@ def test_crash_while_opening() -> None:
 
 @pytest.mark.parametrize(("code", "count"), [(errno.EIO, 1), (errno.ENOSPC, 4)])
 def test_error_at_every_call(code: int, count: int) -> None:
-    """An error at any call: tried again it succeeds, and nothing that was durable is lost."""
+    """A retry succeeds, and no durable record is lost."""
     opening = CrashableFileSystem()
     Journal.open(opening)
     failures = 0

@@ -7,7 +7,6 @@ from tests.tidy.sources import ROOT
 
 
 def test_the_numbers_on_disk() -> None:
-    """A number never changes its meaning: it is on the disks of nodes that exist."""
     expected = {
         "CLAIMS": 1,
         "BOOTSTRAP_PREPARED": 2,
@@ -26,7 +25,6 @@ def test_the_numbers_on_disk() -> None:
 
 
 def test_every_kind_is_documented() -> None:
-    """With its number, in the page about these bytes."""
     text = (ROOT / "docs" / "formats" / "cluster-journal.md").read_text(encoding="utf-8")
     missing = [kind.name for kind in RecordKind if f"\n| {kind.value} | " not in text]
     assert missing == []

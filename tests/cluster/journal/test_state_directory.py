@@ -143,7 +143,6 @@ def test_crash_at_every_call_of_two_starts_and_a_renewal() -> None:
 
 
 def test_the_directory_is_made(tmp_path: Path) -> None:
-    """It lies in the data directory, which may have been made just now."""
     files = cluster_files(str(tmp_path))
     open_state(files, Random(1))
     assert (tmp_path / "cluster" / "node").read_text().startswith("meridian-node 1\nid ")

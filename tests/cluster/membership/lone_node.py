@@ -106,7 +106,7 @@ class LoneNode:
         return [c.member.status for c in self.told(MemberChanged) if c.member.node == peer]
 
     def sent(self, kind: type[Kind]) -> Iterator[tuple[Endpoint, Kind, bool]]:
-        """Messages of a kind with receiver and whether over the stream."""
+        """The sent messages of a kind, each with its receiver and transport."""
         for output in self.said:
             if isinstance(output, SendPacket | SendStream):
                 for message in output.packet.messages:

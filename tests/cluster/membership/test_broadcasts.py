@@ -33,7 +33,7 @@ def test_a_newer_rumour_takes_the_place_of_an_older_one() -> None:
     assert [queue.take(1000, 3) for _ in range(4)] == [[dead], [dead], [dead], []]
 
 
-def test_what_was_sent_least_goes_first_and_the_newest_of_it() -> None:
+def test_rumours_are_ordered_by_transmit_count_then_newest_first() -> None:
     queue = Broadcasts()
     for node in NODES[:5]:
         queue.queue(suspect(node), 40)
@@ -66,7 +66,6 @@ def test_packets_are_never_overfull_and_nothing_is_sent_too_often(
 
 
 def test_dropped_rumours_are_gone() -> None:
-    """A forgotten member is not talked about; dropping what is not there is nothing."""
     queue = Broadcasts()
     queue.queue(suspect(NODES[1]), 40)
     assert queue.get(NODES[1]) == suspect(NODES[1])
@@ -76,7 +75,7 @@ def test_dropped_rumours_are_gone() -> None:
     assert NODES[1] not in queue
 
 
-def test_what_large_rumours_leave_is_filled_by_a_small_one() -> None:
+def test_a_small_rumour_fills_the_rest_of_a_packet() -> None:
     queue = Broadcasts()
     queue.queue(suspect(NODES[1]), 20)
     for node in NODES[2:6]:

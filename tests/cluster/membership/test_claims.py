@@ -135,7 +135,7 @@ def test_other_nodes_are_asked_before_a_suspect_is_declared_dead() -> None:
     assert all(len(those) == 4 and endpoint_of(A) in those for those in asked.values())
 
 
-def test_confirmations_hasten_the_end() -> None:
+def test_confirmations_shorten_the_timeout() -> None:
     """With six others known, two more accusers bring 24 s down to 4 s."""
     node = LoneNode(6)
     node.hear(B, suspect(0))
@@ -184,7 +184,7 @@ def test_a_copy_receives_the_claim_of_the_original() -> None:
     assert len(list(node.sent(Alive))) == told, "two nodes would answer each other forever"
 
 
-def test_a_newcomer_is_taken_when_the_holder_is_dead() -> None:
+def test_a_new_process_is_accepted_when_the_old_one_is_dead() -> None:
     node = LoneNode(2)
     newcomer = elsewhere(alive(A, 0, generation=2))
     node.hear(B, dead(0), newcomer)
@@ -231,7 +231,7 @@ def test_removed_ids_are_refused_until_the_end_of_quarantine() -> None:
     assert node.status(A) is ALIVE
 
 
-def test_a_node_that_is_called_removed_reports_it_and_goes_on() -> None:
+def test_a_node_reports_a_claim_of_its_removal_and_continues() -> None:
     node = LoneNode(2)
     node.hear(B, Removed(OWN, 60), Removed(OWN, 60), Dead(OWN, at(2, 0), B))
     assert node.told(SelfRemoved) == [SelfRemoved()]
@@ -255,7 +255,7 @@ def test_members_of_another_cluster_are_refused() -> None:
 
 
 def test_rows_of_other_tables() -> None:
-    """Dead rows are suspected when the node seems alive here, and kept when it is unknown."""
+    """A dead row makes a live member suspected. For an unknown node, it is stored as dead."""
     node = LoneNode(2)
     rows = (SyncEntry(alive(A), DEAD, 5), SyncEntry(alive(C), DEAD, 5))
     node.hear(B, SyncStates(rows), is_stream=True)
@@ -302,7 +302,7 @@ def test_a_member_is_replaced_only_by_a_start_that_follows_the_one_in_the_map() 
         assert (held == nonce) == is_taken, (follows, nonce)
 
 
-def test_a_node_with_a_map_believes_the_map_alone_about_removals() -> None:
+def test_only_the_map_removes_other_nodes() -> None:
     node = LoneNode(2)
     node.core.set_starts({OWN: 0, A: 0, B: 0}, node.now)
     node.hear(B, Removed(A, 1000), Removed(OWN, 1000))

@@ -48,7 +48,6 @@ def test_an_answered_join_is_over() -> None:
 
 
 def test_equal_tables_exchange_nothing() -> None:
-    """Checksums agree: the answer is empty."""
     node = LoneNode(4)
     node.core.force_sync(node.now)
     node.note()
@@ -89,7 +88,7 @@ def test_long_dead_nodes_are_forgotten() -> None:
     assert node.status(A) is None
 
 
-def test_a_node_that_is_alone_does_not_call_back_whom_it_removed() -> None:
+def test_a_single_node_does_not_contact_removed_nodes() -> None:
     node = LoneNode(1)
     node.core.join((endpoint_of(PEERS[0]),), node.now)
     node.hear(PEERS[0], SyncStates((), (), ()), is_stream=True)

@@ -122,7 +122,7 @@ def test_columns_of_table_and_view(tmp_path: Path) -> None:
 
 
 def test_rows_change_and_go(tmp_path: Path) -> None:
-    """A node has one row; removed nodes have none; rows that are too old go by themselves."""
+    """Each node has one row. Rows of removed nodes and old rows are deleted."""
     table = MembershipTable(str(tmp_path))
     other = row_of(evolve(VIEW, node=B))
     table.write(batch(row_of(), other))

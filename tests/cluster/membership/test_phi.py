@@ -170,7 +170,7 @@ def test_no_peer_is_dead_right_after_a_local_pause() -> None:
 
 
 def test_strangers_have_no_phi() -> None:
-    """A peer that is not watched is not suspected, and its heartbeats make no peer of it."""
+    """A peer that is not monitored is never suspected, and its heartbeats are ignored."""
     made = steady()
     made.heartbeat(NodeId("other"), 99.0)
     assert made.phi(NodeId("other"), 999.0) == 0.0

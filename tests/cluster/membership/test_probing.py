@@ -32,7 +32,7 @@ def first_ping(node: LoneNode) -> Ping:
     return pings[0]
 
 
-def test_a_ping_is_answered_in_the_way_it_came() -> None:
+def test_a_ping_is_answered_on_the_same_transport() -> None:
     node = LoneNode(1)
     for is_stream in (False, True):
         node.forget()
@@ -57,7 +57,7 @@ def test_the_answer_refutes_what_came_with_the_ping() -> None:
     assert {(word.node, word.incarnation) for word in in_the_answer(node)} == {(OWN, 1)}
 
 
-def test_an_accuser_who_missed_the_refutation_is_told_again() -> None:
+def test_a_missed_refutation_is_sent_again() -> None:
     node = LoneNode(3)
     node.hear(C, Suspect(OWN, at(2, 0), B))
     node.pass_time(5.0)
@@ -89,7 +89,7 @@ def test_answers_with_corrections_fit_into_a_datagram() -> None:
     assert len(in_the_answer(node)) >= 3
 
 
-def test_an_answered_probe_is_the_end_of_it() -> None:
+def test_an_ack_ends_the_probe() -> None:
     node = LoneNode(4)
     node.core._local.awareness.apply(1)
     ping = first_ping(node)
@@ -136,7 +136,7 @@ def test_a_slow_node_probes_less_and_waits_longer() -> None:
     assert node.status(ping.target) is MemberStatus.SUSPECTED
 
 
-def test_a_suspect_hears_of_it_with_the_ping() -> None:
+def test_a_ping_to_a_suspect_carries_the_suspicion() -> None:
     node = LoneNode(1)
     node.hear(B, Suspect(A, at(1, 0), B))
     node.pass_time(0.5)

@@ -43,7 +43,7 @@ from tests.cluster.membership.lone_node import (
 A, B, C = PEERS[:3]
 
 
-def test_another_formed_cluster_is_not_heard() -> None:
+def test_gossip_of_another_formed_cluster_is_ignored() -> None:
     node = LoneNode(1, cluster=MINE)
     for _ in range(3):
         node.hear(A, Ping(1, OWN), alive(B), cluster=THEIRS)
@@ -53,7 +53,7 @@ def test_another_formed_cluster_is_not_heard() -> None:
     assert node.core.statistics().counts["packets_foreign"] == 3
 
 
-def test_unformed_nodes_are_heard_by_all() -> None:
+def test_gossip_of_unformed_nodes_is_accepted() -> None:
     node = LoneNode(0, cluster=MINE)
     node.hear(A, alive(A))
     node.hear(B, replace(alive(B), cluster=MINE), cluster=MINE)
@@ -128,7 +128,6 @@ def test_a_leaving_node_says_so_and_refutes_nothing() -> None:
 
 
 def test_removing_a_node_spreads() -> None:
-    """An operator's word on one node is told to the others."""
     node = LoneNode(3)
     node.core.remove(A, node.now, quarantine_s=100.0)
     node.note()
@@ -145,7 +144,7 @@ def test_packets_under_the_own_id_are_dropped() -> None:
     assert node.core.statistics().counts["packets_own"] == 1
 
 
-def test_an_idle_node_alone_says_nothing() -> None:
+def test_an_idle_single_node_sends_nothing() -> None:
     node = LoneNode(0)
     node.pass_time(300.0)
     assert node.said == []

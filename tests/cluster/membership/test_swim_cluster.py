@@ -69,7 +69,6 @@ def test_traffic_does_not_grow_with_the_cluster() -> None:
 
 
 def test_a_seed_replays_exactly() -> None:
-    """Two runs of one seed see the same changes at the same times; another seed does not."""
 
     def history(seed: int) -> list[object]:
         world = formed(12, seed, network=LOSSY)
@@ -81,7 +80,7 @@ def test_a_seed_replays_exactly() -> None:
     assert history(5) != history(6)
 
 
-def test_a_restarted_node_is_itself_again() -> None:
+def test_a_restarted_node_rejoins_under_its_id() -> None:
     world = formed(10, 1)
     victim = world.nodes[4]
     measure_death(world, victim)

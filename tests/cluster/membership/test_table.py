@@ -74,7 +74,7 @@ def test_probe_order_index_and_counts_agree(steps: list[tuple[int, MemberStatus,
         made.check_invariants()
 
 
-def test_digests_tell_where_tables_differ() -> None:
+def test_digests_identify_the_buckets_that_differ() -> None:
     one, other = table(20, seed=1), MemberTable(Random(2))
     for number in reversed(range(20)):
         other.insert(member(number))
@@ -89,7 +89,7 @@ def test_digests_tell_where_tables_differ() -> None:
     assert len(other.entries(range(BUCKETS), 0.0)) == 20
 
 
-def test_a_suspicion_is_no_difference() -> None:
+def test_a_suspicion_does_not_change_the_digest() -> None:
     one, other = table(3), table(3)
     found = other.get(IDS[1])
     assert found is not None
@@ -100,7 +100,7 @@ def test_a_suspicion_is_no_difference() -> None:
 
 
 def test_quarantine_ends_by_itself() -> None:
-    """A removed id is refused until then, is told with its rest, and shows in the last digest."""
+    """Until then, the id is refused, listed with its remaining time, and part of the digest."""
     made = table(1)
     before = made.digests(0.0)
     made.quarantine(IDS[5], 100.0)
@@ -114,7 +114,6 @@ def test_quarantine_ends_by_itself() -> None:
 
 
 def test_old_dead_are_forgettable() -> None:
-    """Only the dead and the left, and only when their status is old."""
     made = table(4)
     for number, status in ((1, MemberStatus.DEAD), (2, MemberStatus.LEFT)):
         found = made.get(IDS[number])

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from cluster.membership.timers import Timers
 
 
-def test_actions_fire_in_order_of_time_then_of_asking() -> None:
+def test_actions_run_by_time_then_in_order_of_scheduling() -> None:
     timers, fired = Timers(1.0), list[str]()
     timers.at(2.0, lambda _now: fired.append("c"))
     timers.at(1.0, lambda _now: fired.append("a"))

@@ -1,7 +1,7 @@
 """Maps to test with: members by number, first maps, and commands drawn for a map at random.
 
-Drawn commands are mostly ones that fit, so that sequences of them go somewhere, and now and then
-ones that do not: unknown nodes and partitions, outdated epochs.
+Most random commands are valid, so that sequences make progress. Some are invalid: unknown nodes
+and partitions, outdated epochs.
 """
 
 from __future__ import annotations
@@ -232,7 +232,7 @@ class _Draw:
         return commands.SetMemberState(self.node(), state)
 
     def makers(self) -> list[Callable[[], MapCommand]]:
-        """Return one maker per command, those that lead somewhere more than once."""
+        """Return one maker per command, with repetitions of those that make progress."""
         rng = self.rng
         return [
             *[self.begin] * 2,

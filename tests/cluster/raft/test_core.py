@@ -40,7 +40,7 @@ from cluster.raft.messages import (
 from tests.sim.raft_member import PLAIN, LoneMember, last, only
 
 
-def test_an_idle_group_says_and_allocates_nothing() -> None:
+def test_an_idle_group_sends_and_allocates_nothing() -> None:
     group = LoneMember().group
     assert group.take() is group.take() == ()
     group.on_deadline(100.5)
@@ -102,7 +102,7 @@ def test_only_the_leader_changes_members() -> None:
     ]
 
 
-def test_commit_rides_along_with_saves_only() -> None:
+def test_the_commit_index_alone_causes_no_save() -> None:
     member = LoneMember()
     member.tell(member.append(1, (0, 0), (1,)))
     saves = sum(ready.is_saving for ready in member.readies)
@@ -152,13 +152,11 @@ def test_status_shows_what_a_leader_knows() -> None:
 
 
 def test_every_event_is_handled() -> None:
-    """No event is left out of the tables of the core: a new one cannot be forgotten."""
     kinds = set(typing.get_args(events.Event))
     assert kinds == set(core._LOCAL) | set(core._MESSAGES)
 
 
 def test_defaults_fit_together() -> None:
-    """A group can be started without setting anything."""
     RaftOptions().validate()
 
 

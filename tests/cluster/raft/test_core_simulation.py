@@ -17,7 +17,6 @@ def test_seeds(first: int) -> None:
 
 
 def test_a_seed_replays_exactly() -> None:
-    """Two runs of a seed say the same, event for event."""
     traces: list[list[str]] = [[], []]
     for lines in traces:
         simulation = raft_simulation.Simulation(7)

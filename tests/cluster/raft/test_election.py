@@ -51,7 +51,7 @@ def test_a_pre_vote_changes_no_state() -> None:
     assert (member.hard_state, member.group.deadline()) == before
 
 
-def test_a_refused_pre_vote_of_a_higher_term_is_learned_from() -> None:
+def test_a_refused_pre_vote_can_raise_the_term() -> None:
     member = LoneMember(term=2, options=PRE_VOTE)
     member.wait(2.1)
     reply = VoteReply(source="2", target="1", term=7, is_granted=False, is_pre=True)
@@ -70,7 +70,6 @@ def test_learners_and_strangers_do_not_campaign() -> None:
 
 
 def test_learners_are_not_asked() -> None:
-    """Only voters decide, so only they are asked."""
     member = LoneMember()
     members = Configuration.of("1", "2", learners=("3",))
     member.disk.install(replace(member.disk.snapshot(), configuration=members))

@@ -42,7 +42,7 @@ def test_a_second_leader_of_a_term_is_not_followed() -> None:
     assert member.group.leader == "2"
 
 
-def test_old_snapshots_are_answered_with_what_is_there() -> None:
+def test_an_outdated_snapshot_is_answered_but_not_installed() -> None:
     member = LoneMember()
     member.tell(member.append(2, (0, 0), (1, 1, 2), commit=3))
     snapshot = Snapshot(2, 1, member.group.configuration)

@@ -62,7 +62,6 @@ def test_proposals_of_one_tick_travel_together() -> None:
 
 
 def test_uncommitted_entries_are_bounded() -> None:
-    """Beyond the limit commands are refused by name, and taken again after a commit."""
     member = leader(uncommitted_bytes_max=100)
     for token in range(4):
         member.tell(Propose(token, b"x" * 30))

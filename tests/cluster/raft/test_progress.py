@@ -130,7 +130,7 @@ def test_adding_to_a_full_window_is_a_mistake() -> None:
 
 
 @given(st.lists(st.one_of(st.integers(1, 30), st.none(), st.just("clear"))))
-def test_bytes_are_those_of_the_unanswered(steps: list[int | str | None]) -> None:
+def test_only_unacknowledged_bytes_are_counted(steps: list[int | str | None]) -> None:
     window, index = Inflights(4, 64), 0
     for step in steps:
         if step is None:

@@ -37,8 +37,9 @@ def test_reached_is_what_some_majority_has(voters: frozenset[str], value: dict[s
 
 
 @given(voters, voters, values)
-def test_joint_is_the_smaller(new: frozenset[str], old: frozenset[str], v: dict[str, int]) -> None:
-    """A joint configuration has reached what both of its sets have."""
+def test_a_joint_quorum_reaches_the_minimum_of_both_sets(
+    new: frozenset[str], old: frozenset[str], v: dict[str, int]
+) -> None:
     both = reached(Configuration(voters=new, outgoing=old), v.__getitem__)
     alone = [reached_by_majority(group, v.__getitem__) for group in (new, old)]
     assert both == min(alone)
@@ -60,7 +61,6 @@ def test_result_is_open_until_nothing_can_change_it(
 def test_joint_vote_needs_both(
     new: frozenset[str], old: frozenset[str], cast: dict[str, bool]
 ) -> None:
-    """Lost by one set is lost; won only by both."""
     results = {majority_result(new, cast), majority_result(old, cast)}
     found = vote_result(Configuration(voters=new, outgoing=old), cast)
     if VoteResult.LOST in results:

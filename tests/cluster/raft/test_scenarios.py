@@ -19,5 +19,4 @@ def test_scenario(path: Path) -> None:
 
 
 def test_there_are_scenarios() -> None:
-    """An empty folder must not pass for a tested protocol."""
     assert len(FILES) >= 12

@@ -1,4 +1,4 @@
-"""Whatever a peer sends, the process goes on, and can start again."""
+"""No message from a peer crashes the process or prevents its restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a power loss may take, by level and `appendfsync`: the table in docs/consistency.md."""
+"""Which writes survive a power loss, by level and `appendfsync` (docs/consistency.md)."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ def test_frames_are_found_however_they_are_cut(bodies: list[bytes], cuts: list[i
 
 
 @given(bodies_of, st.binary(max_size=40))
-def test_the_rest_is_what_no_frame_was_made_of(bodies: list[bytes], tail: bytes) -> None:
+def test_rest_returns_the_unparsed_bytes(bodies: list[bytes], tail: bytes) -> None:
     reader = FrameReader()
     start = HEADER.pack(1000, 0) + tail
     assert reader.feed(b"".join(map(encode_frame, bodies)) + start) == bodies
@@ -105,6 +105,6 @@ def test_any_bytes_give_frames_or_a_failure_and_nothing_else(
         assert reader.failure in ("", "oversize", "checksum")
 
 
-def test_a_body_above_the_bound_is_a_mistake_of_ours() -> None:
+def test_encoding_an_oversized_body_is_a_bug() -> None:
     with pytest.raises(AssertionError):
         encode_frame(bytes((16 << 20) + 1))

@@ -222,7 +222,7 @@ def test_any_bytes_end_refused_or_wait(
 
 
 @given(hellos, st.binary(max_size=10))
-def test_a_hello_survives_its_bytes(hello: Hello, later: bytes) -> None:
+def test_a_hello_round_trips(hello: Hello, later: bytes) -> None:
     assert decode_hello(encode_hello(hello) + later) == hello
 
 

@@ -49,7 +49,7 @@ def test_nothing_is_sent_before_there_is_a_connection() -> None:
     assert desk.touched == [ClaimsRequest(1)] and desk.link.queued_bytes > 0
 
 
-def test_what_the_kernel_does_not_take_waits_for_it() -> None:
+def test_unsent_bytes_wait_for_the_socket() -> None:
     expected = len(Desk().link.core.take(0))
     desk = Desk(buffer_bytes=50)
     desk.connect()

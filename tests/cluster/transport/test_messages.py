@@ -42,7 +42,7 @@ def test_every_message_has_a_tag_of_its_own() -> None:
         MapReply(CLUSTER, None, first_map(3), [N1]),
     ],
 )
-def test_a_message_survives_its_bytes(message: PeerMessage) -> None:
+def test_a_message_round_trips(message: PeerMessage) -> None:
     assert decode_message(encode_message(message)) == message
 
 

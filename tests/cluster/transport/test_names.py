@@ -64,8 +64,7 @@ async def test_a_failure_is_asked_again_after_a_while(nursery: trio.Nursery) -> 
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
-async def test_the_system_is_asked(host: str) -> None:
-    """The resolver of this machine knows its own name."""
+async def test_the_system_resolver_finds_this_machine(host: str) -> None:
     assert set(await look_up(host)) <= {"127.0.0.1", "::1"}
 
 

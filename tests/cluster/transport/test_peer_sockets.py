@@ -301,7 +301,7 @@ def test_closing_sends_what_is_queued_and_leaves_nothing_open() -> None:
     assert first.peers.statistics().links_to == 0
 
 
-def test_a_renewed_node_greets_as_another() -> None:
+def test_a_renewed_node_presents_its_new_identity() -> None:
     group, first, second = joined()
     second.peers.send(first.endpoint, ClaimsRequest(9))
     group.run()

@@ -108,7 +108,7 @@ def test_strangers_that_have_gone_take_no_room() -> None:
     assert second.peers.statistics().pending == 0
 
 
-def test_above_the_bound_of_links_new_ones_are_turned_away() -> None:
+def test_above_the_bound_of_links_new_ones_are_refused() -> None:
     group, first, second = joined(evolve(TransportOptions(), links_max=3, pending_max=2))
     third = group.add()
     for _ in range(2):

@@ -12,7 +12,7 @@ def test_events_are_those_of_the_reactor() -> None:
     assert (poller.READABLE, poller.WRITABLE) == (io.READABLE, io.WRITABLE)
 
 
-def test_real_things_fit_the_protocols() -> None:
+def test_real_sockets_implement_the_protocols() -> None:
 
     def fit(
         poller: poller.Poller,

@@ -95,18 +95,18 @@ def test_another_secret_or_cluster_does_not_open(key: bytes, reason: str) -> Non
     assert reason_of(Opener(KEY, OTHER), sealer(key).seal(b"x")) == reason
 
 
-def test_what_comes_back_to_its_sender_is_refused() -> None:
+def test_a_node_refuses_its_own_datagrams() -> None:
     assert reason_of(Opener(KEY, NODE), sealer().seal(b"x")) == "own"
 
 
-def test_another_version_is_told_from_garbage() -> None:
+def test_another_version_is_distinguished_from_garbage() -> None:
     data = sealer().seal(b"x")
     assert reason_of(Opener(KEY, OTHER), data[:2] + b"\x02" + data[3:]) == "version"
     assert reason_of(Opener(KEY, OTHER), b"") == "short"
 
 
 @given(st.lists(st.integers(-5, 5 * WINDOW), max_size=60))
-def test_it_is_a_set_that_forgets_what_is_far_behind(numbers: list[int]) -> None:
+def test_the_window_behaves_like_a_set_of_recent_counters(numbers: list[int]) -> None:
     window = ReplayWindow()
     seen: set[int] = set()
     for number in numbers:

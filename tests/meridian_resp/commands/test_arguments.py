@@ -26,7 +26,7 @@ from tests.harness.command_runner import CommandRunner
 
 
 def test_integers() -> None:
-    """Canonical integers are read; a refusal of the caller's choice replaces Redis' usual one."""
+    """Only canonical integers are accepted. The caller may choose the error text."""
     assert integer_argument(b"-5") == -5
     with pytest.raises(CommandError) as refusal:
         integer_argument(b"05")
@@ -37,7 +37,7 @@ def test_integers() -> None:
 
 
 def test_bounds() -> None:
-    """Both bounds are allowed; beyond them the error names them, or is the caller's."""
+    """Both bounds are inclusive. The default error names them."""
     assert [bounded_integer_argument(text, -1, 3) for text in (b"-1", b"3")] == [-1, 3]
     for text in (b"-2", b"4"):
         with pytest.raises(CommandError) as refusal:
@@ -52,12 +52,12 @@ def test_bounds() -> None:
 
 
 def test_shown_arguments_survive() -> None:
-    """Bytes that are no UTF-8 come back out of the text unchanged."""
+    """Bytes that are not UTF-8 are preserved."""
     assert shown(b"a\xff").encode("utf-8", "surrogateescape") == b"a\xff"
 
 
 def test_databases() -> None:
-    """Numbers below the count of databases; others are refused, by the caller's words if any."""
+    """Only existing database numbers are accepted. The caller may choose the error text."""
     runner = CommandRunner(databases=4)
     assert database_argument(runner, b"3") is runner.keyspace.databases[3]
     for text in (b"4", b"-1"):

@@ -31,8 +31,7 @@ def test_a_name_is_set_and_taken_away() -> None:
     assert runner.resp3().run("client getname") == b"_\r\n"
 
 
-def test_libraries_introduce_themselves() -> None:
-    """SETINFO is that of Redis 7.2; what it says is shown."""
+def test_setinfo_sets_the_library_name_and_version() -> None:
     runner = ServerRunner()
     assert runner.run("client setinfo LIB-NAME redis-py") == b"+OK\r\n"
     assert runner.run("client setinfo lib-ver 5.0") == b"+OK\r\n"
@@ -82,7 +81,7 @@ def test_tracking_is_refused_and_reported_as_off() -> None:
 
 
 @pytest.mark.parametrize("name", ["client", "command", "config", "slowlog", "latency", "memory"])
-def test_help_lists_the_sub_commands_that_exist(name: str) -> None:
+def test_help_lists_the_subcommands_that_exist(name: str) -> None:
     runner = ServerRunner()
     reply = runner.run(f"{name} help").decode()
     heading = f"+{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n"
@@ -93,7 +92,7 @@ def test_help_lists_the_sub_commands_that_exist(name: str) -> None:
         assert f"+{child.name.upper()}" in reply
 
 
-def test_an_unknown_sub_command_is_named() -> None:
+def test_an_unknown_subcommand_is_named() -> None:
     reply = ServerRunner().run("client foo")
     assert reply == b"-ERR unknown subcommand 'foo'. Try CLIENT HELP.\r\n"
 

@@ -87,7 +87,7 @@ def test_hello_refuses(command: str, text: bytes) -> None:
 
 
 def test_hello_authenticates_and_names() -> None:
-    """One HELLO can do all; until the client is known it does nothing but refuse."""
+    """HELLO can authenticate and set a name. It has no effect for an unauthenticated client."""
     runner = with_password()
     assert runner.run("hello 3").startswith(b"-NOAUTH HELLO must be called with the client")
     assert runner.run("hello 3 auth default wrong setname me").startswith(b"-WRONGPASS")

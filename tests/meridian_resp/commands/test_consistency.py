@@ -22,7 +22,6 @@ def bulk(text: str) -> bytes:
 
 
 def test_the_five_levels() -> None:
-    """Those of the specification, in any case, and nothing else."""
     assert set(LEVELS) == {"ONE", "QUORUM", "ALL", "LOCAL_QUORUM", "LINEARIZABLE"}
     assert [parse_level(level.lower().encode()) for level in LEVELS] == list(LEVELS)
     for word in (b"", b"GET", b"SET", b"TWO", b"ONE ", b"\xff"):
@@ -49,7 +48,6 @@ def test_the_level_applies_to_one_connection(runner: CommandRunner, form: str, l
 
 @pytest.mark.parametrize("call", ["CONSISTENCY TWO", "CONSISTENCY SET TWO", "CONSISTENCY SET"])
 def test_unknown_levels(runner: CommandRunner, call: str) -> None:
-    """The error says what was given and what there is; nothing changes."""
     reply = runner.run(call)
     assert reply.startswith(b"-ERR unknown consistency level '")
     assert b"expected one of ONE, QUORUM, ALL, LOCAL_QUORUM, LINEARIZABLE" in reply

@@ -7,8 +7,7 @@ from meridian_resp.commands.declarations import integer, word
 from meridian_resp.session.registry import Keys
 
 
-def test_words_stand_for_themselves() -> None:
-    """A word's token is its name in upper case."""
+def test_a_token_is_its_name_in_upper_case() -> None:
     made = word("keepttl", since="6.0.0")
     assert (made.type, made.token, made.since) == ("pure-token", "KEEPTTL", "6.0.0")
     assert not made.optional

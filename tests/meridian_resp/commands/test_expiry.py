@@ -41,7 +41,7 @@ def test_setting(runner: CommandRunner, name: str, unit_ms: int, is_absolute: bo
 
 @pytest.mark.parametrize(("name", "unit_ms", "is_absolute"), FORMS)
 @pytest.mark.parametrize("number", [0, -1, -(2**63 // 1000)])
-def test_times_that_are_over_delete(
+def test_a_past_expiry_deletes_the_key(
     runner: CommandRunner, name: str, unit_ms: int, is_absolute: bool, number: int
 ) -> None:
     assert runner.run(name, "k", number) == ONE
@@ -63,7 +63,6 @@ def test_times_beyond_64_bits(runner: CommandRunner, name: str, number: int) -> 
 
 
 def test_the_last_possible_time(runner: CommandRunner) -> None:
-    """The end of 64 bits is a time like any other."""
     assert runner.run("PEXPIREAT", "k", 2**63 - 1) == ONE
     assert runner.run("PEXPIRETIME k") == b":9223372036854775807\r\n"
 
@@ -104,7 +103,7 @@ def test_conditions_that_contradict(runner: CommandRunner, options: str, refusal
 
 
 def test_reading(runner: CommandRunner) -> None:
-    """-2 for no key, -1 for no expiry, else the rounded rest or the rounded time."""
+    """-2 for a missing key, -1 without an expiry, otherwise the rounded TTL or time."""
     names = ("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME")
     assert [runner.run(f"{name} none") for name in names] == [b":-2\r\n"] * 4
     assert [runner.run(f"{name} k") for name in names] == [b":-1\r\n"] * 4
@@ -121,7 +120,7 @@ def test_reading(runner: CommandRunner) -> None:
 
 
 def test_time_passes(runner: CommandRunner) -> None:
-    """The rest shrinks; at its end the key is gone."""
+    """The TTL decreases until the key expires."""
     runner.run("PEXPIRE k 10")
     runner.pass_ms(9)
     assert runner.run("PTTL k") == ONE

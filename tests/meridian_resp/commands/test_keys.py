@@ -55,8 +55,7 @@ def test_counting_keys(runner: CommandRunner, name: str) -> None:
     assert runner.run(f"{name} a e") == ONE
 
 
-def test_types(runner: CommandRunner) -> None:
-    """Every type has a name."""
+def test_every_type_has_a_name(runner: CommandRunner) -> None:
     assert runner.run("TYPE a") == b"+string\r\n"
     assert runner.run("TYPE e") == b"+string\r\n"
     assert runner.run("TYPE none") == b"+none\r\n"
@@ -66,7 +65,7 @@ def test_types(runner: CommandRunner) -> None:
 
 
 def test_rename(runner: CommandRunner) -> None:
-    """Value and expiry move, over whatever is there."""
+    """Value and expiry move, and replace the destination."""
     assert runner.run("RENAME e a") == b"+OK\r\n"
     assert contents(runner, 0) == {b"a": (b"2", START_MS + 500)}
     assert runner.run("RENAME a a") == b"+OK\r\n"
@@ -85,7 +84,7 @@ def test_renamenx(runner: CommandRunner) -> None:
 
 
 def test_copy(runner: CommandRunner) -> None:
-    """Value and expiry are there twice; an existing target needs REPLACE."""
+    """Value and expiry are copied. An existing destination needs REPLACE."""
     assert runner.run("COPY e b") == ONE
     assert runner.run("COPY a b") == ZERO
     assert runner.run("COPY e a REPLACE") == ONE

@@ -47,7 +47,6 @@ def walked(runner: CommandRunner, options: str = "") -> list[bytes]:
 
 @pytest.mark.parametrize("options", ["", "COUNT 1", "count 1000", "MATCH * COUNT 7"])
 def test_scan_gives_every_key(runner: CommandRunner, options: str) -> None:
-    """Each key of the client's own database, once, whatever the count."""
     assert sorted(walked(runner, options)) == sorted(b"key:%d" % n for n in range(30))
 
 
@@ -122,8 +121,7 @@ def test_randomkey(runner: CommandRunner) -> None:
 
 
 @pytest.mark.parametrize("mode", ["", "ASYNC", "sync"])
-def test_flushdb(runner: CommandRunner, mode: str) -> None:
-    """Empties the client's database only."""
+def test_flushdb_empties_only_the_selected_database(runner: CommandRunner, mode: str) -> None:
     assert runner.run(f"FLUSHDB {mode}") == OK
     assert runner.run("DBSIZE") == ZERO
     assert runner.keyspace.databases[1].count == 1
@@ -131,14 +129,12 @@ def test_flushdb(runner: CommandRunner, mode: str) -> None:
 
 
 @pytest.mark.parametrize("mode", ["", "ASYNC", "sync"])
-def test_flushall(runner: CommandRunner, mode: str) -> None:
-    """Empties every database."""
+def test_flushall_empties_every_database(runner: CommandRunner, mode: str) -> None:
     assert runner.run(f"FLUSHALL {mode}") == OK
     assert [database.count for database in runner.keyspace.databases] == [0] * 16
 
 
 def test_flushing_nothing_writes_nothing() -> None:
-    """Test suites flush empty servers all the time; that logs no batch."""
     runner = CommandRunner()
     assert (runner.run("FLUSHALL"), runner.run("FLUSHDB")) == (OK, OK)
     assert runner.store.batches == []

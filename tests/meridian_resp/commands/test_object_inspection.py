@@ -33,7 +33,7 @@ def test_encoding(runner: CommandRunner, value: bytes, encoding: bytes) -> None:
     [(b"0", 2**31 - 1), (b"9999", 2**31 - 1), (b"10000", 1), (b"-1", 1), (b"x", 1)],
 )
 def test_refcount(runner: CommandRunner, value: bytes, count: int) -> None:
-    """Redis shares the small integers and says so by the greatest number."""
+    """Small integers have the maximum refcount, because Redis shares them."""
     runner.run(b"SET", b"k", value)
     assert runner.run("OBJECT REFCOUNT k") == b":%d\r\n" % count
 
@@ -49,14 +49,12 @@ def test_idletime_counts_from_the_last_write(runner: CommandRunner) -> None:
 
 
 def test_frequency_is_not_counted(runner: CommandRunner) -> None:
-    """The error of a Redis whose policy is not LFU."""
     runner.run("SET k v")
     assert runner.run("OBJECT FREQ k").startswith(b"-ERR An LFU maxmemory policy is not selected")
 
 
 @pytest.mark.parametrize("word", ["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"])
-def test_no_key(runner: CommandRunner, word: str) -> None:
-    """Null for a key that does not exist."""
+def test_a_missing_key_returns_null(runner: CommandRunner, word: str) -> None:
     assert runner.run(f"OBJECT {word} none") == NULL
 
 

@@ -109,8 +109,7 @@ def test_own_writes_count_before_multi_only(runner: CommandRunner) -> None:
     assert transact(runner, "INCR k") == NULL_ARRAY
 
 
-def test_unwatch(runner: CommandRunner) -> None:
-    """Forgets also that something has changed already."""
+def test_unwatch_discards_earlier_changes(runner: CommandRunner) -> None:
     runner.run("WATCH k")
     runner.run("SET k 2")
     assert runner.run("UNWATCH") == OK

@@ -115,7 +115,6 @@ def test_help_and_version_need_no_other_options(arguments: list[str], action: Ac
 
 
 def test_similar_names_are_suggested() -> None:
-    """Only names that are similar enough."""
     assert unknown_option("prot").endswith("did you mean --port?")
     assert "did you mean cache_size_mb" in unknown_option("cache_size", prefix="")
     assert unknown_option("qqqqqq") == "--qqqqqq is not an option of meridian"

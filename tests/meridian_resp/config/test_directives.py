@@ -48,7 +48,6 @@ def test_every_directive_of_redis_is_known(name: str) -> None:
 
 
 def test_case_does_not_matter() -> None:
-    """As for options."""
     assert reason_ignored("DBFILENAME") == reason_ignored("dbfilename") is not None
     assert reason_ignored("dbfilenam") is None
 
@@ -109,7 +108,6 @@ def test_directives_that_ask_for_nothing_are_accepted(
     ],
 )
 def test_misspelt_protection_is_recognised(name: str, resembled: str) -> None:
-    """Misspelt names of directives that protect data or access."""
     assert reason_ignored(name) is None
     assert resembled_directive(name) == resembled
 

@@ -51,7 +51,7 @@ def test_without_anything_the_defaults_hold() -> None:
     assert settings.origin("port").origin is Origin.DEFAULT
 
 
-def test_options_outweigh_the_file_which_outweighs_defaults(conf: Path) -> None:
+def test_options_override_the_file_which_overrides_defaults(conf: Path) -> None:
     settings = load([str(conf), "--port", "7001"])
     assert (settings.port, settings.hz, settings.maxclients) == (7001, 20, 10_000)
     assert str(settings.origin("port")) == "command line (--port)"
@@ -117,7 +117,6 @@ def test_standard_input_is_a_redis_conf(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_relations_are_checked() -> None:
-    """Values that do not go together are refused, whatever source they are from."""
     with pytest.raises(StartError, match="port and http-port must differ"):
         load(["--port", "7402"])
 
@@ -175,7 +174,6 @@ def test_problems_of_the_command_line_name_the_option() -> None:
 
 
 def test_passwords_are_not_shown() -> None:
-    """A mistake around a password does not write it to the log."""
     (problem,) = applied_text("requirepass my secret\n", Parameters()).problems
     assert "requirepass" in problem
     assert "secret" not in problem
@@ -206,15 +204,16 @@ def test_options_without_effect_warn_unless_at_their_default() -> None:
         ("dbfilenam x\n", 0, 1, 0),
     ],
 )
-def test_other_names_are_sorted(text: str, problems: int, unknown: int, remarks: int) -> None:
-    """Protection is refused, directives of Redis are remarked, the rest is unknown."""
+def test_unsupported_names_are_classified(
+    text: str, problems: int, unknown: int, remarks: int
+) -> None:
+    """Protective directives are refused. Other unsupported and unknown ones cause a warning."""
     applied = applied_text(text, Parameters())
     counts = (len(applied.problems), len(applied.unknown), len(applied.remarks))
     assert counts == (problems, unknown, remarks)
 
 
-def test_the_defaults_hold_together() -> None:
-    """Nothing is wrong with the defaults."""
+def test_the_defaults_are_valid() -> None:
     assert broken_relations(Parameters()) == []
 
 
@@ -235,7 +234,6 @@ def test_a_server_may_listen_on_a_unix_socket_only() -> None:
     ],
 )
 def test_broken_relations_are_named(parameters: Parameters, words: list[str]) -> None:
-    """The sentence holds the names and what was given."""
     (problem,) = broken_relations(parameters)
     for word in words:
         assert word in problem

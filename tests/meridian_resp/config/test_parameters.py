@@ -82,7 +82,6 @@ def test_every_option_is_in_the_full_help(parameter: Parameter) -> None:
 
 
 def test_every_section_has_rows() -> None:
-    """No heading stands alone."""
     assert {parameter.section for parameter in PARAMETERS} == set(Section)
 
 
@@ -121,7 +120,7 @@ def test_every_option_with_a_hook_has_it_registered(name: str) -> None:
     assert "settings.on_change(" in READERS
 
 
-def test_defaults_are_those_of_the_specification() -> None:
+def test_defaults_have_the_documented_values() -> None:
     default = Parameters()
     assert (default.port, default.http_port, default.gossip_port) == (7401, 7402, 7400)
     assert (default.key_size_max_bytes, default.value_size_max_bytes) == (512, 1024 * 1024)

@@ -169,7 +169,7 @@ def test_comments_at_the_end_of_toml_lines_stay() -> None:
     )
 
 
-def test_included_files_are_outweighed_not_changed(tmp_path: Path) -> None:
+def test_included_files_are_overridden_not_changed(tmp_path: Path) -> None:
     included = tmp_path / "included.conf"
     included.write_text("hz 20\nsave 900 1\n")
     path = tmp_path / "redis.conf"

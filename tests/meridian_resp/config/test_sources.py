@@ -58,7 +58,6 @@ def test_lines_are_split_as_by_redis(line: str, words: list[str]) -> None:
 
 @pytest.mark.parametrize("line", ['hz "10', "hz '10", 'hz "10"x', "hz '10'x", 'hz "10\\"'])
 def test_unbalanced_quotes_are_refused(line: str) -> None:
-    """An open quote, or text right after a closed one, is a mistake."""
     with pytest.raises(UnbalancedQuotesError):
         split_words(line)
 
@@ -109,7 +108,6 @@ def test_files_that_include_themselves_are_refused(tmp_path: Path) -> None:
 
 
 def test_missing_files_are_named(tmp_path: Path) -> None:
-    """The message says which file, and where it was asked for."""
     with pytest.raises(StartError, match=r"cannot read .*nothing\.conf"):
         read_redis_conf(tmp_path / "nothing.conf")
     main = tmp_path / "main.conf"
@@ -189,7 +187,6 @@ def test_values_without_meaning_are_refused(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["port 7401", "port = ", "port = 1\nport = 2", "\udcff"])
 def test_other_texts_are_refused(text: str) -> None:
-    """What is not TOML is refused with the place of the mistake."""
     with pytest.raises(StartError, match="x is not a TOML file"):
         parse_toml(text, "x")
 

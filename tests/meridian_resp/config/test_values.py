@@ -67,13 +67,11 @@ def check_round_trip(value_type: ValueType[Any], value: Any) -> None:
 
 @given(st.integers(-INT64_MAX - 1, INT64_MAX))
 def test_integers_round_trip(number: int) -> None:
-    """Every 64-bit number is read back from all forms it is written in."""
     check_round_trip(IntegerType(-INT64_MAX - 1, INT64_MAX), number)
 
 
 @pytest.mark.parametrize("text", ["", " 1", "1 ", "+1", "01", "1.0", "0x10", "-0", "one", "²"])
 def test_integers_are_read_strictly(text: str) -> None:
-    """What Redis does not take for a number is refused with Redis' words."""
     with pytest.raises(ValueRefusedError, match="couldn't be parsed into an integer"):
         parse_integer(text)
 
@@ -85,7 +83,6 @@ def test_integers_beyond_64_bits_are_not_numbers() -> None:
 
 
 def test_bounds_are_named() -> None:
-    """A number outside its bounds is refused with both bounds in the text."""
     with pytest.raises(ValueRefusedError) as refused:
         IntegerType(0, 65535).parse(["70000"], 0)
     assert str(refused.value) == "argument must be between 0 and 65535 inclusive"
@@ -117,7 +114,6 @@ def test_single_values_take_one_word(
 
 @given(st.integers(0, INT64_MAX))
 def test_sizes_round_trip(size_bytes: int) -> None:
-    """Every size is read back, with and without a unit."""
     check_round_trip(MemoryType(0, INT64_MAX), size_bytes)
     assert parse_memory(format_memory(size_bytes)) == size_bytes
 
@@ -150,12 +146,10 @@ def test_sizes_of_another_form_are_refused(text: str) -> None:
 
 @given(st.integers(0, 0o777))
 def test_octal_numbers_round_trip(mode: int) -> None:
-    """Permissions are written and read in octal."""
     check_round_trip(OctalType(), mode)
 
 
 def test_octal_numbers_are_bounded() -> None:
-    """Digits 8 and 9 are no octal number; more than 777 is out of bounds."""
     with pytest.raises(ValueRefusedError, match="couldn't be parsed as an octal number"):
         OctalType().parse(["888"], 0)
     with pytest.raises(ValueRefusedError, match="between 0 and 777 inclusive"):
@@ -164,7 +158,6 @@ def test_octal_numbers_are_bounded() -> None:
 
 @given(st.booleans())
 def test_switches_round_trip(value: bool) -> None:
-    """Yes and no are written and read."""
     check_round_trip(SwitchType(), value)
 
 
@@ -176,12 +169,10 @@ def test_switches_take_two_words_in_any_case() -> None:
 
 @given(st.sampled_from(AppendFsync))
 def test_choices_round_trip(member: AppendFsync) -> None:
-    """Every member is written and read."""
     check_round_trip(ChoiceType(AppendFsync), member)
 
 
 def test_choices_list_their_words() -> None:
-    """Any case is taken; another word is refused with all members in Redis' order."""
     choice = ChoiceType(AppendFsync)
     assert choice.parse(["ALWAYS"], AppendFsync.NO) is AppendFsync.ALWAYS
     with pytest.raises(ValueRefusedError) as refused:
@@ -192,19 +183,16 @@ def test_choices_list_their_words() -> None:
 
 @given(st.text(st.characters(blacklist_characters="\0", blacklist_categories=["Cs"])))
 def test_texts_round_trip(text: str) -> None:
-    """A text is what it is."""
     check_round_trip(TextType("PATH"), text)
 
 
 def test_texts_hold_no_nul() -> None:
-    """A NUL cannot be part of a path."""
     with pytest.raises(ValueRefusedError):
         TextType("PATH").parse(["a\0b"], "")
 
 
 @given(st.binary())
 def test_secrets_keep_any_bytes(secret: bytes) -> None:
-    """A password may be any bytes, also such as are no UTF-8."""
     secret_type = SecretType()
     assert secret_type.parse([secret_type.format(secret)], b"") == secret
 
@@ -218,19 +206,16 @@ ADDRESSES = st.one_of(
 
 @given(st.lists(ADDRESSES, max_size=16).map(tuple))
 def test_addresses_round_trip(addresses: tuple[str, ...]) -> None:
-    """Up to 16 addresses of all kinds are written and read."""
     check_round_trip(AddressesType(), addresses)
 
 
 @pytest.mark.parametrize("word", ["300.1.1.1", "1.2.3", "a b", "host_!", "-", "1:2"])
 def test_impossible_addresses_are_refused(word: str) -> None:
-    """Numbers that are no address, and names that are none, are refused."""
     with pytest.raises(ValueRefusedError, match="Failed to bind to specified addresses"):
         AddressesType().parse([word], ())
 
 
 def test_addresses_are_bounded() -> None:
-    """A seventeenth address is refused."""
     with pytest.raises(ValueRefusedError, match="Too many bind addresses specified"):
         AddressesType().parse(["127.0.0.1"] * 17, ())
 
@@ -250,7 +235,6 @@ def test_lists_of_integers_are_bounded() -> None:
 
 
 def test_expectations_name_the_bounds() -> None:
-    """What the start-up message says holds the bounds of the type."""
     assert IntegerType(0, 65535).expectation() == "a whole number from 0 to 65535"
     assert "1kb to 1gb" in MemoryType(1024, 1 << 30).expectation()
     assert "at least 1mb" in MemoryType(1 << 20, INT64_MAX).expectation()
@@ -263,7 +247,6 @@ HOSTS = st.from_regex(r"[a-z][a-z0-9.-]{0,20}(:[1-9][0-9]{0,3})?", fullmatch=Tru
 
 @given(st.lists(HOSTS, unique=True, max_size=5).map(tuple))
 def test_endpoints_round_trip(seeds: tuple[str, ...]) -> None:
-    """One text of CONFIG GET, the line of a file, and a list in TOML give them back."""
     endpoints = EndpointsType()
     assert endpoints.parse(endpoints.format(seeds).split(" "), ()) == seeds
     value: tuple[str, ...] = ("before:1",)
@@ -293,7 +276,6 @@ def test_the_number_of_seeds_is_bounded() -> None:
 
 @given(st.sets(st.sampled_from(sorted(ALL_ROLES, key=lambda role: role.value)), min_size=1))
 def test_roles_round_trip(members: set[Role]) -> None:
-    """Every combination can be written and read."""
     roles = RolesType()
     value = Role.NONE
     for member in members:
@@ -310,7 +292,6 @@ def test_a_node_has_at_least_one_known_role(words: list[str]) -> None:
 
 @given(st.integers(1, 1_000_000).map(lambda thousandths: thousandths / 1000))
 def test_decimals_round_trip(number: float) -> None:
-    """In the answer and in a TOML file, without an exponent."""
     decimal = DecimalType(0.001, 1000.0)
     assert decimal.parse([decimal.format(number)], 1.0) == number
     assert "e" not in decimal.format(number)
@@ -320,7 +301,6 @@ def test_decimals_round_trip(number: float) -> None:
 
 @pytest.mark.parametrize("text", ["0", "1000.1", "-1", "1e3", "nan", "inf", "", "1.", ".5", "1,5"])
 def test_wrong_decimals_are_refused(text: str) -> None:
-    """Out of bounds, with an exponent, or no number at all."""
     with pytest.raises(ValueRefusedError):
         DecimalType(0.001, 1000.0).parse([text], 1.0)
 
@@ -353,7 +333,6 @@ DEFAULT_LIMITS = BufferLimits(NO_LIMIT, NO_LIMIT, NO_LIMIT)
 
 @given(st.lists(SAVE_POINTS, max_size=5).map(tuple))
 def test_save_points_round_trip(points: tuple[SavePoint, ...]) -> None:
-    """One text of CONFIG GET, one line each in a file, and a list in TOML give them back."""
     save = SavePointsType()
     assert save.parse(save.format(points).split(" "), ()) == points
     parsed: tuple[SavePoint, ...] = ()
@@ -386,7 +365,6 @@ def test_wrong_save_points_are_refused(text: str) -> None:
     st.builds(BufferLimits, LIMITS, LIMITS, LIMITS),
 )
 def test_buffer_limits_round_trip(limits: BufferLimits, other: BufferLimits) -> None:
-    """All classes written name all classes, so they give the value back from any other one."""
     buffer = BufferLimitsType()
     assert buffer.parse(buffer.format(limits).split(" "), other) == limits
     current = other
@@ -463,7 +441,6 @@ def test_unknown_event_letters_are_refused() -> None:
     st.lists(st.builds(CommandRename, st.binary(min_size=1), st.binary()), unique=True).map(tuple)
 )
 def test_renames_round_trip(renames: tuple[CommandRename, ...]) -> None:
-    """A line for each rename gives them all back, in order."""
     rename_type = CommandRenamesType()
     parsed: tuple[CommandRename, ...] = ()
     for line in rename_type.lines(renames):
@@ -472,7 +449,6 @@ def test_renames_round_trip(renames: tuple[CommandRename, ...]) -> None:
 
 
 def test_renames_need_both_names() -> None:
-    """A command without a new name is a mistake; an empty new name takes the command away."""
     rename_type = CommandRenamesType()
     assert rename_type.parse(["DEBUG", ""], ()) == (CommandRename(b"DEBUG", b""),)
     for arguments in ([], ["GET"], ["", "X"]):

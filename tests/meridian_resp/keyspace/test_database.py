@@ -74,7 +74,7 @@ def test_another_type_is_refused_as_a_string() -> None:
 
 
 def test_expiries() -> None:
-    """Of a plain string 0, of an expiring one its time, of no key None."""
+    """The expiry is 0 for a persistent key and None for a missing one."""
     store = MemoryStore()
     store.records[metadata_key(1, b"plain")] = encode_string(7, b"v")
     expiring = Record(7, b"v", expiry_ms=NOW_MS + 5)
@@ -99,7 +99,6 @@ def test_peeking_does_not_expire() -> None:
 
 
 def test_forgetting_reads_storage_again() -> None:
-    """A forgotten key leaves no memory behind and is loaded afresh."""
     store = MemoryStore()
     store.records[metadata_key(1, b"k")] = encode_string(7, b"old")
     database = database_on(store)

@@ -1,4 +1,4 @@
-"""Values leave memory bit by bit, and never more slowly than they come."""
+"""Eviction is incremental, but keeps up with new values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests of the calendar of expiries."""
+"""Tests of the expiry index."""
 
 from __future__ import annotations
 
@@ -30,14 +30,13 @@ def test_takes_exactly_what_is_due(expiries: list[int], now_ms: int, limit: int)
 
 
 def test_earliest_first() -> None:
-    """With little room the keys that expired first are taken first."""
     index = ExpiryIndex()
     for at_ms in (900, 100, 500):
         index.add(at_ms, 0, b"%d" % at_ms)
     assert index.take_due(10_000, 2) == [(0, b"100"), (0, b"500")]
 
 
-def test_a_full_calendar_forgets_and_says_so() -> None:
+def test_a_full_index_drops_entries_and_reports_it() -> None:
     index = ExpiryIndex(items_max=4)
     for number in range(6):
         index.add(100, 0, b"%d" % number)

@@ -89,7 +89,7 @@ alphabet = st.sampled_from([bytes((value,)) for value in b"ab-]^\\[*?\n\xff"])
 
 @given(st.lists(alphabet, max_size=9), st.lists(alphabet, max_size=7))
 def test_equals_the_reference(pattern: list[bytes], text: list[bytes]) -> None:
-    """Any pattern of the difficult characters means what the step-by-step rules say."""
+    """Random patterns match the same texts as in the reference implementation."""
     assert fits(b"".join(pattern), b"".join(text)) == matcher(b"".join(pattern))(b"".join(text))
 
 

@@ -139,7 +139,6 @@ def test_counts_are_written_in_the_batch_that_changed_them() -> None:
 
 
 def test_nothing_to_commit() -> None:
-    """A tick without writes makes no batch."""
     store = MemoryStore()
     assert opened(store).commit() is None
     assert store.batches == []
@@ -180,7 +179,7 @@ def test_reading_an_expired_key_deletes_it() -> None:
     assert (database.count, database.expiring) == (0, 0)
 
 
-def test_expiries_are_entered_in_the_calendar() -> None:
+def test_expiries_are_entered_in_the_expiry_index() -> None:
     keyspace = opened(MemoryStore())
     put(keyspace, keyspace.databases[1], b"a", b"v", NOW_MS + 10)
     put(keyspace, keyspace.databases[0], b"b", b"v")
@@ -250,7 +249,7 @@ def test_flushing_gives_a_new_keyspace() -> None:
 
 
 def test_swapping_exchanges_contents() -> None:
-    """Values and counts go over; a restart agrees; swapping with itself changes nothing."""
+    """Values and counts are swapped durably. Swapping a database with itself changes nothing."""
     store = MemoryStore()
     keyspace = opened(store)
     first, second = keyspace.databases[:2]
@@ -319,7 +318,6 @@ def test_reported_expired_records_are_due_at_once() -> None:
 
 
 def test_counters_can_be_reset() -> None:
-    """CONFIG RESETSTAT sets all totals to zero."""
     counters = opened(MemoryStore()).counters
     counters.hits = counters.misses = counters.expired_keys = counters.evicted_keys = 4
     counters.reset()
@@ -390,7 +388,7 @@ def test_overwriting_is_what_apply_would_do() -> None:
     assert quick.numbered.batch.entries == before
 
 
-def test_all_observers_are_told_of_all_changes() -> None:
+def test_all_observers_see_all_changes() -> None:
     keyspace = opened(MemoryStore())
     database = keyspace.databases[0]
     put(keyspace, database, b"k", b"v")

@@ -89,7 +89,9 @@ def test_a_walk_meets_every_key_once(present: list[bytes], count: int) -> None:
     st.lists(keys, unique=True, min_size=1, max_size=8),
     st.integers(1, 5),
 )
-def test_a_walk_meets_what_stays(present: list[bytes], changing: list[bytes], count: int) -> None:
+def test_a_scan_returns_keys_that_exist_throughout(
+    present: list[bytes], changing: list[bytes], count: int
+) -> None:
     found = Counter(walked(*filled(present), count, changing))
     for key in set(present) - set(changing):
         assert found[key] == 1
@@ -117,7 +119,7 @@ def test_a_step_over_nothing_is_bounded() -> None:
     assert walked(keyspace, database, 10, []) == [last]
 
 
-def test_expired_keys_are_passed_over_and_deleted() -> None:
+def test_expired_keys_are_skipped_and_deleted() -> None:
     keyspace, database = filled([b"a"], [b"b", b"{tag}c"])
     assert walked(keyspace, database, 10, []) == [b"a"]
     assert database.count == 1
@@ -166,7 +168,7 @@ def test_a_walk_pins_no_memtable_between_slices(work: str) -> None:
     assert len(scans) > 2
 
 
-def test_the_calendar_can_be_filled_from_storage() -> None:
+def test_the_expiry_index_can_be_filled_from_storage() -> None:
     keyspace, database = filled([b"plain"], [b"over"])
     store = keyspace.state.store
     assert isinstance(store, MemoryStore)

@@ -28,7 +28,6 @@ numbers = st.integers(0, 2**64 - 1)
 
 @given(numbers, st.dictionaries(ids, st.tuples(numbers, numbers)))
 def test_counts_read_back(version: int, counts: dict[int, tuple[int, int]]) -> None:
-    """Keys and expiring keys of each keyspace survive."""
     record = encode_counts(version, counts)
     assert counts == decode_counts(record)
     assert version == version_of(record)
@@ -36,7 +35,6 @@ def test_counts_read_back(version: int, counts: dict[int, tuple[int, int]]) -> N
 
 @given(numbers, st.lists(ids), ids)
 def test_keyspaces_read_back(version: int, keyspaces: list[int], next_id: int) -> None:
-    """The ids by database index and the next free one survive."""
     assert (keyspaces, next_id) == decode_keyspaces(encode_keyspaces(version, keyspaces, next_id))
 
 
@@ -61,7 +59,6 @@ def test_they_live_under_system_keys() -> None:
     ],
 )
 def test_damage_is_noticed(record: bytes) -> None:
-    """A record of another type or size raises instead of giving numbers."""
     for decode in (decode_counts, decode_keyspaces, decode_number):
         with pytest.raises(CorruptionError):
             decode(record)

@@ -94,7 +94,7 @@ def test_swapping_touches_what_was_or_will_be_there(keyspace: Keyspace) -> None:
     assert dirty == [True, True, False, False]
 
 
-def test_swapping_when_the_last_watch_falls(keyspace: Keyspace) -> None:
+def test_swapping_while_the_last_watch_is_removed(keyspace: Keyspace) -> None:
     client = watching(keyspace, 0, b"k")
     keyspace.numbered.swap(keyspace.databases[0], keyspace.databases[1])
     assert client.watch_dirty
@@ -180,7 +180,6 @@ def test_every_change_gives_a_greater_version() -> None:
 
 
 def test_reading_changes_no_version() -> None:
-    """Nor does the change of another key."""
     runner = CommandRunner()
     runner.run("set a 1")
     before = key_version(runner.database, b"a")
@@ -190,7 +189,7 @@ def test_reading_changes_no_version() -> None:
     assert key_version(runner.database, b"a") == before
 
 
-def test_a_key_whose_time_is_over_is_deleted_before_it_is_looked_at() -> None:
+def test_an_expired_key_is_deleted_before_it_is_read() -> None:
     runner = CommandRunner()
     runner.run("set a 1 px 5")
     runner.run("set b 1")

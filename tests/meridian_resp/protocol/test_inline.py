@@ -35,7 +35,7 @@ from meridian_resp.protocol.inline import split_inline
     ],
 )
 def test_arguments(line: bytes, arguments: list[bytes]) -> None:
-    """Blanks separate; double quotes know escapes; single quotes know only their own."""
+    """White space separates arguments. Single quotes allow only an escaped quote."""
     assert split_inline(line) == arguments
 
 
@@ -64,7 +64,6 @@ def quote(argument: bytes, style: str) -> bytes:
     st.sampled_from([b" ", b"\t", b"  ", b" \v"]),
 )
 def test_quoted_arguments_come_back(pairs: list[tuple[bytes, str]], blank: bytes) -> None:
-    """Whatever is quoted by the rules is split into what it was."""
     line = blank.join(quote(argument, style) for argument, style in pairs)
     assert split_inline(line) == [argument for argument, _ in pairs]
 

@@ -84,7 +84,6 @@ def test_infinities() -> None:
 
 
 def test_a_sum_can_overflow() -> None:
-    """A finite sum beyond the greatest value is infinite."""
     greatest = parsed(b"1.18973149535723176502e4932")
     total = greatest + greatest
     assert total is not None

@@ -60,8 +60,7 @@ def test_bytes_in_both_versions(reply: Reply, resp2: bytes, resp3: bytes) -> Non
     assert resp3 == encode(reply, 3)
 
 
-def test_ready_forms() -> None:
-    """The builders write what redis-server writes."""
+def test_encoded_replies_equal_those_of_redis() -> None:
     assert simple("hello") == b"+hello\r\n"
     assert bulk(b"\x00\r\n") == b"$3\r\n\x00\r\n\r\n"
     assert text("ä") == b"$2\r\n\xc3\xa4\r\n"
@@ -77,7 +76,6 @@ def test_errors_stay_on_one_line() -> None:
 
 @given(st.binary())
 def test_errors_carry_any_bytes(given_bytes: bytes) -> None:
-    """Bytes that are no UTF-8 survive inside an error text as they are, but for line breaks."""
     shown = given_bytes.decode("utf-8", "surrogateescape")
     expected = given_bytes.replace(b"\r", b" ").replace(b"\n", b" ")
     assert b"-ERR %b\r\n" % expected == error(f"ERR {shown}")

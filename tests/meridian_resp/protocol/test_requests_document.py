@@ -31,7 +31,6 @@ def test_example_is_parsed_as_written() -> None:
 
 
 def test_replies_of_the_example() -> None:
-    """The replies are OK and the word that was sent."""
     assert bytes.fromhex(block("hex replies")) == OK + bulk(b"hi!")
 
 
@@ -42,7 +41,6 @@ def test_line_ends_are_skipped_as_documented() -> None:
 
 
 def test_every_refusal_is_listed() -> None:
-    """Each text that the strict parser can refuse with stands in the table of limits."""
     source = inspect.getsource(strict_requests)
     texts = set(re.findall(r'"((?:too big|invalid|unauthenticated|unbalanced) [a-z ]+)"', source))
     assert len(texts) == 8

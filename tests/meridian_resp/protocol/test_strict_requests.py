@@ -78,7 +78,7 @@ def test_lengths_in_other_forms_are_refused(text: bytes) -> None:
     ],
 )
 def test_complete_commands(data: bytes, commands: list[list[bytes]]) -> None:
-    """Arrays and lines mix; empty ones leave no trace; bytes in place of line ends pass."""
+    """Arrays and inline commands mix. Empty commands are ignored, line ends are not checked."""
     parser = StrictRequestParser(RequestLimits())
     assert parser.feed(data) == commands
     assert parser.buffered == 0

@@ -54,7 +54,7 @@ def test_commands_that_were_called_or_refused() -> None:
     assert "set" not in commands
 
 
-def test_memory_is_zero_where_the_system_does_not_tell(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_is_zero_if_it_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def refuse(*arguments: object, **keywords: object) -> object:
         raise FileNotFoundError

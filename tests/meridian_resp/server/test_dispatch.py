@@ -204,7 +204,6 @@ def test_errors_are_counted_by_code() -> None:
     ],
 )
 def test_refusals_before_execution(sent: str, expected: bytes) -> None:
-    """Redis' words; names in any case."""
     server, client = server_and_client()
     assert server.ask(client, sent) == expected
 

@@ -1,4 +1,4 @@
-"""Active expiry: calendar, sweep, share of time, and when it rests."""
+"""Active expiry: index, sweep, CPU share and pauses."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def keys_left(server: SimulatedServer) -> int:
     return server.node.keyspace.databases[0].count
 
 
-async def test_keys_go_without_being_asked_for(autojump_clock: object) -> None:
+async def test_keys_expire_without_being_read(autojump_clock: object) -> None:
     async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask("SET a 1 PX 500", "SET b 1 PX 60000", "SET c 1")
@@ -47,7 +47,7 @@ async def test_keys_go_without_being_asked_for(autojump_clock: object) -> None:
         assert server.node.statistics().expiry_seconds > 0
 
 
-async def test_the_sweep_finds_what_the_calendar_does_not_know(autojump_clock: object) -> None:
+async def test_the_sweep_finds_keys_outside_the_index(autojump_clock: object) -> None:
     files = CrashableFileSystem()
     async with serving(files=files) as server:
         client = LiveClient(server.io.connect())
@@ -60,7 +60,7 @@ async def test_the_sweep_finds_what_the_calendar_does_not_know(autojump_clock: o
         assert keys_left(server) == 1
 
 
-async def test_keys_dropped_from_a_full_calendar_are_found_by_a_sweep(
+async def test_keys_dropped_from_a_full_expiry_index_are_found_by_a_sweep(
     autojump_clock: object,
 ) -> None:
     async with serving() as server:
@@ -167,7 +167,7 @@ def test_what_compaction_reports_is_looked_at() -> None:
     assert server.ask(client, "GET b") == b"$1\r\n1\r\n"
 
 
-def test_keys_of_flushed_databases_are_passed_over() -> None:
+def test_keys_of_flushed_databases_are_skipped() -> None:
     server = SimulatedServer().open()
     client = server.connect()
     client.send(line("SET a 1 PX 100") + line("FLUSHALL") + line("SET a 1"))
@@ -177,7 +177,7 @@ def test_keys_of_flushed_databases_are_passed_over() -> None:
     assert keys_left(server) == 1
 
 
-async def test_a_damaged_key_does_not_keep_others(
+async def test_a_damaged_key_does_not_stop_expiry(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
 

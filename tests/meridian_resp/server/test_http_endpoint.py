@@ -119,7 +119,6 @@ def clock() -> trio.testing.MockClock:
 
 
 async def test_metrics_page() -> None:
-    """/metrics is Prometheus' text with our numbers in it."""
     status, headers, body = await ask("/metrics?x=y")
     assert status == 200
     assert headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
@@ -136,7 +135,6 @@ async def test_metrics_page_as_openmetrics() -> None:
 
 
 async def test_status_page() -> None:
-    """/status is the JSON document."""
     status, headers, body = await ask("/status")
     assert (status, headers["content-type"]) == (200, "application/json")
     assert json.loads(body)["version"] == "1.2.3"
@@ -151,7 +149,7 @@ async def test_health_page() -> None:
 
 
 async def test_other_paths_and_methods() -> None:
-    """404 for what is not there, 405 with the allowed methods for what may not be done."""
+    """Unknown paths get 404. Other methods get 405 with the allowed ones."""
     assert (await ask("/../http_endpoint.py"))[0] == 404
     assert (await ask("/metrics/"))[0] == 404
     assert (await ask("/metrics", method="DELETE"))[0] == 405
@@ -264,7 +262,6 @@ def test_garbage_never_escapes(chunks: list[bytes], after_request: bool) -> None
 
 
 async def test_silent_connection_is_closed(clock: trio.testing.MockClock) -> None:
-    """A peer that never asks is let go after the idle time, without an answer."""
     client, server = trio.testing.memory_stream_pair()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(HttpEndpoint(sources()).answer, server)
@@ -274,7 +271,6 @@ async def test_silent_connection_is_closed(clock: trio.testing.MockClock) -> Non
 
 
 async def test_slow_request_is_refused(clock: trio.testing.MockClock) -> None:
-    """A request that arrives byte by byte still has a deadline."""
     client, server = trio.testing.memory_stream_pair()
     started = trio.current_time()
 
@@ -484,7 +480,7 @@ def test_carries_every_number_of_the_engine() -> None:
     assert storage == json.loads(json.dumps(attrs.asdict(STORAGE)))
 
 
-def test_gives_the_reasons_of_ill_health() -> None:
+def test_status_lists_why_the_node_is_unhealthy() -> None:
     assert document("the disk is full")["health"] == {
         "is_healthy": False,
         "reasons": ["the disk is full"],

@@ -62,8 +62,7 @@ async def test_wake_ends_a_wait_once() -> None:
     io.close()
 
 
-def test_clocks() -> None:
-    """One never goes back, the other is Unix time."""
+def test_clocks_are_monotonic_and_unix_time() -> None:
     io = SystemIo()
     assert io.monotonic() <= io.monotonic()
     assert abs(io.wall_ms() - time.time() * 1000) < 1000

@@ -96,8 +96,9 @@ def test_a_file_that_cannot_be_opened(tmp_path: Path) -> None:
         (LogLevel.WARNING, ["warning"]),
     ],
 )
-def test_levels(level: LogLevel, shown: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    """Redis' words choose what is shown."""
+def test_loglevel_selects_the_lines(
+    level: LogLevel, shown: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     set_up_logging(Settings(loglevel=level))
     logger = logging.getLogger("meridian")
     for word in ("debug", "info", "warning"):

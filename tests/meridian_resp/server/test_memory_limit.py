@@ -39,7 +39,7 @@ def test_noeviction_refuses_what_needs_memory() -> None:
 
 
 def test_scripts_at_the_limit() -> None:
-    """They are refused where they need memory, unless they have written already or may go on."""
+    """A script cannot allocate memory, unless it has already written or has `allow-oom`."""
     server = SimulatedServer().open()
     client = server.connect()
     server.ask(client, "SET a 1", "CONFIG SET maxmemory 1")
@@ -119,7 +119,7 @@ def test_evictions_are_notified_and_seen_by_watch() -> None:
 
 
 def test_all_values_are_loaded() -> None:
-    """With a limit that is set later, keys on disk count, too, and what exceeds it goes."""
+    """A limit that is set later also evicts keys that are only on disk."""
     files = CrashableFileSystem()
     first = SimulatedServer(files=files).open()
     fill(first, first.connect(), 0, 300)

@@ -1,4 +1,4 @@
-"""What Prometheus reads: names and labels of the specification, right numbers, complete docs."""
+"""The names, labels, values and documentation of metrics."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def collector(
 
 
 def cluster_report() -> ClusterReport:
-    """What a node knows that watches another one."""
+    """The report of a node that monitors another one."""
     cluster = static_cluster(first_map(3))
     cluster.readings = {node_id(1): PhiReading(0.5, Level.ALIVE, 1.0)}
     return report_of(cluster, FORWARDING)
@@ -114,8 +114,9 @@ def label_names(family: Metric) -> set[tuple[str, ...]]:
         ("meridian_bloom_false_positive_rate", "gauge", ("level",)),
     ],
 )
-def test_metrics_of_the_specification(name: str, kind: str, labels: tuple[str, ...]) -> None:
-    """The six names of the specification are there, with its labels."""
+def test_core_metrics_have_their_names_and_labels(
+    name: str, kind: str, labels: tuple[str, ...]
+) -> None:
     families = {family.name: family for family in collector().collect()}
     family = families[name.removesuffix("_total") if kind == "counter" else name]
     assert family.type == kind
@@ -146,7 +147,6 @@ def test_errors_beyond_the_default_level_go_to_the_others() -> None:
 
 
 def test_histograms_are_cumulated() -> None:
-    """Each bucket counts all that took at most its bound; the last counts all."""
     found = samples()
     bucket = "meridian_request_duration_seconds_bucket"
     assert found[bucket, "get", "1e-05"] == 3
@@ -205,7 +205,6 @@ async def test_sliced_page_is_the_whole_page() -> None:
 
 
 async def test_openmetrics_page_is_valid() -> None:
-    """Asked for OpenMetrics, the page parses as that, with one end mark."""
     body, content_type = await render_metrics(
         collector(busy_server()), "application/openmetrics-text;version=1.0.0"
     )

@@ -137,7 +137,6 @@ async def test_long_work_is_done_beside_the_reactor() -> None:
 
 
 def test_statistics_are_reset() -> None:
-    """CONFIG RESETSTAT sets the counters of all parts to zero."""
     server = SimulatedServer().open()
     client = server.connect()
     server.ask(client, "SET a 1", "GET a", "GET b", "NOSUCH")
@@ -152,7 +151,7 @@ def test_statistics_are_reset() -> None:
 
 
 async def test_draining(autojump_clock: object) -> None:
-    """Clients get what they were answered, then are closed; nothing more is executed."""
+    """Clients get their pending replies and are closed. No further command runs."""
     server = SimulatedServer(appendfsync=AppendFsync.ALWAYS).open()
     reader, writer, idle = (server.connect() for _ in range(3))
     server.ask(writer, request("SET", "big", b"v" * 200_000))

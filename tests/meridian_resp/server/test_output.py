@@ -160,7 +160,6 @@ def limits(hard_bytes: int, soft_bytes: int, soft_seconds: int) -> BufferLimits:
 
 
 def test_the_hard_limit_closes() -> None:
-    """A client with more unsent output than the hard limit is closed."""
     server, client = with_big_value(client_output_buffer_limit=limits(300_000, 0, 0))
     client.send(line("GET big") * 2)
     server.step()
@@ -194,7 +193,6 @@ def test_the_soft_limit_closes_after_its_time() -> None:
 
 
 def test_a_failed_write_closes() -> None:
-    """A peer that has vanished is found when its reply can't be sent."""
     server, client = with_big_value()
     other = server.connect()
     client.send(line("PING"))
@@ -271,8 +269,7 @@ def test_a_turn_sends_at_most_256_kb() -> None:
     assert not session.is_writing
 
 
-def test_totals() -> None:
-    """Bytes sent are counted."""
+def test_sent_bytes_are_counted() -> None:
     server, client = with_big_value()
     client.send(line("GET big"))
     server.step()

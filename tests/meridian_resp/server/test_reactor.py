@@ -224,7 +224,6 @@ def test_a_protocol_error_waits_for_a_long_command() -> None:
 
 
 def test_no_error_after_quit() -> None:
-    """What follows QUIT is not looked at."""
     server = SimulatedServer().open()
     client = server.connect()
     assert server.ask(client, "PING", "QUIT", "PING", GARBAGE) == PONG + b"+OK\r\n"
@@ -291,7 +290,7 @@ def test_a_failed_append_undoes_the_tick() -> None:
     fault.active = False
 
 
-def test_a_transaction_is_over_when_the_log_fails_under_it() -> None:
+def test_a_log_failure_ends_an_open_transaction() -> None:
     server = SimulatedServer().open()
     writer, other = server.connect(), server.connect()
     log_failure(server)
@@ -396,7 +395,6 @@ def test_a_client_that_vanishes_while_its_replies_wait() -> None:
 
 
 def test_end_of_stream_closes() -> None:
-    """A client that goes away is forgotten."""
     server = SimulatedServer().open()
     client = server.connect()
     client.end()

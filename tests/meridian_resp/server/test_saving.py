@@ -26,7 +26,7 @@ async def test_save_brings_everything_into_tables(autojump_clock: object) -> Non
 
 
 async def test_a_background_flush(autojump_clock: object) -> None:
-    """It is answered at once; another one meanwhile is refused; then it may be asked for again."""
+    """BGSAVE replies at once. A second one is refused until the first has ended."""
     async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask("SET a 1")

@@ -9,7 +9,7 @@ from tests.harness.simulated_server import SimulatedServer
 PONG = b"+PONG\r\n"
 
 
-def test_clients_beyond_the_limit_are_turned_away() -> None:
+def test_clients_beyond_the_limit_are_refused() -> None:
     server = SimulatedServer(maxclients=2).open()
     first, second = server.connect(), server.connect()
     third = server.connect()
@@ -22,7 +22,7 @@ def test_clients_beyond_the_limit_are_turned_away() -> None:
     assert server.ask(server.connect(), "PING") == server.ask(second, "PING") == PONG
 
 
-def test_a_crowd_is_accepted_in_several_ticks() -> None:
+def test_many_connections_are_accepted_over_several_ticks() -> None:
     server = SimulatedServer().open()
     clients = [server.io.connect() for _ in range(150)]
     server.tick()
@@ -42,7 +42,6 @@ def test_protected_mode_lets_this_machine_in(peer: str) -> None:
 
 @pytest.mark.parametrize("peer", ["192.0.2.7:40000", "[2001:db8::7]:40000", "[fe80::1]:12700"])
 def test_protected_mode_denies_others(peer: str) -> None:
-    """Others get Redis' explanation and a close."""
     server = SimulatedServer().open()
     client = server.connect(peer=peer)
     reply = client.take()

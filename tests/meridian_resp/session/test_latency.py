@@ -3,7 +3,7 @@ from __future__ import annotations
 from meridian_resp.session.latency import SAMPLES_MAX, LatencyMonitor, LatencySample
 
 
-def test_a_second_keeps_its_worst() -> None:
+def test_the_slowest_sample_of_each_second_is_kept() -> None:
     monitor = LatencyMonitor()
     for at_s, duration_ms in ((5, 10), (5, 30), (5, 20), (6, 15)):
         monitor.add("command", at_s, duration_ms)
@@ -14,7 +14,6 @@ def test_a_second_keeps_its_worst() -> None:
 
 
 def test_samples_are_bounded() -> None:
-    """The oldest leave, the worst ever stays."""
     monitor = LatencyMonitor(7)
     for second in range(SAMPLES_MAX + 10):
         monitor.add("fork", second, 1000 - second)

@@ -21,8 +21,7 @@ def test_slices_can_be_run_to_the_end() -> None:
     assert passed == [0, 1, 2]
 
 
-def test_work_of_no_slice() -> None:
-    """Work that never gives way has its reply at once."""
+def test_work_without_a_yield_returns_its_reply() -> None:
 
     def steps() -> Generator[None, None, Reply]:
         yield from ()

@@ -97,7 +97,6 @@ def test_categories_follow_from_flags(
 
 
 def test_every_record_is_complete() -> None:
-    """Each command of the server says what it is and since when."""
     table = build_table()
     for spec in table.by_name.values():
         for record in (spec, *spec.subcommands):

@@ -21,8 +21,7 @@ def test_arity_bounds() -> None:
     assert runnables["config|get"].least == -runnables["config|get"].spec.arity
 
 
-def test_the_plain_table() -> None:
-    """Both usual cases of names, and nothing that needs a gate."""
+def test_the_plain_table_omits_gated_commands() -> None:
     plain = Runnables(build_table()).plain
     assert plain[b"get"] is plain[b"GET"]
     for name in (b"multi", b"exec", b"quit", b"select", b"auth", b"hello", b"keys", b"config"):

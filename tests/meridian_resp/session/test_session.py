@@ -39,6 +39,5 @@ def test_replies_take_the_form_of_its_protocol() -> None:
 
 
 def test_modes_are_distinct() -> None:
-    """SKIP is two steps: the command that asks for it, then the one it is meant for."""
     assert {mode.name for mode in ReplyMode} == {"ON", "OFF", "SKIP_NEXT", "SKIP"}
     assert ReplyMode("skip-next") is ReplyMode.SKIP_NEXT

@@ -22,7 +22,6 @@ def filled(count: int, entries_max: int = 128) -> SlowLog:
 
 
 def test_newest_first_and_bounded() -> None:
-    """The oldest leaves when the log is full; ids count on."""
     log = filled(5, entries_max=3)
     assert [entry.identifier for entry in log] == [4, 3, 2]
     assert [entry.identifier for entry in log.newest(2)] == [4, 3]
@@ -35,7 +34,6 @@ def test_newest_first_and_bounded() -> None:
 
 
 def test_clearing_keeps_the_count() -> None:
-    """An id is never given twice."""
     log = filled(2)
     log.clear()
     assert len(log) == 0
@@ -50,7 +48,6 @@ def test_passwords_are_not_kept() -> None:
 
 
 def test_resizing_keeps_the_newest() -> None:
-    """A smaller log forgets the oldest; 0 keeps nothing."""
     log = filled(5)
     log.resize(2)
     assert [entry.identifier for entry in log] == [4, 3]

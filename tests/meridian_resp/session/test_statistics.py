@@ -20,7 +20,6 @@ def test_calls_are_the_sum_over_levels() -> None:
 
 
 def test_statistics_are_frozen() -> None:
-    """What was handed out does not change under the reader."""
     statistics = ServerStatistics(version="1")
     with pytest.raises(attrs.exceptions.FrozenInstanceError):
         statistics.ticks = 1  # type: ignore[misc] # the point of the test

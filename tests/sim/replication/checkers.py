@@ -1,4 +1,4 @@
-"""What must hold at any time, checked with knowledge that no node has."""
+"""Checks invariants across all nodes after each step."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Violation(AssertionError):
 
 
 class Checkers:
-    """The memory of a history.
+    """The observations of one history.
 
     Args:
         stores: by node, of its process or what the next one will find.

@@ -11,7 +11,7 @@ from cluster.replication.options import ReplicationOptions
 
 @attrs.frozen(kw_only=True)
 class Mixture:
-    """How often what happens, per step. A history draws its own mixture."""
+    """The probability of each event per step. A history draws its own mixture."""
 
     steps: int = 300
     step_s: float = 0.003

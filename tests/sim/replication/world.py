@@ -137,7 +137,7 @@ class World:
         self.log(f"{name} {'loses power' if is_power_lost else 'is killed'}")
 
     def end_connection(self, connection: Connection) -> None:
-        """Some of what is on its way arrives, and then the end."""
+        """Delivers some of the queued messages, then closes the connection."""
         for queue in connection.queues.values():
             if not queue or queue[-1] is not None:
                 for _ in range(self.random.randint(0, len(queue))):
@@ -385,7 +385,7 @@ class World:
         return True
 
     def move(self, *_: str) -> None:
-        """Want other replicas, perhaps in the middle of a move, or cancel that."""
+        """Starts or cancels a move, possibly during another one."""
         random = self.random
         partition = random.choice(list(self.maps.newest.partitions.values()))
         count = 3 if self.mixture.power == "minority" else random.choice((1, 2, 3, 3, 3, 4))
@@ -412,7 +412,7 @@ class World:
             log.forget(log.applied)
 
     def hand_over(self, name: str, _: str) -> None:
-        """A leader's wish that this node takes over arrives, maybe late."""
+        """Delivers a leadership transfer to this node, possibly late."""
         process = self.processes.get(name)
         for group in process.core.groups.values() if process is not None else ():
             if group.follows is not None and process is not None:

@@ -134,7 +134,6 @@ async def test_a_flush_reads_only_the_last_record_of_each_key() -> None:
 
 
 async def test_several_become_one_table() -> None:
-    """Seals of the same keys are flushed together, the newest record wins."""
     files = CrashableFileSystem()
     engine, recorder = open_engine(files)
     for number in range(RESTING_MAX):

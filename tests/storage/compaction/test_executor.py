@@ -51,7 +51,6 @@ async def test_slices_let_other_tasks_run() -> None:
 
 
 async def test_cancelled_job_cleans_up() -> None:
-    """Cancellation closes the generator, whose clean-up runs."""
     cleaned: list[bool] = []
 
     def slices() -> Generator[int, None, JobResult]:

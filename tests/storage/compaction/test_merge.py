@@ -171,7 +171,7 @@ def test_young_tombstones_stay():
     assert {metadata_key(0, b"l"): entries[metadata_key(0, b"l")]} == found
 
 
-def test_dead_keyspaces_go():
+def test_records_of_deleted_keyspaces_are_dropped():
     """Records of keyspaces that are not alive go, tombstones too."""
     dead, alive = metadata_key(7, b"k"), metadata_key(8, b"k")
     entries = {
@@ -275,6 +275,6 @@ def test_a_set_of_key_ranges_equals_the_union_of_its_ranges(pairs, start, end):
         assert expected == united.overlaps(start, end)
 
 
-def test_no_bound_by_default():
+def test_tombstones_have_no_grace_period_by_default():
     """A job drops tombstones of any age unless told otherwise."""
     assert CompactionJob("", (), 1, SMALL_BLOCKS, 1).tombstone_version_max == U64_MAX

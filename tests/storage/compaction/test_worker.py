@@ -176,7 +176,7 @@ class Core:
         return nap_s
 
 
-def test_a_share_of_all_takes_no_naps():
+def test_a_job_with_a_full_share_never_sleeps():
     assert Core(WHOLE_PERCENT).work(5.0) == 0.0
     core = Core(25)
     assert core.work(BURST_S / 2) == 0.0

@@ -291,7 +291,7 @@ def test_records_of_another_file_do_not_count():
     assert encode_record(b"edit", 5) != encode_record(b"edit", 6)
 
 
-def test_closed_log():
+def test_a_closed_log_refuses_appends():
     """A closed log refuses appends."""
     _, log = filled(1)
     log.close()
@@ -299,7 +299,7 @@ def test_closed_log():
         log.append(value(1))
 
 
-def test_on_a_real_disk(tmp_path):
+def test_edits_and_rotation_work_on_a_real_disk(tmp_path):
     """The same on real files: edits, a rotation, reopening."""
     files = OsFileSystem(str(tmp_path))
     log = open_manifest(files, rotate_bytes=300)

@@ -1,4 +1,4 @@
-"""The bloom filter: no false negatives, and the specification's rates of false positives."""
+"""The bloom filter: no false negatives, and the documented rates of false positives."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_portions_do_not_matter(keys, cut):
     assert build_filter(keys, 10) == builder.finish()
 
 
-# The specification's table (4.1.1). A Bloom filter of 14 bits per key cannot be below 0.119 %
+# The targets in docs/formats/sstable.md. A Bloom filter of 14 bits per key cannot be below 0.119 %
 # (0.6185 ** 14), which the table rounds to 0.1 %; the margin also covers chance.
 @pytest.mark.parametrize(
     ("bits", "rate", "probes"),
@@ -44,7 +44,7 @@ def test_portions_do_not_matter(keys, cut):
 )
 @pytest.mark.parametrize("shape", effort(["numbered"], ["numbered", "random"]))
 def test_rate_of_false_positives(bits, rate, probes, shape):
-    """Measured false positives stay within the specification's rate for each level's bits."""
+    """Measured false positives stay within the target rate for each level's bits."""
     chance = random.Random(20261122)
     if shape == "numbered":
         keys = [metadata_key(0, b"user:%d" % number) for number in range(60_000)]

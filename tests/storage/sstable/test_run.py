@@ -45,7 +45,7 @@ def test_like_one_dict(entries, cuts, others, start, end):
     assert expected == list(run.scan(start, end))
 
 
-def test_empty_run():
+def test_an_empty_run_has_no_records():
     """A level without tables holds nothing."""
     assert SortedRun([]).get(b"a") is None
     assert list(SortedRun([]).scan()) == []

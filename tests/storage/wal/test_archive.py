@@ -74,7 +74,6 @@ async def test_without_an_archive_flushed_segments_are_removed() -> None:
 
 
 async def test_old_copies_are_removed() -> None:
-    """Copies older than the retention go, others and foreign files stay."""
     directory = Directory(1)
     days = {8: "20251224", 6: "20251226"}
     for day in days.values():

@@ -11,7 +11,6 @@ HEADER = SegmentHeader(3, 1 << 40, 0x0123456789ABCDEF)
 
 
 def test_header_round_trip() -> None:
-    """A header reads back with its mark and has the documented length."""
     data = HEADER.encode(77)
     assert HEADER_BYTES == len(data) == 64
     assert decode_header(data + b"rest", "name") == (HEADER, 77)
@@ -22,7 +21,7 @@ def test_reserved_segment_has_no_header() -> None:
     assert decode_header(b"", "name") is None
 
 
-def test_header_that_was_cut_short_is_none() -> None:
+def test_a_truncated_header_counts_as_missing() -> None:
     data = HEADER.encode(77)
     assert decode_header(data[:32] + bytes(32), "name") is None
 
@@ -46,5 +45,5 @@ def test_mark_that_was_half_written_leaves_the_former_one() -> None:
 
 
 def test_salt_changes_the_seed() -> None:
-    """Records of two segments that differ in their salt only do not check in each other."""
+    """A record is invalid in a segment with another salt."""
     assert SegmentHeader(1, 0, 1).seed() != SegmentHeader(1, 0, 2).seed()

@@ -40,7 +40,6 @@ def payloads(files: CrashableFileSystem, number: int) -> list[bytes]:
 
 
 def test_rotation_continues_offsets() -> None:
-    """The next segment's base offset is where the sealed one ended."""
     files = CrashableFileSystem()
     log = open_log(files)
     log.append(b"a" * 1000)

@@ -14,7 +14,6 @@ LATENCIES = st.integers(min_value=0, max_value=10**12)
 
 @given(LATENCIES)
 def test_bucket_holds_its_latency(latency: int) -> None:
-    """A latency lies in its bucket: not above its upper end, above that of the bucket below."""
     bucket = bucket_of(latency)
     assert latency <= upper_end_ns(bucket)
     assert bucket == 0 or latency > upper_end_ns(bucket - 1)
@@ -37,7 +36,6 @@ def test_percentile_is_that_of_the_sorted_list(latencies: list[int], percent: fl
 
 @given(st.lists(LATENCIES), st.lists(LATENCIES))
 def test_added_histograms_equal_one(left: list[int], right: list[int]) -> None:
-    """Adding two histograms gives that of all values."""
     one, other, together = Histogram(), Histogram(), Histogram()
     for latency in left:
         one.record(latency)
@@ -60,5 +58,4 @@ def test_count_stands_for_many_requests() -> None:
 
 
 def test_empty_histogram_has_zeros() -> None:
-    """No requests: all figures are zero instead of an error."""
     assert Histogram().percentiles().p99_ms == 0

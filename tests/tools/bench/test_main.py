@@ -34,7 +34,6 @@ def test_comparison_is_printed_as_a_table(capsys: pytest.CaptureFixture[str]) ->
 
 
 def test_json_is_one_document(capsys: pytest.CaptureFixture[str]) -> None:
-    """--json prints JSON and nothing else."""
     with answering_server() as one, answering_server() as other:
         assert main(small(str(one.address), str(other.address), "--json", "--pipeline", "2")) == 0
     document = json.loads(capsys.readouterr().out)
@@ -53,7 +52,6 @@ def test_markdown_can_be_written_to_a_file(
 
 
 def test_failure_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
-    """What went wrong is said in a line, and the exit code says that it went wrong."""
     assert main(["compare", "--redis-server", "no-such-program", "--driver", "own"]) == 1
     printed = capsys.readouterr()
     assert printed.out == ""
@@ -74,7 +72,6 @@ def test_failure_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
 def test_wrong_arguments_are_refused(
     words: list[str], complaint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A wrong value is named together with what would be right."""
     with pytest.raises(SystemExit) as ended:
         main(words)
     assert ended.value.code == 2
@@ -102,7 +99,7 @@ def test_options_for_the_server_are_passed_on() -> None:
 
 
 @pytest.mark.process
-def test_being_ended_is_not_an_error_trace() -> None:
+def test_termination_prints_no_traceback() -> None:
     told = threading.Event()
 
     def answering(command: list[bytes]) -> bytes:

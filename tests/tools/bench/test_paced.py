@@ -49,7 +49,6 @@ def test_pause_is_charged_to_every_request_that_fell_into_it() -> None:
 
 
 def test_errors_are_counted() -> None:
-    """A refused command is counted, with the server's text."""
     with answering_server(lambda command: b"-ERR no\r\n") as server:
         clients = LoadClient(server.address, 2)
         try:

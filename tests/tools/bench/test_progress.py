@@ -34,7 +34,7 @@ def test_bar_is_removed_at_the_end() -> None:
     assert stream.getvalue().endswith("\r\x1b[K")
 
 
-def test_files_get_nothing() -> None:
+def test_no_bar_is_written_to_a_file() -> None:
     """A log file is not filled with half lines."""
     stream = io.StringIO()
     progress = Progress(1, stream)

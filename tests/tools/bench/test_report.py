@@ -81,7 +81,7 @@ def test_json_has_every_figure_by_name() -> None:
     assert document["servers"][1]["core"] is None
 
 
-def test_words_stand_left_and_numbers_right() -> None:
+def test_text_is_aligned_left_and_numbers_right() -> None:
     lines = aligned([["name", "n"], ["a", "1"], ["longer", "1,000"]])
     assert lines == ["name        n", "-" * 13, "a           1", "longer  1,000"]
 

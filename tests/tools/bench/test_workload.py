@@ -34,7 +34,6 @@ def test_packets_hold_the_asked_for_commands() -> None:
 
 
 def test_get_has_no_value() -> None:
-    """GET asks for a key alone."""
     (packet, *_) = packets(workload("get"), seed=1)
     assert all(command[0] == b"GET" and len(command) == 2 for command in commands_of(packet))
 
@@ -45,7 +44,7 @@ def test_same_seed_same_load() -> None:
     assert list(packets(workload(), seed=1)) != list(packets(workload(), seed=2))
 
 
-def test_long_runs_go_round() -> None:
+def test_long_runs_repeat_the_prepared_requests() -> None:
     """More requests than are prepared repeat the prepared ones."""
     run = list(packets(workload(pipeline=1024, requests=200_000), seed=1))
     assert len(run) == 196

@@ -40,7 +40,7 @@ def test_a_node_without_a_cluster_lacks_most_of_it() -> None:
         ({"auto-rebalance": "yes"}, b"no", True),
     ],
 )
-def test_the_setting_of_the_cluster_comes_before_the_option(
+def test_the_cluster_setting_overrides_the_option(
     settings: dict[str, str], option: bytes, is_automatic: bool
 ) -> None:
     told = ClusterServer(static_cluster(replace(first_map(1), settings=settings)))
@@ -54,19 +54,19 @@ def test_the_setting_of_the_cluster_comes_before_the_option(
         assert Cluster(connection).is_auto_rebalance() is is_automatic
 
 
-def test_a_server_that_is_no_node_is_reported_how_to_become_one() -> None:
+def test_the_error_for_a_single_server_suggests_cluster_enabled() -> None:
     with cluster_server(None) as server, Connection(server.address) as connection:
         with pytest.raises(Failure, match="Start it with --cluster-enabled yes"):
             Cluster(connection).status()
 
 
-def test_a_server_that_is_no_meridian_is_named() -> None:
+def test_a_server_other_than_meridian_is_reported() -> None:
     with answering_server() as server, Connection(server.address) as connection:
         with pytest.raises(Failure, match="Is it a Meridian"):
             Cluster(connection).status()
 
 
-def test_an_answer_of_another_kind_is_no_answer() -> None:
+def test_a_reply_of_another_type_is_an_error() -> None:
     with answering_server(lambda command: b":1\r\n") as server:
         with Connection(server.address) as connection, pytest.raises(ConnectionLost):
             Cluster(connection).status()

@@ -19,7 +19,6 @@ def guarded(command: list[bytes]) -> bytes:
 def test_password_is_sent_first(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """From the option or from the variable; the right one lets in."""
     seen: list[bytes] = []
 
     def answering(command: list[bytes]) -> bytes:

@@ -36,7 +36,6 @@ def test_help_shows_examples_that_parse(capsys: pytest.CaptureFixture[str]) -> N
 def test_wrong_arguments_are_refused(
     words: list[str], complaint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Exit code 2 and a complaint that says what is wrong."""
     with pytest.raises(SystemExit) as ended:
         main(words)
     assert ended.value.code == 2
@@ -44,7 +43,7 @@ def test_wrong_arguments_are_refused(
 
 
 @pytest.mark.process
-def test_reader_that_leaves_is_no_error_trace(tmp_path: Path) -> None:
+def test_a_closed_pipe_prints_no_traceback(tmp_path: Path) -> None:
     path = make_directory(tmp_path) / TABLE
     with subprocess.Popen(
         [sys.executable, "-m", "tools.ctl", "sstable", "dump", "--keys", str(path)],

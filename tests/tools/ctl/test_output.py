@@ -24,7 +24,6 @@ def test_long_bytes_are_shortened_in_text_output() -> None:
 
 
 def test_json_is_one_line() -> None:
-    """Line feeds in texts do not break the line."""
     line = Line("two\nlines", {"a": "two\nlines", "b": [1, None]})
     assert "\n" not in line.as_json()
     assert json.loads(line.as_json()) == {"a": "two\nlines", "b": [1, None]}

@@ -43,7 +43,7 @@ def test_numbers_have_no_needless_zeros(number: float | None, text: str) -> None
     assert number is None or math.isclose(float(text), number, rel_tol=0.02)
 
 
-def test_one_node_two_nodes() -> None:
+def test_plural_forms() -> None:
     assert (plural(0, "node"), plural(1, "node"), plural(2, "node")) == (
         "0 nodes", "1 node", "2 nodes",
     )  # fmt: skip

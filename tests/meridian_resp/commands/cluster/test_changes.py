@@ -117,7 +117,7 @@ def test_nothing_changes_without_cluster_enabled() -> None:
 
 
 def test_an_unformed_node_claims() -> None:
-    """What it claims already is busy, and its claims can be taken back."""
+    """A slot cannot be claimed twice, and claims can be withdrawn."""
     runner = ClusterRunner()
     runner.cluster.claim = Claim(node_id(1), SlotSet.parse("7"), 0)
     assert runner.change("cluster addslots 7") == b"-ERR Slot 7 is already busy\r\n"
@@ -183,8 +183,7 @@ def test_bumpepoch_says_whether_the_epoch_changed() -> None:
     assert runner.cluster.asked == [BumpEpoch(runner.cluster.own_id)] * 2
 
 
-def test_replicas_are_of_masters() -> None:
-    """A node without slots and keys may replicate a master, and none that replicates itself."""
+def test_only_an_empty_node_replicates_and_only_a_master() -> None:
     runner = ClusterRunner()
     runner.cluster.views = [member(1), member(2), member(3)]
     runner.cluster.set_map(map_of({1: "", 2: "0-16383", 3: ""}, replicates={3: 2}))

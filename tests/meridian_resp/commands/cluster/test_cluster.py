@@ -146,7 +146,6 @@ def test_info_of_an_unformed_node_says_fail() -> None:
 
 
 def test_info_sums_up_messages() -> None:
-    """By kind, and all together."""
     runner = formed()
     runner.cluster.counters.sent = {"Forward": 2, "MapRequest": 1}
     runner.cluster.counters.received = {"ForwardReply": 2}
@@ -163,7 +162,6 @@ def test_info_and_nodes_are_verbatim_texts_in_resp3() -> None:
 
 
 def test_links_are_maps() -> None:
-    """One per link and direction."""
     runner = formed()
     assert runner.run("cluster links") == b"*0\r\n"
     runner.cluster.link_views = [
@@ -214,7 +212,6 @@ def test_keys_of_a_slot_are_counted_and_given() -> None:
     ],
 )
 def test_refusals_have_the_texts_of_redis(command: str, text: str) -> None:
-    """Whatever is wrong first is named."""
     assert formed().run(f"cluster {command}") == f"-ERR {text}\r\n".encode()
 
 

@@ -42,7 +42,7 @@ def test_an_unknown_node_is_refused(form: str) -> None:
         node_argument(port, form.encode())
 
 
-def test_too_little_of_an_id_is_refused_with_the_candidates() -> None:
+def test_an_ambiguous_prefix_is_refused_with_the_candidates() -> None:
     port = static_cluster(first_map(9))
     with pytest.raises(CommandError) as refused:
         node_argument(port, b"0000")
@@ -68,13 +68,11 @@ def test_slots_are_numbers_and_ranges() -> None:
 
 @pytest.mark.parametrize(("text", "weight"), [(b"0", 0), (b"0.001", 0.001), (b"1000", 1000)])
 def test_weights_are_within_bounds(text: bytes, weight: float) -> None:
-    """0 leaves it to the node itself."""
     assert weight_argument(text) == weight
 
 
 @pytest.mark.parametrize("text", [b"-1", b"1001", b"1e3", b"nan", b"x", b"", b"0.0001", b"1,5"])
 def test_other_weights_are_refused(text: bytes) -> None:
-    """The error says what a weight is."""
     with pytest.raises(CommandError, match="a weight is a number from"):
         weight_argument(text)
 

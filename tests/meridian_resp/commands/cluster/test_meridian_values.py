@@ -62,6 +62,6 @@ def test_bytes_are_hexadecimal() -> None:
     assert plain(b"\x01\xff") == "01ff"
 
 
-def test_a_value_without_a_form_is_our_mistake() -> None:
+def test_a_value_without_a_json_form_raises() -> None:
     with pytest.raises(TypeError):
         plain(object())

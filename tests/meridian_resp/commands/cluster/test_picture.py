@@ -37,7 +37,7 @@ def test_silence_counts_before_membership_has_agreed() -> None:
     assert found.pong_ms == NOW_MS - 3000
 
 
-def test_this_node_is_well_whatever_is_said_of_it() -> None:
+def test_this_node_never_shows_itself_as_failed() -> None:
     port = FakeCluster(1)
     port.views = [member(1, MemberStatus.DEAD)]
     assert picture(port, NOW_MS).own.is_reachable

@@ -32,8 +32,7 @@ def test_the_user_as_redis_shows_it() -> None:
     )
 
 
-def test_categories() -> None:
-    """All of Redis' are known, their commands come from the table."""
+def test_all_acl_categories_of_redis_are_listed() -> None:
     runner = ServerRunner()
     assert runner.run("acl cat").startswith(
         b"*%d\r\n$8\r\nkeyspace\r\n$4\r\nread" % len(CATEGORY_ORDER)

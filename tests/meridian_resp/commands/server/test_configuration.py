@@ -54,7 +54,7 @@ def test_rewrite_brings_the_file_up_to_date(tmp_path: Path) -> None:
     assert "# mine\ntimeout 9\n" in path.read_text()
 
 
-def test_resetstat_is_the_servers_work() -> None:
+def test_resetstat_resets_the_server_statistics() -> None:
     runner = ServerRunner()
     assert runner.run("config resetstat") == b"+OK\r\n"
     assert runner.fake.resets == 1

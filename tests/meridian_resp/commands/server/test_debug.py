@@ -43,7 +43,6 @@ def test_debug_is_off_unless_allowed() -> None:
 
 @pytest.mark.parametrize("call", ["foo", "sleep", "object a b", "digest x"])
 def test_other_calls_are_refused(call: str) -> None:
-    """An unknown word and a wrong number of arguments have one text."""
     runner = allowed()
     word = call.split(" ", 1)[0]
     reply = runner.run(f"debug {call}")
@@ -57,7 +56,6 @@ def test_other_calls_are_refused(call: str) -> None:
 
 
 def test_help_names_every_word() -> None:
-    """And HELP itself."""
     reply = allowed().run("debug help")
     for word in SUBCOMMANDS:
         assert b"+" + word.upper() in reply
@@ -79,7 +77,6 @@ def test_error_is_sent_as_given() -> None:
 
 
 def test_log_reaches_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """As a warning, so that it is seen at every level."""
     assert allowed().run("debug log hello") == b"+OK\r\n"
     assert "DEBUG LOG: hello" in caplog.text
 
@@ -88,7 +85,6 @@ def test_log_reaches_the_log(caplog: pytest.LogCaptureFixture) -> None:
     ("value", "encoding"), [(b"12", b"int"), (b"x" * 44, b"embstr"), (b"x" * 45, b"raw")]
 )
 def test_object_describes_a_value(value: bytes, encoding: bytes) -> None:
-    """In the form that client libraries parse."""
     runner = allowed()
     assert runner.run("debug object k") == b"-ERR no such key\r\n"
     runner.run(b"set", b"k", value)
@@ -100,7 +96,6 @@ def test_object_describes_a_value(value: bytes, encoding: bytes) -> None:
 
 
 def test_protocol_examples() -> None:
-    """One of them, and the list of all for a wrong name."""
     runner = allowed()
     assert runner.run("debug protocol Integer") == b":12345\r\n"
     assert runner.run("debug protocol foo").startswith(b"-ERR Wrong protocol type name. Please")
@@ -114,7 +109,6 @@ def test_debug_set_active_expire() -> None:
 
 
 def test_reload_flushes_and_forgets() -> None:
-    """Afterwards nothing is cached, and reads find everything in storage."""
     runner = allowed()
     runner.run("set k v")
     assert list(runner.keyspace.databases[0].cached()) == [(b"k", b"v")]
@@ -191,5 +185,4 @@ def test_push_exists_in_resp3_only() -> None:
 
 
 def test_other_types_are_unknown() -> None:
-    """None is not the null reply."""
     assert example_reply("foo", 3) is None

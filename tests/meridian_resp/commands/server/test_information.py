@@ -45,7 +45,6 @@ def test_info_is_one_text() -> None:
 
 
 def test_info_shows_this_process() -> None:
-    """Memory and processor time are read fresh."""
     text = ServerRunner().run("info memory cpu").decode()
     fields = dict(line.split(":", 1) for line in text.split("\r\n") if ":" in line)
     assert int(fields["used_memory"]) > 1 << 20
@@ -213,14 +212,13 @@ def test_percentiles_beyond_the_last_bound_are_the_last_bound() -> None:
 
 
 def test_readable_sizes() -> None:
-    """As Redis writes them."""
     sizes = (0, 1023, 1024, 1187752, 25276502016, 2**60)
     written = [human(size) for size in sizes]
     assert written == ["0B", "1023B", "1.00K", "1.13M", "23.54G", "1024.00P"]
 
 
 def test_words_for_several_sections() -> None:
-    """No word is `default`; `all` and `everything` are all; case does not matter."""
+    """The default is `default`; `all` and `everything` select all sections, in any case."""
     assert sections_named([]) == USUAL_SECTIONS == sections_named(["DEFAULT"])
     assert set(sections_named(["all"])) == set(SECTIONS) == set(sections_named(["Everything"]))
     assert set(SECTIONS) - set(USUAL_SECTIONS) == {"commandstats", "latencystats"}
@@ -228,7 +226,6 @@ def test_words_for_several_sections() -> None:
 
 
 def test_figures_of_this_process() -> None:
-    """A Python process takes some megabytes and some time, of a machine that is larger."""
     figures = process_figures()
     assert figures.process_id == os.getpid()
     assert 1 << 20 < figures.resident_bytes <= figures.resident_bytes_peak

@@ -77,7 +77,6 @@ def test_list_and_its_filters() -> None:
     ],
 )
 def test_getkeys(call: str, expected: list[str]) -> None:
-    """The keys of a call, in order."""
     assert asked(ServerRunner(), f"command getkeys {call}") == expected
 
 
@@ -93,11 +92,10 @@ def test_getkeys(call: str, expected: list[str]) -> None:
     ],
 )
 def test_getkeys_refuses(call: str, text: str) -> None:
-    """With Redis' texts."""
     assert ServerRunner().run(f"command getkeys {call}") == f"-ERR {text}\r\n".encode()
 
 
-def test_getkeysandflags_knows_what_a_call_does() -> None:
+def test_getkeysandflags_depends_on_the_options() -> None:
     runner = ServerRunner()
     assert asked(runner, "command getkeysandflags set a b") == [["a", ["OW", "update"]]]
     with_get = asked(runner, "command getkeysandflags set a b ex 1 get")
@@ -107,7 +105,7 @@ def test_getkeysandflags_knows_what_a_call_does() -> None:
     )
 
 
-def test_an_unknown_sub_command_is_refused() -> None:
+def test_an_unknown_subcommand_is_refused() -> None:
     reply = ServerRunner().run("command foo")
     assert reply == b"-ERR unknown subcommand 'foo'. Try COMMAND HELP.\r\n"
 

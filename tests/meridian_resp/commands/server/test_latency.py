@@ -42,7 +42,6 @@ def test_latest_and_history() -> None:
 
 
 def test_reset_counts_events() -> None:
-    """Some by name, or all."""
     runner = with_spikes()
     assert runner.run("latency reset command foo") == b":1\r\n"
     assert runner.run("latency reset") == b":1\r\n"
@@ -60,7 +59,7 @@ def test_graph_and_doctor_are_texts() -> None:
 
 
 def test_histogram_cumulates() -> None:
-    """Only where the number grows; calls beyond the last bound are in the total alone."""
+    """Empty buckets are omitted. Calls above the last bound count only in the total."""
     runner = ServerRunner()
     runner.fake.server_statistics = ServerStatistics(
         version="0",
@@ -85,7 +84,7 @@ def test_histogram_cumulates() -> None:
     assert runner.resp3().run("latency histogram") == b"%0\r\n"
 
 
-def test_an_unknown_sub_command_is_refused() -> None:
+def test_an_unknown_subcommand_is_refused() -> None:
     reply = ServerRunner().run("latency foo")
     assert reply == b"-ERR unknown subcommand 'foo'. Try LATENCY HELP.\r\n"
 

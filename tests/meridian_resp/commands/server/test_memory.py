@@ -22,7 +22,6 @@ def test_usage_grows_with_the_value() -> None:
 
 @pytest.mark.parametrize("options", ["samples", "samples -1", "foo 3", "samples 1 2"])
 def test_usage_refuses_other_options(options: str) -> None:
-    """As Redis does."""
     runner = ServerRunner()
     assert runner.run(f"memory usage k {options}") == b"-ERR syntax error\r\n"
     assert runner.run("memory usage k samples x") == (

@@ -15,7 +15,6 @@ def test_a_line_is_that_of_redis() -> None:
 
 
 def test_secrets_are_not_shown() -> None:
-    """A password typed by one user is not for the eyes of another."""
     assert b'"AUTH" "(redacted)"' in format_monitor_line(1.0, 0, "", [b"AUTH", b"secret"])
 
 

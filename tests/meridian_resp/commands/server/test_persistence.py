@@ -43,8 +43,7 @@ def test_files_of_redis_are_not_taken_for_a_dump(name: str, tmp_path: Path) -> N
     assert runner.run("bgsave") == b"+Background saving started\r\n"
 
 
-def test_bgsave_knows_one_word() -> None:
-    """SCHEDULE, in any case."""
+def test_bgsave_accepts_only_schedule() -> None:
     runner = ServerRunner()
     assert runner.run("bgsave foo") == b"-ERR syntax error\r\n"
     assert runner.run("bgsave schedule x") == b"-ERR syntax error\r\n"
@@ -52,12 +51,10 @@ def test_bgsave_knows_one_word() -> None:
 
 
 def test_lastsave() -> None:
-    """Unix seconds."""
     assert ServerRunner().run("lastsave") == b":%d\r\n" % (START_MS // 1000 - 60)
 
 
 def test_shutdown_does_not_answer() -> None:
-    """The connection ends."""
     runner = ServerRunner()
     for words in ("", " nosave", " SAVE", " save now force", " now"):
         assert runner.run("shutdown" + words) == b""

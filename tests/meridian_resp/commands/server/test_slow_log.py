@@ -19,8 +19,7 @@ def test_an_entry_has_six_parts() -> None:
     assert runner.run("slowlog len") == b":0\r\n"
 
 
-def test_get_usually_answers_ten() -> None:
-    """As many as Redis."""
+def test_get_returns_ten_entries_by_default() -> None:
     runner = ServerRunner()
     for number in range(15):
         runner.fake.slow_log.add(number, 1, [b"ping"], "", b"")

@@ -39,7 +39,6 @@ def test_a_hash_is_a_dictionary(sequence: list[dict[bytes, bytes | None]]) -> No
 
 
 def test_the_documented_record() -> None:
-    """docs/formats/keys-and-records.md shows the bytes that are written."""
     store = MemoryStore()
     keyspace = Keyspace(store, {Kind.HASH: Hash}, databases=1, cache_bytes_max=1 << 20)
     keyspace.open(1_700_000_000_000)
@@ -52,7 +51,6 @@ def test_the_documented_record() -> None:
 
 
 def test_a_copy_is_independent() -> None:
-    """Changes of one do not reach the other."""
     made = Hash()
     made.apply({b"f": b"1"})
     copy = made.copy()

@@ -100,7 +100,6 @@ def test_chunks_stay_few() -> None:
 
 
 def test_the_documented_record() -> None:
-    """docs/formats/keys-and-records.md shows the bytes that are written."""
     store = MemoryStore()
     keyspace = Keyspace(store, {Kind.LIST: List}, databases=1, cache_bytes_max=1 << 20)
     keyspace.open(1_700_000_000_000)
@@ -113,7 +112,6 @@ def test_the_documented_record() -> None:
 
 
 def test_a_copy_is_independent() -> None:
-    """Changes of one do not reach the other."""
     made = List()
     made.apply((Splice(0, 0, [b"1", b"2"]),))
     copy = made.copy()

@@ -36,7 +36,6 @@ def test_a_set_is_a_set(sequence: list[tuple[dict[bytes, bool], bool]]) -> None:
 
 
 def test_the_documented_record() -> None:
-    """docs/formats/keys-and-records.md shows the bytes that are written."""
     store = MemoryStore()
     keyspace = Keyspace(store, {Kind.SET: Set}, databases=1, cache_bytes_max=1 << 20)
     keyspace.open(1_700_000_000_000)
@@ -49,7 +48,6 @@ def test_the_documented_record() -> None:
 
 
 def test_a_copy_is_independent() -> None:
-    """Changes of one do not reach the other."""
     made = Set([b"a"])
     copy = made.copy()
     made.apply({b"a": False, b"b": True})

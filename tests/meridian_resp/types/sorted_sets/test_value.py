@@ -93,7 +93,6 @@ def test_order_keys_sort_as_scores_and_members(
 
 
 def test_the_documented_record() -> None:
-    """docs/formats/keys-and-records.md shows the bytes that are written."""
     store = MemoryStore()
     keyspace = Keyspace(store, {Kind.SORTED_SET: SortedSet}, databases=1, cache_bytes_max=1 << 20)
     keyspace.open(1_700_000_000_000)
@@ -106,7 +105,6 @@ def test_the_documented_record() -> None:
 
 
 def test_a_copy_is_independent() -> None:
-    """Changes of one do not reach the other."""
     made = SortedSet({b"m": 1.0})
     copy = made.copy()
     made.apply({b"m": None, b"n": 2.0})

@@ -60,7 +60,7 @@ def test_get_counts_hits_and_misses(runner: CommandRunner) -> None:
 
 
 def test_set_removes_the_expiry(runner: CommandRunner) -> None:
-    """A plain SET makes a key last, KEEPTTL does not."""
+    """A plain SET removes the expiry, and KEEPTTL keeps it."""
     runner.run("SET k v PX 5000")
     runner.run("SET k w KEEPTTL")
     assert expiry(runner, b"k") == START_MS + 5000
@@ -115,7 +115,6 @@ def test_impossible_expiries(runner: CommandRunner, form: str, name: str, number
 
 
 def test_psetex_takes_milliseconds(runner: CommandRunner) -> None:
-    """And refuses what is no positive number of them."""
     assert runner.run("PSETEX k 7 v") == OK
     assert expiry(runner, b"k") == START_MS + 7
     refusal = b"-ERR invalid expire time in 'psetex' command\r\n"
@@ -186,14 +185,13 @@ def test_getex(runner: CommandRunner) -> None:
 
 
 def test_strlen(runner: CommandRunner) -> None:
-    """Bytes, 0 for no key."""
     runner.run("SET", "k", "ä")
     assert runner.run("STRLEN k") == b":2\r\n"
     assert runner.run("STRLEN none") == b":0\r\n"
 
 
 def test_several_keys(runner: CommandRunner) -> None:
-    """MSET writes all pairs, the last of a repeated key; MGET answers null for what is not."""
+    """MSET keeps the last value of a repeated key. MGET returns null for missing keys."""
     assert runner.run("MSET a 1 b 2 a 3") == OK
     assert runner.run("MGET a b") == b"*2\r\n$1\r\n3\r\n$1\r\n2\r\n"
     assert runner.run("MGET a none") == b"*2\r\n$1\r\n3\r\n$-1\r\n"

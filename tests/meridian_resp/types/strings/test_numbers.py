@@ -60,7 +60,6 @@ def test_the_least_number_has_no_negative(runner: CommandRunner) -> None:
 
 @pytest.mark.parametrize("form", ["INCR k", "DECRBY k 5", "INCRBYFLOAT k 1.5"])
 def test_counting_keeps_the_expiry(runner: CommandRunner, form: str) -> None:
-    """A counter with an expiry goes on to expire when it would have."""
     runner.run("SET k 1 PX 500")
     runner.run(form)
     assert runner.keyspace.databases[0].expire_at_ms(b"k") == START_MS + 500
@@ -94,7 +93,6 @@ def test_invalid_floats_are_refused(runner: CommandRunner, text: str) -> None:
 
 @pytest.mark.parametrize(("value", "amount"), [("1", "inf"), ("inf", "-inf"), ("-inf", "1")])
 def test_no_infinity_is_stored(runner: CommandRunner, value: str, amount: str) -> None:
-    """Infinite and undefined sums are refused."""
     runner.run("SET", "k", value)
     refusal = b"-ERR increment would produce NaN or Infinity\r\n"
     assert runner.run("INCRBYFLOAT", "k", amount) == refusal

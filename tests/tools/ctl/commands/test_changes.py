@@ -38,7 +38,7 @@ from tests.harness.static_cluster import StaticCluster, static_cluster
 from tests.tools.ctl.cluster_server import ran
 
 
-def test_contact_is_made_with_all_that_are_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_join_connects_to_all_given_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     cluster = StaticCluster()
     code, lines, _ = ran(cluster, capsys, "join", "10.0.0.2:7400", "db3")
     assert (code, lines) == (
@@ -48,8 +48,7 @@ def test_contact_is_made_with_all_that_are_named(capsys: pytest.CaptureFixture[s
     assert cluster.asked == [Meet((Endpoint("10.0.0.2", 7400), Endpoint("db3", 17400)))]
 
 
-def test_a_cluster_is_formed(capsys: pytest.CaptureFixture[str]) -> None:
-    """The epoch of its first map is told."""
+def test_form_prints_the_first_epoch(capsys: pytest.CaptureFixture[str]) -> None:
     cluster = StaticCluster(answer=lambda request: Done("", 1))
     code, lines, _ = ran(cluster, capsys, "form")
     assert (code, lines) == (0, ["the cluster is formed (epoch 1)"])
@@ -93,7 +92,7 @@ def test_one_node_takes_the_places_of_another(capsys: pytest.CaptureFixture[str]
 
 
 def test_a_weight_is_set(capsys: pytest.CaptureFixture[str]) -> None:
-    """0 gives the choice back to the node."""
+    """0 restores the node's own weight."""
     cluster = static_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "weight", node_id(1), "0.5")
     assert (code, lines) == (0, [f"{node_id(1)} has weight 0.5"])
@@ -108,7 +107,6 @@ def test_a_wrong_weight_is_refused_with_its_bounds(capsys: pytest.CaptureFixture
 
 
 def test_tables_are_exchanged_now(capsys: pytest.CaptureFixture[str]) -> None:
-    """One request, one line."""
     cluster = static_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "force-sync")
     assert (code, lines) == (0, ["exchanging tables with all live nodes"])
@@ -123,7 +121,9 @@ def test_the_plan_of_an_epoch_is_committed(capsys: pytest.CaptureFixture[str]) -
     assert cluster.asked == [CommitPlan(14)]
 
 
-def test_without_an_epoch_it_is_the_plan_of_now(capsys: pytest.CaptureFixture[str]) -> None:
+def test_without_an_epoch_the_current_plan_is_committed(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     cluster = static_cluster(first_map(3))
     code, lines, _ = ran(cluster, capsys, "commit", "--wait")
     assert (code, lines) == (
@@ -207,7 +207,6 @@ def test_the_operator_is_asked(
 
 
 def test_nothing_is_accepted_twice(capsys: pytest.CaptureFixture[str]) -> None:
-    """A command that is repeated after it was carried out says so, and ends."""
     told = cluster()
     told.answer = lambda request: Done("these nodes have been given up already")
     code, lines, _ = ran(told, capsys, "recover", "--accept-loss", LOST)

@@ -53,7 +53,6 @@ def test_unknown_parameter_is_reported(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_parameter_is_changed(capsys: pytest.CaptureFixture[str]) -> None:
-    """The server has the new value afterwards."""
     parameters = Parameters()
     with answering_server(parameters.answering) as server:
         words = ["--server", str(server.address), "config", "set", "maxclients", "20000"]
@@ -76,7 +75,6 @@ def test_name_without_value_is_refused(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_file_is_rewritten() -> None:
-    """The server is asked to write its file."""
     parameters = Parameters()
     with answering_server(parameters.answering) as server:
         assert main(["--server", str(server.address), "config", "rewrite"]) == 0

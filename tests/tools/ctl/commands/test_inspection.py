@@ -43,7 +43,6 @@ def test_all_nodes_are_in_a_table(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
-    """As the server answered, in one object."""
     code, lines, _ = ran(static_cluster(first_map(2)), capsys, "nodes", "--json")
     assert code == 0
     (first, _) = json.loads("\n".join(lines))["items"]
@@ -51,7 +50,7 @@ def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
     assert first["generation"] == 2
 
 
-def test_shares_stand_beside_what_is(capsys: pytest.CaptureFixture[str]) -> None:
+def test_ring_shows_load_and_target_share(capsys: pytest.CaptureFixture[str]) -> None:
     current = first_map(4)
     code, lines, _ = ran(static_cluster(current), capsys, "ring")
     assert code == 0

@@ -19,7 +19,9 @@ from tools.ctl.__main__ import main
 KEYS = [metadata_key(0, b"key:%d" % number) for number in range(10)]
 
 
-def test_table_tells_of_itself(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_dump_shows_the_metadata_of_a_table(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = make_directory(tmp_path) / TABLE
     assert main(["sstable", "dump", str(path)]) == 0
     text = capsys.readouterr().out
@@ -60,7 +62,6 @@ def test_damaged_table_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture
 
 
 def test_other_files_are_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A segment is not a table."""
     path = make_directory(tmp_path) / FIRST_SEGMENT
     assert main(["sstable", "dump", str(path)]) == 1
     assert "not the name of a table, such as table_0000000001.sst" in capsys.readouterr().err

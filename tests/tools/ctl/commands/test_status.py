@@ -31,7 +31,7 @@ def answering(command: list[bytes]) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(text), text)
 
 
-def test_the_most_important_is_on_a_few_lines(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_is_a_short_summary(capsys: pytest.CaptureFixture[str]) -> None:
     with answering_server(answering) as server:
         assert main(["--server", str(server.address), "status"]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -47,7 +47,6 @@ def test_the_most_important_is_on_a_few_lines(capsys: pytest.CaptureFixture[str]
 
 
 def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
-    """One document with the sections of INFO."""
     with answering_server(answering) as server:
         assert main(["--server", str(server.address), "status", "--json"]) == 0
     document = json.loads(capsys.readouterr().out)
@@ -67,5 +66,4 @@ def test_an_unformed_node_says_what_it_waits_for(capsys: pytest.CaptureFixture[s
     [(0, "0 s"), (59, "59 s"), (61, "1 min"), (3600, "1 h"), (90060, "1 d 1 h")],
 )
 def test_uptime_is_in_words(seconds: int, text: str) -> None:
-    """The two largest units."""
     assert duration(seconds) == text

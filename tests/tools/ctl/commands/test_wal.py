@@ -67,7 +67,6 @@ def test_damage_is_shown_after_what_can_be_read(
 def test_other_files_are_refused(
     name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A file that is no segment is not read as one."""
     path = make_directory(tmp_path) / name
     path.touch()
     assert main(["wal", "dump", str(path)]) == 1
