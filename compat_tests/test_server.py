@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 INTEGER = r"-?\d+"
 DECIMAL = r"-?\d+\.\d+"
-PERCENT = r"\d+\.\d+%"
 SIZE = r"\d+(\.\d+)?[BKMGT]"
 YES_NO = r"[01]"
 ANY = r".*"

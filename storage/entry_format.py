@@ -31,7 +31,6 @@ FORMAT_BYTE = bytes((FORMAT,))
 #: length, kind, group, term, index, version.
 HEADER = struct.Struct(">IBIIQQ")
 HEADER_BYTES = HEADER.size  # 29
-ENTRY_BYTES_MAX = (1 << 32) - 1
 #: Keyspace id, keys, expiring. Signed, because an estimate can fall below 0.
 COUNTS = struct.Struct(">Iqq")
 

@@ -178,12 +178,6 @@ def slot_range(slot: int) -> tuple[bytes, bytes]:
     return slot.to_bytes(2, "big"), (slot + 1).to_bytes(2, "big")
 
 
-def keyspace_range(slot: int, keyspace_id: int) -> tuple[bytes, bytes]:
-    """Returns (start, exclusive end) of all data of a keyspace in a slot."""
-    start = _pack_prefix(slot, keyspace_id)
-    return start, after_prefix(start)
-
-
 def after_prefix(prefix: bytes) -> bytes:
     """Returns the smallest key greater than every key that begins with `prefix`.
 

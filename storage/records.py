@@ -163,11 +163,6 @@ def is_tombstone(record: bytes) -> bool:
     return record[0] & TOMBSTONE != 0
 
 
-def type_of(record: bytes) -> int:
-    """Returns the `RecordType` of an encoded record."""
-    return record[0] & TYPE_MASK
-
-
 def expiry_of(record: bytes) -> int | None:
     """Returns the absolute expiry in milliseconds, or None."""
     if record[0] & HAS_EXPIRY:

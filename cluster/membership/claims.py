@@ -306,18 +306,7 @@ class Claims:
         if self._is_crowded():
             local.count("claims_crowded")
             return
-        member = Member(
-            claim.node,
-            claim.endpoint,
-            claim.generation,
-            claim.incarnation,
-            claim.cluster,
-            claim.metadata,
-            MemberStatus.ALIVE,
-            changed_at=now,
-        )
-        member.is_met = self._is_in_map(claim.node)
-        local.table.insert(member)
+        member = self._insert(claim, MemberStatus.ALIVE, now)
         local.broadcast(claim)
         local.announce(member, None)
         if not member.is_met and member.node not in local.greetings.values():
@@ -443,6 +432,9 @@ class Claims:
             return
         if local.table.is_quarantined(claim.node, now):
             return
+        local.announce(self._insert(claim, entry.status, now - entry.age_s), None)
+
+    def _insert(self, claim: Alive, status: MemberStatus, changed_at: float) -> Member:
         member = Member(
             claim.node,
             claim.endpoint,
@@ -450,9 +442,9 @@ class Claims:
             claim.incarnation,
             claim.cluster,
             claim.metadata,
-            entry.status,
-            changed_at=now - entry.age_s,
+            status,
+            changed_at,
             is_met=self._is_in_map(claim.node),
         )
-        local.table.insert(member)
-        local.announce(member, None)
+        self._local.table.insert(member)
+        return member

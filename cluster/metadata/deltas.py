@@ -67,7 +67,6 @@ class DeltaLog:
     """The newest commands that changed the map, for building deltas."""
 
     def __init__(self, *, commands_max: int = DELTA_COMMANDS_MAX) -> None:
-        self._commands_max = commands_max
         self._commands: deque[Proposal] = deque(maxlen=commands_max)
         self._epoch = 0
 

@@ -289,13 +289,13 @@ class InternalSession(Session):
 
     def __init__(self, database: Database, outlet: Outlet, name: str) -> None:
         super().__init__(
-            0, _NoSocket(), RequestParser(RequestLimits()), database, outlet,
+            0, NoSocket(), RequestParser(RequestLimits()), database, outlet,
             address=name, local_address=name, is_unix=False, now_s=0.0,
         )  # fmt: skip
         self.is_authenticated = True
 
 
-class _NoSocket:
+class NoSocket:
     def fileno(self) -> int:
         return -1
 

@@ -24,28 +24,13 @@ from meridian_resp.session.handlers import Command
 from meridian_resp.session.notifications import Notifications
 from meridian_resp.session.outcomes import Later, Slices, run_to_end
 from meridian_resp.session.registry import CommandSpec, CommandTable
-from meridian_resp.session.session import Connection, Session
+from meridian_resp.session.session import NoSocket, Session
 from meridian_resp.types import collection_classes
 from tests.harness.memory_store import MemoryStore
 
 #: 2023-11-14, a round number of milliseconds.
 START_MS = 1_700_000_000_000
 EXECUTED_AT_ONCE = frozenset({"exec", "discard", "multi", "watch"})
-
-
-class NoConnection:
-    """A connection without a client."""
-
-    def fileno(self) -> int:
-        return -1
-
-    def recv(self, size: int, /) -> bytes:
-        raise BlockingIOError
-
-    def send(self, data: bytes | memoryview, /) -> int:
-        raise BlockingIOError
-
-    def close(self) -> None: ...
 
 
 class NoScripts:
@@ -116,7 +101,7 @@ class CommandRunner(Context):
         """Another client, in database 0."""
         session = Session(
             1,
-            cast(Connection, NoConnection()),
+            NoSocket(),
             None,  # type: ignore[arg-type] # nothing is ever parsed
             self.keyspace.databases[0],
             NoOutlet(),

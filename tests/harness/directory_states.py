@@ -11,7 +11,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from os import strerror
 from random import Random
+from typing import Any
 
+import attrs
 import trio
 import trio.testing
 from attrs import define, frozen
@@ -29,7 +31,7 @@ SEGMENT_BYTES = 4096 * 3
 State = dict[bytes, bytes]
 
 
-def make_engine(files: CrashableFileSystem, seed: int) -> Engine:
+def make_engine(files: CrashableFileSystem, seed: int, **changes: Any) -> Engine:
     """An engine with small segments, no threads, and a fixed clock and seed."""
     salts = Random(seed)
     options = StorageOptions(
@@ -45,7 +47,7 @@ def make_engine(files: CrashableFileSystem, seed: int) -> Engine:
         compaction_throughput_mb=0,
     )
     return Engine(
-        options,
+        attrs.evolve(options, **changes),
         files,
         run_blocking=run_inline,
         salt=lambda: salts.getrandbits(64),

@@ -21,14 +21,16 @@ from cluster.replication.messages import JournalRecord
 from cluster.requests import (
     Answer,
     ClusterRequestRefused,
+    CollectReports,
     Done,
     Request,
     RequestRefused,
 )
 from cluster.slots import SlotSet
 from cluster.statistics import ClusterStatistics
-from cluster.transport.statistics import DatagramStatistics, LinkView, PeerStatistics
-from tests.harness.static_cluster import METADATA, STATISTICS
+from cluster.transport.statistics import LinkView
+from tests.cluster.metadata import maps
+from tests.harness.cluster_statistics import METADATA, STATISTICS, statistics_of
 
 CLUSTER = ClusterId("00000000-0000-4000-8000-00000000c1c1")
 HOST = "127.0.0.1"
@@ -102,22 +104,6 @@ def member(number: int, status: MemberStatus = MemberStatus.ALIVE) -> MemberView
     )
 
 
-class FakeStatistics:
-    """Counters of the traffic with other nodes; a test sets what it wants to see."""
-
-    def __init__(self) -> None:
-        self.sent: dict[str, int] = {}
-        self.received: dict[str, int] = {}
-        self.datagrams = DatagramStatistics(0, 0, 0, 0, 0, {})
-
-    @property
-    def peers(self) -> PeerStatistics:
-        """Statistics of links."""
-        return PeerStatistics(
-            0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, self.received, self.sent, {}, 0
-        )  # fmt: skip
-
-
 class FakeCluster:
     """`ClusterPort` of the node with a number."""
 
@@ -131,14 +117,14 @@ class FakeCluster:
         self.claim = Claim(self.own_id, SlotSet())
         self.announced: list[tuple[str, int]] = []
         self.link_views: list[LinkView] = []
-        self.counters = FakeStatistics()
+        self.figures = STATISTICS
+        self.metadata_status = METADATA
         #: The requests in order, and their results.
         self.asked: list[Request] = []
-        self.answer: Answer = Done()
+        self.answer: Callable[[Request], Answer] = lambda request: Done()
         self.on_request: Callable[[Request], None] = lambda request: None
         self.handler: DataHandler | None = None
         self.saved_groups: dict[int, JournalRecord] = {}
-        self.actual_leaders: Mapping[int, NodeId] = {}
         self._map: ClusterMap | None = None
         self._view: SlotView | None = None
 
@@ -157,8 +143,6 @@ class FakeCluster:
     # --- ClusterPort ---
 
     def show_leaders(self, leaders: Mapping[int, NodeId]) -> None:
-        """See `ClusterPort`."""
-        self.actual_leaders = leaders
         if self._map is not None:
             self._view = SlotView(self._map, leaders)
 
@@ -166,7 +150,6 @@ class FakeCluster:
         return self.saved_groups
 
     def save_groups(self, records: Sequence[JournalRecord], on_saved: Callable[[], None]) -> None:
-        """See `ClusterPort`."""
         self.saved_groups.update({record.group: record for record in records})
         on_saved()
 
@@ -180,7 +163,6 @@ class FakeCluster:
         return self._view
 
     def is_member(self, node: NodeId, start: int) -> bool:
-        """See `ClusterPort`."""
         return True
 
     def members(self) -> Sequence[MemberView]:
@@ -193,7 +175,7 @@ class FakeCluster:
         return dict(self.readings)
 
     def metadata(self) -> MetadataStatus:
-        return METADATA
+        return self.metadata_status
 
     async def request(self, request: Request) -> Done:
         await trio.lowlevel.checkpoint()
@@ -206,16 +188,48 @@ class FakeCluster:
         on_answer(self._answer(request))
 
     def _answer(self, request: Request) -> Answer:
+        if isinstance(request, CollectReports):
+            return Done()
         self.asked.append(request)
         self.on_request(request)
-        return self.answer
+        return self.answer(request)
 
     def links(self) -> Sequence[LinkView]:
         return list(self.link_views)
 
     def statistics(self) -> ClusterStatistics:
-        counters = self.counters
-        return attrs.evolve(STATISTICS, peers=counters.peers, datagrams=counters.datagrams)
+        return self.figures
 
     def attach(self, handler: DataHandler) -> None:
         self.handler = handler
+
+
+def view_of(member: MapMember, status: MemberStatus = MemberStatus.ALIVE) -> MemberView:
+    """A member's entry in the member table."""
+    metadata = NodeMetadata(
+        datacenter=member.datacenter,
+        rack=member.rack,
+        machine=member.machine,
+        capacity_weight=member.capacity_weight,
+        roles=member.roles,
+        name=member.name,
+        client_port=member.client_port,
+        software_version="1.2.3",
+    )
+    return MemberView(
+        member.node, member.endpoint, Generation(2, 7), 5, None, metadata, status, 0.0
+    )
+
+
+def fake_cluster(current: ClusterMap | None = None, *dead: NodeId) -> FakeCluster:
+    """Returns member 0 of a map from `maps`, with all members alive except for `dead`."""
+    port = FakeCluster(0)
+    port.own_id, port.endpoint, port.views = maps.node_id(0), Endpoint(HOST, 17400), []
+    port.claim = Claim(port.own_id, SlotSet())
+    if current is not None:
+        port.set_map(current)
+        port.figures = statistics_of(current, *dead)
+        for node, entry in current.members.items():
+            view = view_of(entry, MemberStatus.DEAD if node in dead else MemberStatus.ALIVE)
+            port.views.append(attrs.evolve(view, cluster=current.cluster))
+    return port

@@ -17,13 +17,12 @@ from random import Random
 import pytest
 import trio
 
-from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.errors import CorruptionError, FormatVersionError, StorageError
 from storage.filenames import LOCK, parse_name
 from storage.keys import metadata_key
-from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string, encode_tombstone, is_tombstone
+from tests.harness import directory_states
 from tests.harness.crashable_files import CrashableFileSystem
 from tools.ctl.commands.verify import check
 
@@ -35,27 +34,12 @@ State = dict[bytes, bytes]
 
 
 def make_engine(files: CrashableFileSystem, seed: int) -> Engine:
-    """An engine with small segments and tables, without tasks of its own."""
-    salts = Random(seed)
-    options = StorageOptions(
-        "simulated",
-        fsync=FsyncPolicy.ALWAYS,
+    return directory_states.make_engine(
+        files,
+        seed,
         segment_bytes_override=8192,
-        wal_reserve_bytes=512,
-        level0_compaction_tables=2,
         table_bytes_override=2048,
         level1_bytes_override=8192,
-        block_bytes=512,
-        cache_size_mb=1,
-        workers=0,
-        compaction_throughput_mb=0,
-    )
-    return Engine(
-        options,
-        files,
-        run_blocking=run_inline,
-        salt=lambda: salts.getrandbits(64),
-        unix_ms=lambda: 1_700_000_000_000,
     )
 
 

@@ -17,7 +17,6 @@ import trio
 import trio.testing
 from attrs import define, field
 
-from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import (
     EntryKind,
@@ -31,9 +30,10 @@ from storage.entry_format import (
 from storage.errors import StorageError
 from storage.group_state import GroupState, SplitPart, encode_split
 from storage.keys import PACK_SHORT_KEY, metadata_key
-from storage.options import FsyncPolicy, StorageOptions
+from storage.options import FsyncPolicy
 from storage.records import encode_string
 from storage.wal import backlog
+from tests.harness import directory_states
 from tests.harness.crashable_files import MODES, CrashableFileSystem, Hook, SimulatedCrash
 from tests.harness.effort import IS_LONG, effort
 from tests.harness.failing_files import crash_at, fail_at
@@ -47,27 +47,13 @@ Records = dict[bytes, bytes]
 
 
 def make_engine(files: CrashableFileSystem, seed: int, backlog_mb: int = 1) -> Engine:
-    """An engine with small segments, without threads, clock or chance of its own."""
-    salts = Random(seed)
-    options = StorageOptions(
-        "simulated",
+    return directory_states.make_engine(
+        files,
+        seed,
         fsync=FsyncPolicy.EVERYSEC,
         segment_bytes_override=8192,
-        wal_reserve_bytes=512,
-        replication_backlog_mb=backlog_mb,
-        level0_compaction_tables=2,
         table_bytes_override=8192,
-        block_bytes=512,
-        cache_size_mb=1,
-        workers=0,
-        compaction_throughput_mb=0,
-    )
-    return Engine(
-        options,
-        files,
-        run_blocking=run_inline,
-        salt=lambda: salts.getrandbits(64),
-        unix_ms=lambda: 1_700_000_000_000,
+        replication_backlog_mb=backlog_mb,
     )
 
 

@@ -86,10 +86,6 @@ def test_ranges_enclose_exactly_their_slot() -> None:
     key = keys.metadata_key(5, b"foo")
     start, end = keys.slot_range(12182)
     assert start <= key < end
-    start, end = keys.keyspace_range(12182, 5)
-    assert start <= key < end
-    assert not start <= keys.metadata_key(4, b"foo") < end
-    assert not start <= keys.metadata_key(6, b"foo") < end
 
 
 @pytest.mark.parametrize("key", [b"", b"\x00\x01", b"\x00\x01\x00\x00\x00\x00abc"])

@@ -35,7 +35,6 @@ def test_round_trip(record: Record) -> None:
     assert record == records.decode_record(data)
     assert record.version == records.version_of(data)
     assert record.tombstone == records.is_tombstone(data)
-    assert record.type == records.type_of(data)
     assert record.expiry_ms == records.expiry_of(data)
     assert record.generation == records.generation_of(data)
 

@@ -34,7 +34,6 @@ def node_id(number: int) -> NodeId:
 
 
 CLUSTER = ClusterId(id_from_bytes(b"\xc1" * 16))
-OTHER_CLUSTER = ClusterId(id_from_bytes(b"\xc2" * 16))
 
 
 def member(

@@ -11,21 +11,22 @@ from cluster.metadata import commands as c
 from cluster.overview import Event
 from meridian_resp.server.cluster_history import FILE_NAME, ClusterHistory
 from tests.cluster.metadata.maps import first_map, member, node_id, run
-from tests.harness.static_cluster import StaticCluster, static_cluster
+from tests.harness.fake_cluster import FakeCluster, fake_cluster
 
 
 async def observe(
-    autojump_clock: trio.testing.MockClock, directory: Path, *steps: tuple[StaticCluster, str]
+    autojump_clock: trio.testing.MockClock, directory: Path, *steps: tuple[FakeCluster, str]
 ) -> list[Event]:
     """Shows each state of the cluster to a new history, until its last event has the text."""
-    port = StaticCluster()
+    port = fake_cluster()
     events: list[Event] = []
 
     autojump_clock.autojump_threshold = 0.001  # leaves time for the file thread
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ClusterHistory(port, events, lambda: 7).run, directory)
         for state, text in steps:
-            port.current, port.views = state.current, state.views
+            port.set_map(state.map())
+            port.views = state.views
             while not events or text not in events[-1].text:  # noqa: ASYNC110 # no signal
                 await trio.sleep(1)
         nursery.cancel_scope.cancel()
@@ -40,22 +41,22 @@ async def test_events_survive_a_restart_and_a_damaged_line(
     before = await observe(
         autojump_clock,
         tmp_path,
-        (static_cluster(first), "this node is up"),
-        (static_cluster(joined), "17404) joined"),
-        (static_cluster(joined, node_id(1)), "17402) died"),
-        (static_cluster(joined), "17402) is back"),
-        (static_cluster(run(joined, c.AcceptLoss((node_id(1),), 9))), "took over"),
+        (fake_cluster(first), "this node is up"),
+        (fake_cluster(joined), "17404) joined"),
+        (fake_cluster(joined, node_id(1)), "17402) died"),
+        (fake_cluster(joined), "17402) is back"),
+        (fake_cluster(run(joined, c.AcceptLoss((node_id(1),), 9))), "took over"),
     )
     assert before[4].text.endswith("17402) left the cluster")
     with (tmp_path / FILE_NAME).open("ab") as file:
         file.write(b'{"time_ms": \xff')
-    events = await observe(autojump_clock, tmp_path, (static_cluster(first), "this node is up"))
+    events = await observe(autojump_clock, tmp_path, (fake_cluster(first), "this node is up"))
     assert events[:-1] == before
 
 
 async def test_events_are_shown_although_they_cannot_be_saved(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    steps = (static_cluster(first_map(2)), "is up"), (static_cluster(first_map(3)), "took over")
+    steps = (fake_cluster(first_map(2)), "is up"), (fake_cluster(first_map(3)), "took over")
     events = await observe(autojump_clock, tmp_path / "missing", *steps)
     assert events[1].text.endswith("joined")

@@ -15,12 +15,13 @@ from meridian_resp.server.cluster_metrics import (
 from meridian_resp.server.cluster_report import ClusterReport, report_of
 from meridian_resp.server.metric_rows import SERVER_ROWS, STORAGE_ROWS, MetricKind
 from tests.cluster.metadata.maps import first_map, node_id
-from tests.harness.static_cluster import FORWARDING, StaticCluster, static_cluster
+from tests.harness.cluster_statistics import FORWARDING
+from tests.harness.fake_cluster import fake_cluster
 
 
 def told() -> ClusterReport:
     """A node that knows of a dead one."""
-    cluster = static_cluster(first_map(3), node_id(2))
+    cluster = fake_cluster(first_map(3), node_id(2))
     cluster.readings = {
         node_id(1): PhiReading(0.5, Level.ALIVE, 1.0),
         node_id(2): PhiReading(math.inf, Level.DEAD, 60.0),
@@ -101,7 +102,7 @@ def test_every_count_is_exported() -> None:
 
 
 def test_a_node_alone_has_all_families() -> None:
-    found = samples(report_of(StaticCluster()))
+    found = samples(report_of(fake_cluster()))
     for row in CLUSTER_ROWS:
         assert (row.name,) in found
     assert ("meridian_forwarded_waiting",) not in found

@@ -8,12 +8,13 @@ from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from meridian_resp.server.cluster_report import report_of
 from tests.cluster.metadata.maps import CLUSTER, first_map, node_id
-from tests.harness.static_cluster import METADATA, STATISTICS, StaticCluster, static_cluster
+from tests.harness.cluster_statistics import METADATA, STATISTICS
+from tests.harness.fake_cluster import fake_cluster
 
 
 async def test_the_document_has_everything() -> None:
     """Status, nodes, phi and all counters, as JSON."""
-    cluster = static_cluster(first_map(3))
+    cluster = fake_cluster(first_map(3))
     cluster.readings = {node_id(1): PhiReading(float("inf"), Level.DEAD, 9.0)}
     report = report_of(cluster)
     document = json.loads(json.dumps(await report.describe()))
@@ -31,6 +32,6 @@ async def test_the_document_has_everything() -> None:
 
 
 async def test_an_unformed_node_has_a_report_too() -> None:
-    document = await report_of(StaticCluster()).describe()
+    document = await report_of(fake_cluster()).describe()
     assert document["is_formed"] is False
     assert document["nodes"] == []

@@ -33,7 +33,7 @@ from meridian_resp.session.statistics import DatabaseStatistics, ServerStatistic
 from storage import StorageStatistics
 from storage.statistics import LevelStatistics
 from tests.cluster.metadata.maps import first_map
-from tests.harness.static_cluster import static_cluster
+from tests.harness.fake_cluster import fake_cluster
 
 GET = b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n"
 
@@ -463,7 +463,7 @@ def test_a_server_without_a_cluster_says_so() -> None:
 
 
 def test_a_node_of_a_cluster_shows_it() -> None:
-    report = report_of(static_cluster(first_map(3)))
+    report = report_of(fake_cluster(first_map(3)))
     sources = HttpSources(
         server=lambda: SERVER,
         storage=lambda: STORAGE,

@@ -28,7 +28,8 @@ from meridian_resp.session.statistics import (
 from storage import StorageStatistics
 from storage.statistics import COMPACTION_BUCKETS_S, LevelStatistics
 from tests.cluster.metadata.maps import first_map, node_id
-from tests.harness.static_cluster import FORWARDING, static_cluster
+from tests.harness.cluster_statistics import FORWARDING
+from tests.harness.fake_cluster import fake_cluster
 
 ROOT = Path(__file__).parents[3]
 BUCKETS = [3, 2, *[0] * (len(DURATION_BOUNDS_S) - 2), 1]
@@ -84,7 +85,7 @@ def collector(
 
 def cluster_report() -> ClusterReport:
     """The report of a node that monitors another one."""
-    cluster = static_cluster(first_map(3))
+    cluster = fake_cluster(first_map(3))
     cluster.readings = {node_id(1): PhiReading(0.5, Level.ALIVE, 1.0)}
     return report_of(cluster, FORWARDING)
 

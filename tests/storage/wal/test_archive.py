@@ -24,7 +24,6 @@ from storage.wal.log_state import LogState, log_edit
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 
-DAY_MS = 86_400_000
 NOW_MS = 1_767_225_600_000  # 2026-01-01 00:00:00 UTC
 MEGABYTE = 1 << 20
 

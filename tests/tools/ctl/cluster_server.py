@@ -14,8 +14,8 @@ import trio
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import bulk, encode, error
 from meridian_resp.session.outcomes import Later
+from tests.harness.fake_cluster import FakeCluster
 from tests.harness.fake_server import ServerRunner
-from tests.harness.static_cluster import StaticCluster
 from tests.tools.answering_server import answering_server
 from tools.connection import Address
 from tools.ctl.__main__ import main
@@ -24,7 +24,7 @@ from tools.ctl.__main__ import main
 class ClusterServer:
     """Answers MERIDIAN from a cluster in memory."""
 
-    def __init__(self, cluster: StaticCluster | None) -> None:
+    def __init__(self, cluster: FakeCluster | None) -> None:
         self.cluster = cluster
         self.address = Address()
         self.runner = ServerRunner()
@@ -51,7 +51,7 @@ class ClusterServer:
 
 
 @contextmanager
-def cluster_server(cluster: StaticCluster | None) -> Iterator[ClusterServer]:
+def cluster_server(cluster: FakeCluster | None) -> Iterator[ClusterServer]:
     """Serve until the block ends."""
     told = ClusterServer(cluster)
     with answering_server(told.answer) as server:
@@ -60,7 +60,7 @@ def cluster_server(cluster: StaticCluster | None) -> Iterator[ClusterServer]:
 
 
 def ran(
-    cluster: StaticCluster | None, capsys: pytest.CaptureFixture[str], *words: str
+    cluster: FakeCluster | None, capsys: pytest.CaptureFixture[str], *words: str
 ) -> tuple[int, list[str], str]:
     """Exit code, lines of output and complaint of the tool against such a server."""
     with cluster_server(cluster) as server:

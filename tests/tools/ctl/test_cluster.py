@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from meridian_resp.protocol.replies import bulks
 from tests.cluster.metadata.maps import first_map, node_id
-from tests.harness.static_cluster import StaticCluster, static_cluster
+from tests.harness.fake_cluster import fake_cluster
 from tests.tools.answering_server import answering_server
 from tests.tools.ctl.cluster_server import ClusterServer, cluster_server
 from tools.connection import Connection, ConnectionLost
@@ -16,7 +16,7 @@ from tools.ctl.output import Failure
 
 
 def test_documents_of_a_server_are_read() -> None:
-    with cluster_server(static_cluster(first_map(3))) as server:
+    with cluster_server(fake_cluster(first_map(3))) as server:
         with Connection(server.address) as connection:
             cluster = Cluster(connection)
             assert cluster.status().map_members == 3
@@ -25,7 +25,7 @@ def test_documents_of_a_server_are_read() -> None:
 
 
 def test_a_node_without_a_cluster_lacks_most_of_it() -> None:
-    with cluster_server(StaticCluster()) as server:
+    with cluster_server(fake_cluster()) as server:
         with Connection(server.address) as connection:
             status = Cluster(connection).status()
     assert (status.is_formed, status.epoch, status.cluster) == (False, 0, "")
@@ -43,7 +43,7 @@ def test_a_node_without_a_cluster_lacks_most_of_it() -> None:
 def test_the_cluster_setting_overrides_the_option(
     settings: dict[str, str], option: bytes, is_automatic: bool
 ) -> None:
-    told = ClusterServer(static_cluster(replace(first_map(1), settings=settings)))
+    told = ClusterServer(fake_cluster(replace(first_map(1), settings=settings)))
 
     def answering(command: list[bytes]) -> bytes:
         if command[0] == b"CONFIG":

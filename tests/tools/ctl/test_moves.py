@@ -10,7 +10,8 @@ from cluster.metadata.values import Claim, ClusterMap, MemberState
 from cluster.placement.planning import make_cluster_plan
 from cluster.slots import SlotSet
 from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
-from tests.harness.static_cluster import static_cluster, statistics_of
+from tests.harness.cluster_statistics import statistics_of
+from tests.harness.fake_cluster import fake_cluster
 from tests.tools.ctl.cluster_server import cluster_server, ran
 from tools.connection import Connection
 from tools.ctl.cluster import Cluster
@@ -29,63 +30,64 @@ def committed(current: ClusterMap) -> ClusterMap:
 
 
 def test_plan_and_status_give_the_same_account(capsys: Capture) -> None:
-    _, plan, _ = ran(static_cluster(DRAINING), capsys, "plan")
+    _, plan, _ = ran(fake_cluster(DRAINING), capsys, "plan")
     (summary,) = [line for line in plan if "to move" in line]
     assert summary.startswith("128 partitions to move: 163840 keys, 128 MB, about ")
     assert plan[3].split()[::2] == ["db1", "0", "0"]
     assert plan[-1] == f"carry it out with: meridian-ctl commit {DRAINING.epoch}"
-    _, status, _ = ran(static_cluster(committed(DRAINING)), capsys, "status")
+    _, status, _ = ran(fake_cluster(committed(DRAINING)), capsys, "status")
     assert status[3:5] == ["  163840 keys, 128 MB per copy", f"  {summary}"]
 
 
 def test_a_plan_divides_the_size_of_a_partition_that_it_splits(capsys: Capture) -> None:
-    cluster = static_cluster(run(first_map(8), c.AddMember(member(8))))
+    cluster = fake_cluster(run(first_map(8), c.AddMember(member(8))))
     _, lines, _ = ran(cluster, capsys, "plan", "--all")
     assert "128 partitions to split, which copies nothing" in lines
     assert {line.split()[-3] for line in lines if " splitting " in line} == {"640"}
 
 
 def test_status_names_the_node_that_moves_wait_for(capsys: Capture) -> None:
-    _, lines, _ = ran(static_cluster(committed(DRAINING), D), capsys, "status")
+    _, lines, _ = ran(fake_cluster(committed(DRAINING), D), capsys, "status")
     assert lines[0].startswith("! node db3 (127.0.0.1:17404) is dead")
     assert any(line.endswith("waiting for db3 to come back") for line in lines)
 
 
 def test_health_names_partitions_with_too_few_copies_or_no_leader(capsys: Capture) -> None:
-    assert ran(static_cluster(JOINED), capsys, "health", "--cluster")[0] == 0
-    assert ran(static_cluster(JOINED, B), capsys, "health")[0] == 0
-    code, _, error = ran(static_cluster(JOINED, B), capsys, "health", "--cluster")
+    assert ran(fake_cluster(JOINED), capsys, "health", "--cluster")[0] == 0
+    assert ran(fake_cluster(JOINED, B), capsys, "health")[0] == 0
+    code, _, error = ran(fake_cluster(JOINED, B), capsys, "health", "--cluster")
     assert code == 1 and "128 partitions have only 2 of 3 copies in sync: 0, 1, " in error
-    code, _, error = ran(static_cluster(JOINED, B, C), capsys, "health")
+    code, _, error = ran(fake_cluster(JOINED, B, C), capsys, "health")
     assert code == 1 and "128 partitions have no leader and are not served: 0, 1, " in error
 
 
 def test_map_selects_partitions_and_marks_lagging_copies(capsys: Capture) -> None:
-    cluster = static_cluster(committed(DRAINING), B)
+    cluster = fake_cluster(committed(DRAINING), B)
     _, lines, _ = ran(cluster, capsys, "map", "--slot", "130", "--node", "db3", "--moves")
     assert lines[2].split()[:2] == ["1", "128-255"] and "(db1)" in lines[2]
     assert lines[3] == "128 partitions, 1 shown"
-    _, lines, _ = ran(static_cluster(first_map(1, Claim(A, SlotSet.span(0, 9)))), capsys, "map")
+    _, lines, _ = ran(fake_cluster(first_map(1, Claim(A, SlotSet.span(0, 9)))), capsys, "map")
     assert lines[-1] == "slots that are not assigned: 10-16383"
 
 
 def test_drain_does_not_report_success_while_nothing_moves(capsys: Capture) -> None:
-    _, lines, _ = ran(static_cluster(DRAINING), capsys, "drain", "db1")
+    _, lines, _ = ran(fake_cluster(DRAINING), capsys, "drain", "db1")
     assert lines[-1] == "the node still has copies of 128 partitions: do not switch it off"
-    code, _, error = ran(static_cluster(DRAINING), capsys, "drain", "db1", "--wait")
+    code, _, error = ran(fake_cluster(DRAINING), capsys, "drain", "db1", "--wait")
     assert code == 1 and "meridian-ctl commit" in error
     alone = run(first_map(1), c.SetMemberState(A, MemberState.DRAINING))
-    code, _, error = ran(static_cluster(alone), capsys, "drain", A, "--wait")
+    code, _, error = ran(fake_cluster(alone), capsys, "drain", A, "--wait")
     assert code == 1 and "No active member" in error
 
 
 def test_drain_waits_until_the_node_itself_confirms_that_it_is_empty() -> None:
     moving = committed(DRAINING)
-    cluster, moved = static_cluster(moving), finish_moves(moving)
+    cluster, moved = fake_cluster(moving), finish_moves(moving)
     reports = [statistics_of(moving), statistics_of(moved, B), statistics_of(moved)]
 
     def sleep(seconds: float) -> None:
-        cluster.current, cluster.figures = moved, reports.pop(0)
+        cluster.set_map(moved)
+        cluster.figures = reports.pop(0)
 
     with cluster_server(cluster) as server, Connection(server.address) as connection:
         lines = list(wait_drained(Cluster(connection), B, Pace(sleep=sleep)))
@@ -97,7 +99,7 @@ def test_drain_waits_until_the_node_itself_confirms_that_it_is_empty() -> None:
 def test_waiting_fails_without_progress() -> None:
     slept: list[float] = []
     pace = Pace(interval_s=200, sleep=slept.append, clock=lambda: sum(slept))
-    with cluster_server(static_cluster(committed(DRAINING), D)) as server:
+    with cluster_server(fake_cluster(committed(DRAINING), D)) as server:
         with Connection(server.address) as connection:
             with pytest.raises(Failure, match="nothing has moved for 300 s: node db3"):
                 list(wait_drained(Cluster(connection), B, pace))

@@ -51,9 +51,9 @@ def test_a_change_is_a_request(command: str, request_made: Request) -> None:
     runner = formed()
     assert runner.change(f"cluster {command}") == OK
     assert runner.cluster.asked == [request_made]
-    runner.cluster.answer = RequestRefused("12 keys are in the way")
+    runner.cluster.answer = lambda request: RequestRefused("12 keys are in the way")
     assert runner.change(f"cluster {command}") == b"-ERR 12 keys are in the way\r\n"
-    runner.cluster.answer = RequestRefused("TRYAGAIN no leader", is_unknown=True)
+    runner.cluster.answer = lambda request: RequestRefused("TRYAGAIN no leader", is_unknown=True)
     reply = runner.change(f"cluster {command}")
     assert reply.startswith(b"-TRYAGAIN no leader; it may still be carried out")
 
@@ -208,5 +208,5 @@ def test_a_transaction_does_not_wait_for_the_control_plane() -> None:
 
 def test_done_has_a_text_that_clients_do_not_get() -> None:
     runner = formed()
-    runner.cluster.answer = Done("moved", 9)
+    runner.cluster.answer = lambda request: Done("moved", 9)
     assert runner.change("cluster addslots 300") == OK

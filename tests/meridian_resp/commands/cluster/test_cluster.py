@@ -146,13 +146,10 @@ def test_info_of_an_unformed_node_says_fail() -> None:
 
 
 def test_info_sums_up_messages() -> None:
-    runner = formed()
-    runner.cluster.counters.sent = {"Forward": 2, "MapRequest": 1}
-    runner.cluster.counters.received = {"ForwardReply": 2}
-    found = metadata(runner.run("cluster info"))
-    assert found["cluster_stats_messages_forward_sent"] == "2"
-    assert found["cluster_stats_messages_sent"] == "3"
-    assert found["cluster_stats_messages_received"] == "2"
+    found = metadata(formed().run("cluster info"))
+    assert found["cluster_stats_messages_forward_sent"] == "1"
+    assert found["cluster_stats_messages_sent"] == "18"  # 7 on links, 11 datagrams
+    assert found["cluster_stats_messages_received"] == "17"
 
 
 def test_info_and_nodes_are_verbatim_texts_in_resp3() -> None:

@@ -11,7 +11,7 @@ from meridian_resp.commands.cluster.meridian import HELP
 from meridian_resp.session.registry import Flag
 from tests.cluster.metadata.maps import first_map
 from tests.harness.cluster_runner import ClusterRunner
-from tests.harness.static_cluster import StaticCluster, static_cluster
+from tests.harness.fake_cluster import fake_cluster
 
 QUESTIONS = ("CLUSTER-STATUS", "NODES", "RING", "MAP", "PHI", "METADATA")
 
@@ -28,7 +28,7 @@ def answered(runner: ClusterRunner, name: str) -> Any:
 @pytest.mark.parametrize("name", QUESTIONS)
 def test_a_question_is_answered_with_json(name: str) -> None:
     runner = ClusterRunner(is_enabled=False)
-    runner.fake.cluster = static_cluster(first_map(3))
+    runner.fake.cluster = fake_cluster(first_map(3))
     document = answered(runner, name)
     assert answered(runner.resp3(), name) == document
 
@@ -42,14 +42,14 @@ def test_commands_are_refused_without_cluster_enabled(name: str) -> None:
 @pytest.mark.parametrize("name", ["RING", "MAP"])
 def test_an_unformed_node_has_no_map(name: str) -> None:
     runner = ClusterRunner(is_enabled=False)
-    runner.fake.cluster = StaticCluster()
+    runner.fake.cluster = fake_cluster()
     reply = runner.change(f"MERIDIAN {name}")
     assert reply.startswith(b"-ERR this node belongs to no cluster yet; MERIDIAN JOIN")
 
 
 def test_an_unformed_node_answers_the_other_questions() -> None:
     runner = ClusterRunner(is_enabled=False)
-    runner.fake.cluster = StaticCluster()
+    runner.fake.cluster = fake_cluster()
     assert answered(runner, "CLUSTER-STATUS")["is_formed"] is False
     assert answered(runner, "NODES") == answered(runner, "PHI") == []
     assert answered(runner, "METADATA")["role"] == "leader"

@@ -17,11 +17,11 @@ from meridian_resp.commands.cluster.meridian_arguments import (
 )
 from meridian_resp.errors import CommandError
 from tests.cluster.metadata.maps import first_map, member, node_id
-from tests.harness.static_cluster import StaticCluster, static_cluster, view_of
+from tests.harness.fake_cluster import fake_cluster, view_of
 
 
 def test_a_node_is_named_in_any_form_of_its_id() -> None:
-    port = static_cluster(first_map(3))
+    port = fake_cluster(first_map(3))
     node = node_id(2)
     for form in (node, node.upper(), to_redis_id(node), node[:-1] + "2", node.replace("-", "")):
         assert node_argument(port, form.encode()) == node
@@ -30,20 +30,21 @@ def test_a_node_is_named_in_any_form_of_its_id() -> None:
 def test_the_beginning_of_an_id_is_enough() -> None:
     other = NodeId("8c6f0000-1111-4222-8333-444455556666")
     views = [view_of(member(1)), attrs.evolve(view_of(member(2)), node=other)]
-    port = StaticCluster(views=views)
+    port = fake_cluster()
+    port.views = views
     for form in (b"8", b"8C6F", b"8c6f00001", b"8c6f0000-1"):
         assert node_argument(port, form) == other
 
 
 @pytest.mark.parametrize("form", ["f", "xyz", "", "-", str(node_id(7)), "0" * 41])
 def test_an_unknown_node_is_refused(form: str) -> None:
-    port = static_cluster(first_map(3))
+    port = fake_cluster(first_map(3))
     with pytest.raises(CommandError, match="meridian-ctl nodes"):
         node_argument(port, form.encode())
 
 
 def test_an_ambiguous_prefix_is_refused_with_the_candidates() -> None:
-    port = static_cluster(first_map(9))
+    port = fake_cluster(first_map(9))
     with pytest.raises(CommandError) as refused:
         node_argument(port, b"0000")
     assert "beginning of 9 ids" in refused.value.text
@@ -52,7 +53,8 @@ def test_an_ambiguous_prefix_is_refused_with_the_candidates() -> None:
 
 
 def test_endpoints_have_our_own_port_unless_they_say_another() -> None:
-    port = StaticCluster(endpoint=Endpoint("10.0.0.1", 7400))
+    port = fake_cluster()
+    port.endpoint = Endpoint("10.0.0.1", 7400)
     assert endpoint_argument(port, b"db2") == Endpoint("db2", 7400)
     assert endpoint_argument(port, b"[::1]:9") == Endpoint("::1", 9)
     with pytest.raises(CommandError, match="such as 10"):

@@ -23,11 +23,11 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import encode
 from meridian_resp.session.outcomes import Later
 from tests.cluster.metadata.maps import first_map, node_id
+from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.harness.fake_server import ServerRunner
-from tests.harness.static_cluster import StaticCluster, static_cluster
 
 
-def prepared(cluster: StaticCluster) -> ServerRunner:
+def prepared(cluster: FakeCluster) -> ServerRunner:
     """A runner whose server is a node of this cluster."""
     runner = ServerRunner()
     runner.fake.cluster = cluster
@@ -73,7 +73,7 @@ FIRST, SECOND = node_id(0), node_id(1)
     ],
 )
 def test_each_change_is_one_request(command: str, request_made: r.Request) -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     cluster.answer = lambda request: r.Done("done so", 15)
     runner = prepared(cluster)
     work = later(runner, f"MERIDIAN {command}").work
@@ -95,7 +95,7 @@ def test_each_change_is_one_request(command: str, request_made: r.Request) -> No
     ],
 )
 def test_a_refusal_is_an_error_reply(answer: r.RequestRefused, text: str) -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     cluster.answer = lambda request: answer
     runner = prepared(cluster)
     with pytest.raises(CommandError) as refused:
@@ -118,14 +118,14 @@ def test_a_refusal_is_an_error_reply(answer: r.RequestRefused, text: str) -> Non
     ],
 )
 def test_wrong_arguments_ask_for_nothing(command: str) -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     runner = prepared(cluster)
     assert runner.run(command).startswith(b"-ERR ")
     assert cluster.asked == []
 
 
 def test_an_empty_value_removes_a_setting() -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     runner = prepared(cluster)
     container = runner.commands.find(b"meridian")
     assert container is not None

@@ -13,7 +13,7 @@ from meridian_resp.commands.cluster.arguments import picture_of
 from meridian_resp.protocol.replies import OK
 from tests.cluster.metadata.maps import first_map, node_id, run
 from tests.harness.cluster_runner import ClusterRunner
-from tests.harness.static_cluster import static_cluster
+from tests.harness.fake_cluster import fake_cluster
 
 A, B, C = (node_id(number) for number in range(3))
 
@@ -21,7 +21,7 @@ A, B, C = (node_id(number) for number in range(3))
 def node_a(current: ClusterMap, *dead: NodeId) -> ClusterRunner:
     runner = ClusterRunner()
     runner.cluster.own_id = A
-    runner.cluster.views = static_cluster(current, *dead).views
+    runner.cluster.views = fake_cluster(current, *dead).views
     runner.cluster.set_map(current)
     return runner
 

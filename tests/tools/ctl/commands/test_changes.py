@@ -34,12 +34,12 @@ from cluster.requests import (
 )
 from cluster.slots import SlotSet
 from tests.cluster.metadata.maps import first_map, node_id
-from tests.harness.static_cluster import StaticCluster, static_cluster
+from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import ran
 
 
 def test_join_connects_to_all_given_nodes(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = StaticCluster()
+    cluster = fake_cluster()
     code, lines, _ = ran(cluster, capsys, "join", "10.0.0.2:7400", "db3")
     assert (code, lines) == (
         0,
@@ -49,7 +49,8 @@ def test_join_connects_to_all_given_nodes(capsys: pytest.CaptureFixture[str]) ->
 
 
 def test_form_prints_the_first_epoch(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = StaticCluster(answer=lambda request: Done("", 1))
+    cluster = fake_cluster()
+    cluster.answer = lambda request: Done("", 1)
     code, lines, _ = ran(cluster, capsys, "form")
     assert (code, lines) == (0, ["the cluster is formed (epoch 1)"])
     assert cluster.asked == [Form()]
@@ -70,14 +71,14 @@ def test_form_prints_the_first_epoch(capsys: pytest.CaptureFixture[str]) -> None
 def test_the_state_of_a_member_is_changed(
     verb: str, asked: Request, text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, verb, node_id(1))
     assert (code, lines[0]) == (0, f"{node_id(1)} {text}")
     assert cluster.asked == [asked]
 
 
 def test_a_node_that_is_not_known_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     code, _, complaint = ran(cluster, capsys, "drain", "f")
     assert code == 1
     assert "or an id that begins with 'f'" in complaint
@@ -85,7 +86,7 @@ def test_a_node_that_is_not_known_is_refused(capsys: pytest.CaptureFixture[str])
 
 
 def test_one_node_takes_the_places_of_another(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "replace", node_id(0), node_id(1))
     assert (code, lines[0]) == (0, f"{node_id(0)} will be replaced by {node_id(1)}")
     assert cluster.asked == [ReplaceMember(node_id(0), node_id(1))]
@@ -93,7 +94,7 @@ def test_one_node_takes_the_places_of_another(capsys: pytest.CaptureFixture[str]
 
 def test_a_weight_is_set(capsys: pytest.CaptureFixture[str]) -> None:
     """0 restores the node's own weight."""
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "weight", node_id(1), "0.5")
     assert (code, lines) == (0, [f"{node_id(1)} has weight 0.5"])
     ran(cluster, capsys, "weight", node_id(1), "0")
@@ -101,20 +102,20 @@ def test_a_weight_is_set(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_a_wrong_weight_is_refused_with_its_bounds(capsys: pytest.CaptureFixture[str]) -> None:
-    code, _, complaint = ran(static_cluster(first_map(2)), capsys, "weight", node_id(1), "2000")
+    code, _, complaint = ran(fake_cluster(first_map(2)), capsys, "weight", node_id(1), "2000")
     assert code == 1
     assert "from 0.001 to 1000" in complaint
 
 
 def test_tables_are_exchanged_now(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "force-sync")
     assert (code, lines) == (0, ["exchanging tables with all live nodes"])
     assert cluster.asked == [ForceSync()]
 
 
 def test_the_plan_of_an_epoch_is_committed(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(3))
+    cluster = fake_cluster(first_map(3))
     cluster.answer = lambda request: Done("", 15)
     code, lines, _ = ran(cluster, capsys, "commit", "14")
     assert (code, lines) == (0, ["committed the plan of 14 (epoch 15)"])
@@ -124,7 +125,7 @@ def test_the_plan_of_an_epoch_is_committed(capsys: pytest.CaptureFixture[str]) -
 def test_without_an_epoch_the_current_plan_is_committed(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    cluster = static_cluster(first_map(3))
+    cluster = fake_cluster(first_map(3))
     code, lines, _ = ran(cluster, capsys, "commit", "--wait")
     assert (code, lines) == (
         0,
@@ -134,7 +135,7 @@ def test_without_an_epoch_the_current_plan_is_committed(
 
 
 def test_a_map_that_moved_on_refuses_the_plan(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(3))
+    cluster = fake_cluster(first_map(3))
     cluster.answer = lambda request: RequestRefused("the map has moved on to epoch 16")
     code, lines, complaint = ran(cluster, capsys, "commit", "14", "--wait")
     assert (code, lines) == (1, [])
@@ -142,7 +143,7 @@ def test_a_map_that_moved_on_refuses_the_plan(capsys: pytest.CaptureFixture[str]
 
 
 def test_a_move_is_given_up(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(2))
+    cluster = fake_cluster(first_map(2))
     code, lines, _ = ran(cluster, capsys, "abort", "7")
     assert (code, lines) == (0, ["partition 7 is not moved"])
     assert cluster.asked == [CancelMove(7)]
@@ -151,9 +152,9 @@ def test_a_move_is_given_up(capsys: pytest.CaptureFixture[str]) -> None:
 LOST = node_id(1)
 
 
-def cluster() -> StaticCluster:
+def cluster() -> FakeCluster:
     """A cluster that shows and accepts a loss."""
-    told = static_cluster(first_map(2))
+    told = fake_cluster(first_map(2))
 
     def answer(request: Request) -> Answer:
         return Done("10 keys are lost", 7) if isinstance(request, ShowLoss) else Done("done", 8)
@@ -215,10 +216,10 @@ def test_nothing_is_accepted_twice(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_settings_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(1))
+    cluster = fake_cluster(first_map(1))
     assert ran(cluster, capsys, "settings", "get")[1] == ["no settings were changed"]
-    assert cluster.current is not None
-    cluster.current = replace(cluster.current, settings={"auto-rebalance": "no"})
+    assert cluster.map() is not None
+    cluster.set_map(replace(cluster.map(), settings={"auto-rebalance": "no"}))
     _, lines, _ = ran(cluster, capsys, "settings", "get")
     assert [line.split() for line in lines] == [["SETTING", "VALUE"], ["auto-rebalance", "no"]]
     _, lines, _ = ran(cluster, capsys, "settings", "get", "--json")
@@ -244,7 +245,7 @@ def test_settings_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
 def test_each_verb_is_a_request(
     words: str, asked: Request, text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    cluster = static_cluster(first_map(1))
+    cluster = fake_cluster(first_map(1))
     code, lines, _ = ran(cluster, capsys, "settings", *words.split())
     assert (code, lines) == (0, [text])
     assert cluster.asked == [asked]

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.cluster.metadata.maps import first_map
-from tests.harness.static_cluster import StaticCluster, static_cluster
+from tests.harness.fake_cluster import fake_cluster
 from tests.tools.answering_server import Answering, answering_server
 from tests.tools.ctl.cluster_server import ran
 from tools.ctl.__main__ import main
@@ -69,7 +69,7 @@ def test_missing_server_gives_code_one(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_a_node_without_a_cluster_cannot_serve(capsys: pytest.CaptureFixture[str]) -> None:
-    assert ran(static_cluster(first_map(1)), capsys, "health")[0] == 0
-    code, _, complaint = ran(StaticCluster(), capsys, "health")
+    assert ran(fake_cluster(first_map(1)), capsys, "health")[0] == 0
+    code, _, complaint = ran(fake_cluster(), capsys, "health")
     assert code == 1
     assert "this node belongs to no cluster yet" in complaint

@@ -11,14 +11,14 @@ from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from cluster.metadata.metadata_log import MetadataStatus
 from tests.cluster.metadata.maps import first_map, member, node_id
-from tests.harness.static_cluster import StaticCluster, static_cluster, view_of
+from tests.harness.fake_cluster import FakeCluster, fake_cluster, view_of
 from tests.tools.ctl.cluster_server import ran
 from tools.ctl.commands.inspection import shown
 from tools.ctl.output import Value
 
 
 def test_all_nodes_are_in_a_table(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(2), node_id(1))
+    cluster = fake_cluster(first_map(2), node_id(1))
     cluster.views.append(view_of(replace(member(9), rack="r1", machine="m1")))
     cluster.readings = {
         node_id(1): PhiReading(float("inf"), Level.DEAD, 9.0),
@@ -43,7 +43,7 @@ def test_all_nodes_are_in_a_table(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
-    code, lines, _ = ran(static_cluster(first_map(2)), capsys, "nodes", "--json")
+    code, lines, _ = ran(fake_cluster(first_map(2)), capsys, "nodes", "--json")
     assert code == 0
     (first, _) = json.loads("\n".join(lines))["items"]
     assert first["node"] == node_id(0)
@@ -52,7 +52,7 @@ def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_ring_shows_load_and_target_share(capsys: pytest.CaptureFixture[str]) -> None:
     current = first_map(4)
-    code, lines, _ = ran(static_cluster(current), capsys, "ring")
+    code, lines, _ = ran(fake_cluster(current), capsys, "ring")
     assert code == 0
     assert lines[0].startswith("NODE")
     for number in range(4):
@@ -63,22 +63,22 @@ def test_ring_shows_load_and_target_share(capsys: pytest.CaptureFixture[str]) ->
 
 
 def test_json_has_the_numbers(capsys: pytest.CaptureFixture[str]) -> None:
-    _, lines, _ = ran(static_cluster(first_map(4)), capsys, "--json", "ring")
+    _, lines, _ = ran(fake_cluster(first_map(4)), capsys, "--json", "ring")
     document = json.loads("\n".join(lines))
     assert [row["share"] for row in document["nodes"]] == [0.25] * 4
 
 
 def test_a_node_without_a_map_says_what_to_do(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = static_cluster(first_map(1))
-    cluster.current = None
+    cluster = fake_cluster(first_map(1))
+    cluster.set_map(None)
     code, _, complaint = ran(cluster, capsys, "ring")
     assert code == 1
     assert "meridian-ctl form" in complaint
 
 
-def readings() -> StaticCluster:
+def readings() -> FakeCluster:
     """A node that watches two others."""
-    cluster = static_cluster(first_map(3))
+    cluster = fake_cluster(first_map(3))
     cluster.readings = {
         node_id(1): PhiReading(0.5, Level.ALIVE, 1.25),
         node_id(2): PhiReading(float("inf"), Level.DEAD, 60.0),
@@ -102,13 +102,13 @@ def test_infinity_is_null_for_programs(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_a_single_node_monitors_no_other(capsys: pytest.CaptureFixture[str]) -> None:
-    _, lines, _ = ran(static_cluster(first_map(1)), capsys, "phi")
+    _, lines, _ = ran(fake_cluster(first_map(1)), capsys, "phi")
     assert lines == ["no nodes are monitored"]
 
 
-def told() -> StaticCluster:
+def told() -> FakeCluster:
     """A node that is a voter of the metadata log."""
-    cluster = static_cluster(first_map(3))
+    cluster = fake_cluster(first_map(3))
     cluster.metadata_status = MetadataStatus(
         role="follower", term=4, leader=node_id(1), voters=(node_id(0), node_id(1)), commit=12
     )

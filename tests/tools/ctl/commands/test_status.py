@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.harness.static_cluster import StaticCluster
+from tests.harness.fake_cluster import fake_cluster
 from tests.tools.answering_server import answering_server
 from tests.tools.ctl.cluster_server import ran
 from tools.ctl.__main__ import main
@@ -55,9 +55,9 @@ def test_json_has_every_field(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_an_unformed_node_says_what_it_waits_for(capsys: pytest.CaptureFixture[str]) -> None:
-    _, lines, _ = ran(StaticCluster(), capsys, "status")
+    _, lines, _ = ran(fake_cluster(), capsys, "status")
     assert lines[0] == "! this node belongs to no cluster yet, so it serves no keys"
-    _, lines, _ = ran(StaticCluster(), capsys, "status", "--json")
+    _, lines, _ = ran(fake_cluster(), capsys, "status", "--json")
     assert json.loads(lines[-1])["cluster"]["is_formed"] is False
 
 
