@@ -41,7 +41,7 @@ class PeerLink(Protocol):
         """Bytes that have not been sent yet."""
 
     def send(self, message: PeerMessage) -> bool:
-        """Queue a message for the next flush; False: nothing was queued."""
+        """Queues a message for the next flush; False: nothing was queued."""
 
 
 class DataHandler(Protocol):

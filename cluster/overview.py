@@ -102,7 +102,7 @@ class Overview:
         self.partitions = [self._state(partition) for partition in current.partitions.values()]
 
     def unserved(self) -> list[str]:
-        """Return why some keys cannot be read or written; empty if all can."""
+        """Returns why some keys cannot be read or written; empty if all can."""
         reasons = []
         if leaderless := [state for state in self.partitions if state.leader is None]:
             reasons.append(self._sentence(leaderless, "have no leader and are not served"))
@@ -198,7 +198,7 @@ class Overview:
 
 
 def _estimate_s(moves: Sequence[Move], throttle_bytes_per_s: int) -> int:
-    """Estimate the time that the busiest sender or receiver needs."""
+    """Estimates the time that the busiest sender or receiver needs."""
     bytes_per_s = min(COPY_BYTES_PER_S, throttle_bytes_per_s or COPY_BYTES_PER_S)
     busy_ms: Counter[str] = Counter()
     for move in moves:

@@ -125,7 +125,7 @@ class Rebalancing:
         return plan.command
 
     def _removal(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
-        """Find a decommissioned member without replicas, and without a vote in the metadata log.
+        """Finds a decommissioned member without replicas, and without a vote in the metadata log.
 
         A live one must confirm that. After a cancelled move it may be a voter that its group has
         not reported yet.

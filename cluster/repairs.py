@@ -79,7 +79,7 @@ class Repairs:
         self._tasks = 0
 
     async def run(self) -> None:
-        """Look for damage, and compare on the schedule, until cancelled."""
+        """Looks for damage, and compares on the schedule, until cancelled."""
         state = self._state
         #: The fraction of the interval until each group is due. It starts at a random value, which
         #: spreads the work and keeps frequent restarts from postponing it forever.
@@ -145,7 +145,7 @@ class Repairs:
             self._post(link, Digest(message.number, None))
 
     def _apply(self, group: Group, index: int) -> bool:
-        """Apply a group up to exactly this index; return whether that was possible."""
+        """Applies a group up to exactly this index; returns whether that was possible."""
         state = self._state
         later, state.commits = state.commits, {group: index}
         apply_commits(state)

@@ -32,7 +32,7 @@ class Reporting:
         self._request_ids: list[int] = []
 
     def collect(self, request_id: int | None = None) -> None:
-        """Update `reports`, then answer the request if there is one."""
+        """Updates `reports`, then answers the request if there is one."""
         state = self._state
         if request_id is not None:
             self._request_ids.append(request_id)

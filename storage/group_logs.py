@@ -9,8 +9,8 @@ that each entry is in a table or in a segment that is replayed at a start:
   was when the memtable was sealed.
 * The table replaces the segment only when the beginning of the next segment is fsynced.
 
-A start reads the states, and then the segments. The positions at the beginning of a segment are
-those at which the memtable before was sealed, so they are applied to that memtable.
+A start reads the states, and then the segments. A segment's first record has the commit positions
+at the time of the seal. So the entries that it commits go to the previous memtable.
 
 Groups begin and end in the log, too: by a record that creates or drops one, and by a committed
 split. Positions are replayed in the order of the groups, so a split comes before its new groups.
@@ -201,8 +201,8 @@ class GroupLogs:
                 continue
             elif kind == EntryKind.DROPPED:
                 self.remove(log, offset)
-            # After a failed sync, the log may go on with entries that are replaced further on,
-            # and whose predecessors were replaced, too.
+            # After a failed sync, the log may contain obsolete entries that do not follow their
+            # predecessors. Later records replace them.
             elif log.applied < index <= log.last + 1:
                 log.add(entry)
 

@@ -403,8 +403,8 @@ class Snapshots:
     async def _rewrite(self, job: CompactionJob, slots: Slots) -> tuple[TableMetadata, ...]:
         """Runs a job that removes slots from its inputs; returns the new tables.
 
-        A damaged table may have lost records of other partitions, too. Tables without a file take
-        their place until these are repaired, so that reads fail and find no older records.
+        A damaged table may have lost records of other partitions, too. Placeholder tables cover
+        those slots until their repair, so that reads fail instead of returning older records.
         """
         table = job.inputs[0].table
         if len(job.inputs) > 1 or table.number not in self._tables.damaged_numbers():

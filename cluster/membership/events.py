@@ -40,7 +40,7 @@ class MemberView:
 
 @frozen
 class SendPacket:
-    """Send as one datagram."""
+    """Sends as one datagram."""
 
     endpoint: Endpoint
     packet: Packet
@@ -48,7 +48,7 @@ class SendPacket:
 
 @frozen
 class SendStream:
-    """Send over the reliable link to this endpoint."""
+    """Sends over the reliable link to this endpoint."""
 
     endpoint: Endpoint
     packet: Packet

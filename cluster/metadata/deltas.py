@@ -41,7 +41,7 @@ class Delta(Value, frozen=True):
 
 
 def follow(held: ClusterMap, delta: Delta) -> ClusterMap:
-    """Apply a delta and return the new map, without results. An outdated delta is ignored.
+    """Applies a delta and returns the new map, without results. An outdated delta is ignored.
 
     Raises:
         DeltaMismatch: it begins after the held map, or the result does not match it.
@@ -71,7 +71,7 @@ class DeltaLog:
         self._epoch = 0
 
     def note(self, before: ClusterMap, after: ClusterMap, proposal: Proposal) -> None:
-        """Record a command, if it changed the map."""
+        """Records a command, if it changed the map."""
         if after.epoch == before.epoch:
             return
         assert after.epoch == before.epoch + 1, (before.epoch, after.epoch)
@@ -81,7 +81,7 @@ class DeltaLog:
         self._epoch = after.epoch
 
     def note_followed(self, held_epoch: int, delta: Delta) -> None:
-        """Record the commands of a delta that was applied to the map of `held_epoch`."""
+        """Records the commands of a delta that was applied to the map of `held_epoch`."""
         assert delta.from_epoch <= held_epoch, (delta.from_epoch, held_epoch)
         if self._epoch != held_epoch:
             self._commands.clear()
@@ -89,7 +89,7 @@ class DeltaLog:
         self._epoch = max(held_epoch, delta.to_epoch)
 
     def delta_since(self, known_epoch: int, current: ClusterMap) -> Delta | None:
-        """Return the delta from an epoch to the map; None if its commands were dropped.
+        """Returns the delta from an epoch to the map; None if its commands were dropped.
 
         Costs a digest of the map.
         """

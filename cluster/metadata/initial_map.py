@@ -79,7 +79,7 @@ def home_datacenter(members: tuple[MapMember, ...]) -> str:
 
 
 def claimed_slots(initial: InitialCluster) -> dict[NodeId, SlotSet]:
-    """Return which member gets which of the claimed slots; members that get none are left out.
+    """Returns which member gets which of the claimed slots; members that get none are left out.
 
     The claim of a member that stores no data does not count.
     """
@@ -106,7 +106,7 @@ def _founder(member: MapMember, epochs: dict[NodeId, int]) -> MapMember:
 
 
 def _cut(owned: dict[NodeId, SlotSet], wanted: int) -> Iterator[tuple[SlotSet, NodeId]]:
-    """Divide each member's slots into pieces of similar size, ordered by node and slot."""
+    """Divides each member's slots into pieces of similar size, ordered by node and slot."""
     total = sum(len(slots) for slots in owned.values())
     for node, slots in owned.items():
         for piece in slots.pieces(-(-wanted * len(slots) // total)):

@@ -38,12 +38,12 @@ MEMBERS_MAX = 1000
 
 
 def with_member(current: ClusterMap, member: MapMember) -> ClusterMap:
-    """Add or replace a member."""
+    """Adds or replaces a member."""
     return replace(current, members={**current.members, member.node: member})
 
 
 def without_members(current: ClusterMap, nodes: Collection[NodeId]) -> ClusterMap:
-    """Remove members. The caller removes them from the partitions."""
+    """Removes members. The caller removes them from the partitions."""
     members = {
         node: replace(member, replicates=None) if member.replicates in nodes else member
         for node, member in current.members.items()
@@ -130,7 +130,7 @@ def replace_member(current: ClusterMap, command: ReplaceMember) -> ClusterMap:
 
 
 def _replaced(placements: Placements, old: NodeId, new: NodeId) -> Placements:
-    """Swap the two nodes.
+    """Swaps the two nodes.
 
     If `new` has a replica already, `old` stays until the next plan finds another node for it.
     """

@@ -20,13 +20,13 @@ class CommandRejected(ClusterError):
 
 
 def require(is_met: bool, text: str) -> None:
-    """Reject the command unless a condition is met."""
+    """Rejects the command unless a condition is met."""
     if not is_met:
         raise CommandRejected(text)
 
 
 def known_member(current: ClusterMap, node: NodeId) -> MapMember:
-    """Return a member, or reject the command."""
+    """Returns a member, or rejects the command."""
     member = current.members.get(node)
     if member is None:
         raise CommandRejected(f"{node} is not a member")
@@ -34,7 +34,7 @@ def known_member(current: ClusterMap, node: NodeId) -> MapMember:
 
 
 def taking_member(current: ClusterMap, node: NodeId) -> MapMember:
-    """Return a member that may be given data, or reject the command."""
+    """Returns a member that may be given data, or rejects the command."""
     member = known_member(current, node)
     require(member.is_storage, f"{node} does not store data")
     require(member.state == MemberState.ACTIVE, f"{node} is {member.state.name.lower()}")
@@ -42,12 +42,12 @@ def taking_member(current: ClusterMap, node: NodeId) -> MapMember:
 
 
 def known_partition(current: ClusterMap, number: int) -> MapPartition:
-    """Return a partition, or reject the command."""
+    """Returns a partition, or rejects the command."""
     require(number in current.partitions, f"there is no partition {number}")
     return current.partitions[number]
 
 
 def some_slots(slots: SlotSet) -> SlotSet:
-    """Return a set of slots that is not empty, or reject the command."""
+    """Returns a set of slots that is not empty, or rejects the command."""
     require(bool(slots.ranges), "no slots are named")
     return slots

@@ -66,8 +66,7 @@ class MapMember(Value, frozen=True):
         start: the nonce of its newest known generation; 0 for none.
         is_set_back: an operator accepted an older copy of its data directory. It has lost votes,
             so it must leave the metadata log before it is accepted again.
-        set_backs: how often an older copy was accepted. Each time, its replicas count as
-            recovering.
+        set_backs: how often an older copy was accepted. Its replicas then count as recovering.
     """
 
     node: NodeId

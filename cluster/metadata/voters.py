@@ -115,7 +115,7 @@ def _replaceable(view: VoterView, voters: Sequence[NodeId], fit: Sequence[NodeId
 
 
 def _candidates(view: VoterView, kept: Sequence[NodeId], count: int) -> list[NodeId]:
-    """Return up to `count` members to become voters, spread over machines and racks."""
+    """Returns up to `count` members to become voters, spread over machines and racks."""
     configuration = view.status.configuration
     members = view.map.members
     left = [

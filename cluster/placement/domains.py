@@ -1,13 +1,13 @@
-"""How many replicas of one partition a rack and a machine may hold, and each node's fair share.
+"""Computes the caps on replicas per rack and machine, and each node's fair share.
 
 The caps are as low as possible: one per machine as soon as there are as many
 machines as replicas, else two, and so on; the same for racks. They nest (nodes in machines in
 racks), so any partial placement within the caps can be completed (a laminar matroid). Therefore a
 greedy choice never runs into a dead end.
 
-Shares are proportional to weight, as far as caps allow: a rack that may hold one replica of each
-partition cannot take more than there are partitions, however heavy it is; what it cannot take is
-shared by the others (water filling, from the widest domain down).
+Shares are proportional to weight, within the caps. A rack with a cap of 1 holds at most one
+replica per partition, whatever its weight. The excess goes to the other racks (water filling, from
+the widest domain down).
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Domains:
         return machine < self.machine_cap and rack < self.rack_cap
 
     def shares(self, partitions: int) -> dict[NodeId, Fraction]:
-        """Return each node's share of the replicas, without rounding."""
+        """Returns each node's share of the replicas, without rounding."""
         weights = self._weights()
         rack_of = {n.node: n.rack_key for n in self.nodes.values()}
         machine_of = {n.node: n.machine_key for n in self.nodes.values()}
@@ -109,7 +109,7 @@ def summed(
 def fill(
     total: Fraction, weights: Mapping[_Domain, Fraction], rooms: Mapping[_Domain, int | Fraction]
 ) -> dict[_Domain, Fraction]:
-    """Divide `total` by weight. What exceeds the room of a domain goes to the others."""
+    """Divides `total` by weight. What exceeds the room of a domain goes to the others."""
     assert total <= sum(rooms[key] for key in weights), (total, dict(rooms))
     shares: dict[_Domain, Fraction] = {}
     open_keys = dict(weights)

@@ -1,9 +1,9 @@
 """Levelling: bring every node's count between its bounds by moving single items along short paths.
 
-Seen as a flow problem: an edge from a to b is an item that a may hand to b. From a node outside
-its bounds a breadth-first search finds the nearest node that can take or give one, so a direct
-move is preferred, and when restrictions forbid it, a chain of hand-overs does the same. Everything
-is in order of ids and counts, so the same input gives the same output.
+This is a flow problem: an edge from a to b is an item that may move from a to b. A breadth-first
+search starts at a node outside its bounds, and finds the nearest node that can take or give an
+item. So direct moves are preferred to chains of moves. Everything is in order of ids and counts,
+so the same input gives the same output.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ class Holdings(Protocol):
         """Returns the best item the giver may hand to the taker, None when there is none."""
 
     def hand_over(self, item: int, giver: NodeId, taker: NodeId) -> None:
-        """Move an item."""
+        """Moves an item."""
 
 
 def level(holdings: Holdings, bounds: Mapping[NodeId, Bounds]) -> None:
-    """Move items until every node is within its bounds, or no path leads there."""
+    """Moves items until every node is within its bounds, or no path leads there."""
     for node in sorted(bounds):
         while holdings.count(node) > bounds[node].most and _shift(
             holdings, bounds, node, is_giver=True
@@ -112,10 +112,10 @@ def _walk_back(
     *,
     is_giver: bool,
 ) -> bool:
-    """Hand items over along a path, from its far end; return whether all transfers were made.
+    """Hands items over along a path, from its far end; returns whether all transfers were made.
 
-    A hand-over may use up the item that a later one needed; then the path ends early, one node
-    within it is off by one, and a later search deals with that node.
+    A transfer may take the item that a later one needs. The path then ends early, and a later
+    search corrects the node that is off by one.
     """
     far = end
     while far != start:

@@ -94,7 +94,7 @@ class _Layout:
                     self._give(number, node)
 
     def fill(self) -> None:
-        """Find nodes for missing replicas."""
+        """Finds nodes for missing replicas."""
         for number, held in self.held.items():
             while len(held) < self.domains.replicas:
                 self._give(number, self._best_for(number))
@@ -169,7 +169,7 @@ class _Leads:
         return min((n for n in shared if n not in self._layout.pinned), default=None)
 
     def hand_over(self, item: int, giver: NodeId, taker: NodeId) -> None:
-        """Let the taker lead; the giver takes its place in the list."""
+        """Lets the taker lead; the giver takes its place in the list."""
         held = self._layout.held[item]
         place = held.index(taker)
         held[0], held[place] = taker, giver

@@ -34,7 +34,7 @@ _READS_MAX = 16
 
 
 def send_probes(state: NodeState, link: Link) -> None:
-    """Ask where the logs match, once per `retry_s` and group."""
+    """Asks where the logs match, once per `retry_s` and group."""
     now, options = state.now, state.options
     link.is_probe_due = False
     for number in link.probes:
@@ -128,7 +128,7 @@ def _read_tails(
 
 
 def take_in_sync(state: NodeState, link: Link, number: int, term: int) -> None:
-    """Count the peer's acknowledgements from now on."""
+    """Counts the peer's acknowledgements from now on."""
     group = state.groups.get(number)
     if group is None or group.role is not Role.LEADER or group.term != term:
         return

@@ -4,7 +4,7 @@ A configuration is the content of a log entry, and takes effect when the entry i
 the voters change, it is joint: elections, commits and quorum waits need a majority of the new
 voters and a majority of the former ones (section 6 of the Raft paper).
 
-Learners are in no configuration: they receive the log, but count in no majority.
+Learners are not part of the configuration: they receive the log, but do not vote.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Quorum:
 
     @staticmethod
     def of(configuration: Configuration, lost: Collection[str] = ()) -> Quorum:
-        """Returns the quorum without nodes that never return.
+        """Returns the quorum after excluding permanently lost nodes.
 
         It is a majority of the original voters. If fewer remain, it is all remaining voters.
         """

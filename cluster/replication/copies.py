@@ -48,7 +48,7 @@ class Need:
 
 
 def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> None:
-    """Remove dropped copies from the store, and create the first copies of new partitions."""
+    """Removes dropped copies from the store, and creates the first copies of new partitions."""
     try:
         for number, save in list(state.dropping.items()):
             if save <= state.saved_number:
@@ -108,7 +108,7 @@ def _first_keyspace(layout: Layout, group: Group) -> int:
 
 
 def drop_copies(state: NodeState, layout: Layout) -> None:
-    """Give up the copies that neither the map nor their group needs."""
+    """Gives up the copies that neither the map nor their group needs."""
     for number, group in state.groups.items():
         target = group.target
         is_unlisted = bool(target.reported) and state.name not in target.wanted + target.reported
@@ -134,7 +134,7 @@ def save_floor(state: NodeState, group: Group) -> None:
 
 
 def repair_copies(state: NodeState) -> None:
-    """Ask for snapshots of damaged copies, and decline leadership of their groups."""
+    """Asks for snapshots of damaged copies, and declines leadership of their groups."""
     damaged = [group for group in state.copies.values() if group.is_damaged]
     for group in damaged:
         if group.leader not in (None, state.name):
@@ -173,7 +173,7 @@ def may_send(state: NodeState, peer: str, number: int, term: int) -> bool:
 
 
 def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | None:
-    """Stop using a group's log until `end_install`.
+    """Stops using a group's log until `end_install`.
 
     Returns:
         The number of the save that must be finished before the store installs the snapshot. None
@@ -201,7 +201,7 @@ def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | N
 
 
 def end_install(state: NodeState, group: Group) -> None:
-    """Resume with the installed snapshot, or with the old copy after a failure."""
+    """Resumes with the installed snapshot, or with the old copy after a failure."""
     del state.installing[group.number]
     log = state.store.logs.get(group.number)
     if log is not None:

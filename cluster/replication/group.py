@@ -108,7 +108,7 @@ class Group:
         self.configure()
 
     def configure(self) -> None:
-        """Derive the voters and learners from the log and the map."""
+        """Derives the voters and learners from the log and the map."""
         index, data = self.log.configuration
         self.configuration = decode_configuration(data) if data else Configuration(())
         self.configuration_index = index

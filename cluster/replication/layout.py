@@ -29,9 +29,9 @@ class Layout:
     """A cluster map, prepared for one node.
 
     Attributes:
-        cluster: the id that the cluster had at first. It stays when a cluster is recovered.
+        cluster: the original cluster id, which a recovery does not change.
         own: the partitions in which the node votes or should vote.
-        set_backs: how often its data directory was set back to an older copy.
+        set_backs: how often its data directory was restored from an older copy.
     """
 
     def __init__(self, cluster_map: ClusterMap, name: str) -> None:

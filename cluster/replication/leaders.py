@@ -15,16 +15,16 @@ class Leaders:
         self._known: dict[int, tuple[int, str | None]] = {}
 
     def __getitem__(self, group: int) -> tuple[int, str | None]:
-        """Return the term and its leader, None if it has none any more."""
+        """Returns the term and its leader, None if it has none any more."""
         return self._known.get(group, (0, None))
 
     def __iter__(self) -> Iterator[tuple[int, int, str | None]]:
-        """Yield (group, term, leader)."""
+        """Yields (group, term, leader)."""
         for group, (term, leader) in self._known.items():
             yield group, term, leader
 
     def learn(self, group: int, term: int, leader: str | None) -> bool:
-        """Record a report unless it is outdated. Return whether anything changed."""
+        """Records a report unless it is outdated. Returns whether anything changed."""
         known = self._known.get(group)
         if known is not None:
             known_term, known_leader = known

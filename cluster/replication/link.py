@@ -66,6 +66,6 @@ class Link:
     """Where the write-ahead log ended at that time."""
 
     def start_probe(self, group: int) -> None:
-        """Compare the logs of a group led here with the peer's, from the beginning."""
+        """Compares the logs of a group led here with the peer's, from the beginning."""
         self.probes[group] = 0
         self.is_probe_due = True

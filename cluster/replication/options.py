@@ -39,7 +39,7 @@ class ReplicationOptions:
     """Acknowledge entries only after an fsync (`appendfsync always`)."""
 
     def validate(self) -> None:
-        """Check bounds and relations.
+        """Checks bounds and relations.
 
         Raises:
             OptionError: names the first option that does not fit.

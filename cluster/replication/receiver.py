@@ -49,7 +49,7 @@ def take_replicate(state: NodeState, link: Link, message: Replicate) -> None:
 
 
 def _take_entries(state: NodeState, link: Link, data: bytes) -> None:
-    """Accept the next entry of each group that follows this link, in the entry's term."""
+    """Accepts the next entry of each group that follows this link, in the entry's term."""
     groups, logs, entries = state.groups, state.logs, state.entries
     offset, size = 0, len(data)
     while offset < size:

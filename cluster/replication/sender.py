@@ -30,7 +30,7 @@ class Write(NamedTuple):
 
 
 def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | None:
-    """Append the tick's entries as one record, and queue this node's own for its followers.
+    """Appends the tick's entries as one record, and queues this node's own for its followers.
 
     Returns:
         The reason, if the append failed.
@@ -139,7 +139,7 @@ def note_sync(state: NodeState) -> None:
 
 
 def apply_commits(state: NodeState) -> None:
-    """Apply what the leaders of other groups have committed."""
+    """Applies what the leaders of other groups have committed."""
     for group, index in state.commits.items():
         index = min(index, group.log.last)
         if index > group.log.applied:
@@ -150,7 +150,7 @@ def apply_commits(state: NodeState) -> None:
 
 
 def _open_children(state: NodeState, group: Group) -> None:
-    """Take part in the groups that a split has made. The old group's leader campaigns first."""
+    """Takes part in the groups that a split has made. The old group's leader campaigns first."""
     group.slots = SlotSet(group.log.slots)
     state.changed[group.number] = None
     for link in group.receivers:
@@ -286,7 +286,7 @@ def _add_replicate(state: NodeState, link: Link, appended: int) -> None:
 
 
 def _add_entries(state: NodeState, link: Link, entries: list[bytes]) -> None:
-    """Move entries into extra messages until the remaining ones fit into a single message."""
+    """Moves entries into extra messages until the remaining ones fit into a single message."""
     bytes_max = state.options.message_bytes_max
     left = sum(map(len, entries))
     while left > bytes_max and len(entries) > 1:

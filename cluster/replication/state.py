@@ -151,7 +151,7 @@ class NodeState:
     saved_number: int = 0
 
     def find(self, number: int) -> Group | None:
-        """Return this node's part in a group; None if the cluster can have no such group."""
+        """Returns this node's part in a group; None if the cluster can have no such group."""
         group, layout = self.groups.get(number), self.layout
         if group is not None or layout is None:
             return group
@@ -168,7 +168,7 @@ class NodeState:
         return group
 
     def attach(self, group: Group, log: GroupLog) -> None:
-        """Begin to use a copy that the store has."""
+        """Begins to use a copy that the store has."""
         group.use_log(log, has_copy=True)
         self.copies[group.number] = group
         self.needing.pop(group, None)
@@ -184,7 +184,7 @@ class NodeState:
         self.review()
 
     def attach_all(self) -> list[Group]:
-        """Begin to use the copies that are new in the store, and return their groups."""
+        """Begins to use the copies that are new in the store, and returns their groups."""
         assert self.layout is not None
         groups = []
         for number, log in self.store.logs.items():
@@ -205,13 +205,13 @@ class NodeState:
         return bool(self.dropping) or any((slots & other).ranges for other in taken.values())
 
     def review(self, after_s: float = 0.0) -> None:
-        """Compare the groups with the map soon, or after some time."""
+        """Compares the groups with the map soon, or after some time."""
         due = max(self.now + after_s, self.reviewed_at + _REVIEW_PAUSE_S * len(self.groups))
         self.review_at = min(self.review_at, due)
         self.timers_at = min(self.timers_at, self.review_at)
 
     def wake_background(self) -> None:
-        """Wake the task that transfers snapshots and counts keys."""
+        """Wakes the task that transfers snapshots and counts keys."""
         if self.on_background_work is not None:
             self.on_background_work()
 
@@ -238,7 +238,7 @@ class NodeState:
         return ticks
 
     def end_recovery(self, group: Group) -> None:
-        """Note that the replica has all committed entries that it ever acknowledged."""
+        """Notes that the replica has all committed entries that it ever acknowledged."""
         group.was_in_sync = True
         if group.is_recovering or group.floor != (0, 0):
             group.is_recovering, group.floor = False, (0, 0)
@@ -253,7 +253,7 @@ class NodeState:
         )
 
     def save(self, group: Group) -> None:
-        """Save term, vote and boot with the next journal record."""
+        """Saves term, vote and boot with the next journal record."""
         self.unsaved[group] = None
 
     def send_after_save(self, link: Link | None, message: Message) -> None:
@@ -300,7 +300,7 @@ class NodeState:
         return None
 
     def stop_following(self, group: Group) -> None:
-        """Accept no more entries, and tell the leader before the next acknowledgement."""
+        """Accepts no more entries, and notifies the leader before the next acknowledgement."""
         link = group.follows or group.matched
         if link is not None:
             self.joining.pop(group, None)
@@ -309,7 +309,7 @@ class NodeState:
             group.next = group.log.last + 1
 
     def drop_link(self, group: Group, link: Link) -> None:
-        """Stop counting on a peer and sending entries to it, for one group led here."""
+        """Stops counting on a peer and sending entries to it, for one group led here."""
         if link in group.receivers:
             group.receivers.remove(link)
         if link in group.in_sync:
@@ -321,19 +321,19 @@ class NodeState:
         link.probes.pop(group.number, None)
 
     def end_hand_over(self, group: Group) -> None:
-        """Serve again, if this node still leads."""
+        """Serves again, if this node still leads."""
         group.successor = None
         self.hand_overs.pop(group, None)
         self.review()
         self.changed[group.number] = None
 
     def learn_leader(self, group: int, term: int, leader: str | None) -> None:
-        """Note which node leads a group, or that its leader has stepped down."""
+        """Notes which node leads a group, or that its leader has stepped down."""
         if self.leaders.learn(group, term, leader):
             self.changed[group] = None
 
     def step_down(self, group: Group, term: int) -> None:
-        """Become a follower without a leader, in this term or a later one."""
+        """Becomes a follower without a leader, in this term or a later one."""
         self.stop_following(group)
         if group.role is Role.LEADER:
             group.in_sync = []

@@ -20,7 +20,7 @@ class GroupStore(Protocol):
         """The logs of all groups on this node, by number: found on disk or created since."""
 
     def create(self, states: Mapping[int, GroupState]) -> None:
-        """Add groups without entries, by number, with one record in the log.
+        """Adds groups without entries, by number, with one record in the log.
 
         Raises:
             StorageError: nothing was written, and there are no such groups.
@@ -42,7 +42,7 @@ class GroupStore(Protocol):
         """Up to where the write-ahead log is known to be fsynced."""
 
     def request_sync(self) -> None:
-        """Start an fsync of all that is appended, in the background, unless one is planned.
+        """Starts an fsync of all that is appended, in the background, unless one is planned.
 
         `Engine.on_synced` is called when it is done.
         """
@@ -63,7 +63,7 @@ class GroupStore(Protocol):
         """
 
     def read_tail(self, positions: Mapping[GroupLog, int], bytes_max: int) -> list[bytes]:
-        """Return entries of several groups, in the order of each group's log.
+        """Returns entries of several groups, in the order of each group's log.
 
         Replaced and repeated entries are left out. The result is empty while the store still
         loads the entries from disk.

@@ -59,7 +59,7 @@ def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
 
 
 def _hand_back(state: NodeState) -> None:
-    """Give leaderships back to the preferred leaders, or away if this node should not lead."""
+    """Gives leaderships back to the preferred leaders, or away if this node should not lead."""
     options, now = state.options, state.now
     refused_since = state.declining_since if state.refused_since is None else state.refused_since
     is_refusing = refused_since is not None and now >= refused_since + options.election_timeout_s
@@ -87,7 +87,7 @@ def _hand_back(state: NodeState) -> None:
 
 
 def hand_over(state: NodeState, group: Group, successor: Link) -> None:
-    """Stop running commands, and let a replica in sync campaign when it has every entry."""
+    """Stops running commands, and lets a replica in sync campaign when it has every entry."""
     group.successor = successor
     state.hand_overs[group] = state.now + state.options.election_timeout_s
     state.changed[group.number] = None

@@ -51,7 +51,7 @@ DEFAULT_USER = "default"
 
 
 def authenticate(context: Context, user: bytes, password: bytes) -> bool:
-    """Authenticate the client. Returns False, and changes nothing, if the password is wrong."""
+    """Authenticates the client. Returns False, and changes nothing, if the password is wrong."""
     if user != DEFAULT_USER.encode() or not context.settings.default_user.accepts(password):
         return False
     context.session.user = DEFAULT_USER

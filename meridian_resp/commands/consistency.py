@@ -38,7 +38,7 @@ LEVEL: Final = Argument(
 
 
 def at_level(level: str, arguments: list[bytes]) -> list[bytes]:
-    """Returns a command that runs at a consistency level, or at the usual one if it is empty."""
+    """Prefixes a command with `CONSISTENCY level`, unless `level` is empty."""
     return [b"CONSISTENCY", level.encode(), *arguments] if level else arguments
 
 

@@ -1,9 +1,9 @@
 """CONFIG REWRITE: makes the configuration file match the current settings.
 
-An option is written only if a restart with the current file would give it another value. Such an
-option replaces its first line in the file and removes its other lines, or is added at the end, so
-comments, order and spelling of everything else stay. The new text is parsed before it is written:
-the file is never replaced by one that would start a different server.
+An option is written only if a restart with the current file would give it another value. The new
+value replaces the option's lines, or is added at the end. Comments and all other lines stay as
+they are. The new text is parsed before it is written, to verify that it gives the current
+settings.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def _lines(parameter: Parameter, current: Parameters, *, is_toml: bool) -> list[
 
 @attrs.frozen
 class Statement:
-    """A part of a file that sets one option, or none. All parts joined are the file.
+    """A part of a file that sets one option, or none. The file is the sum of its parts.
 
     Attributes:
         text: the part, with its line ends.
@@ -218,7 +218,7 @@ def _parse_toml(part: str) -> dict[str, object] | None:
 
 
 def _comment(part: str) -> str:
-    """The comment at the end of a statement: the first # that can be cut off."""
+    """The comment at the end of a statement: from the first # outside a string."""
     at = part.find("#")
     while at >= 0:
         before = part[:at].rstrip()

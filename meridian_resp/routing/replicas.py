@@ -130,7 +130,7 @@ class _HeldReplies:
 
 
 def note_write(session: Session, group: int, term: int, level: str) -> None:
-    """Records a write for WAIT. One without a majority is safe only while its term lasts."""
+    """Records a write for WAIT. Without a majority, it may be lost when the term ends."""
     if not session.written.get(group):
         session.written[group] = term if level in ONE else 0
 

@@ -32,8 +32,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: The garbage collector counts containers, not their items. Left alone, it would visit the million
-#: items that long work has put into a few lists all at once. So it runs after this many ticks.
+#: The garbage collector counts containers, not their items. Long work can fill a few lists with a
+#: million items, which one collection would then visit at once. So a collection is forced after
+#: this many ticks.
 _COLLECTION_PERIOD_TICKS: Final = 16
 
 

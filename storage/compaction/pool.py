@@ -96,7 +96,7 @@ class WorkerPool:
 
     @property
     def pids(self) -> frozenset[int]:
-        """Process ids of the live workers."""
+        """Processes ids of the live workers."""
         return frozenset(self._pids)
 
     def statistics(self) -> WorkerPoolStatistics:

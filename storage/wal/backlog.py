@@ -1,11 +1,11 @@
 """Reads entries back from the segments of the write-ahead log, for replicas that catch up.
 
 For this purpose, segments are kept after their effects are in tables, up to
-`replication_backlog_mb`. For about each megabyte of the log, a mark in memory has the last entry
-of each group before that place, so that reading starts near the oldest entry needed. Entries that
+`replication_backlog_mb`. An index in memory has a *mark* for about every megabyte of the log, with
+each group's last entry before it. So reading starts near the oldest entry needed. Entries that
 were replaced do not count. After a restart, only the first record of each segment has been read;
-reading adds the other marks. A call reads a smaller part, because it delays clients, and leaves a
-mark at its end for the next call.
+reading adds the other marks. Reading delays clients, so each call reads only a small part and
+leaves a mark where the next call continues.
 """
 
 from __future__ import annotations

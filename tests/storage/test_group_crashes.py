@@ -1,7 +1,7 @@
 """Crashes at every system call while several groups append, replace and apply log entries.
 
 A seeded workload runs on `CrashableFileSystem`, once to count its calls and then once per call
-with a crash there. Whatever the disk kept of what was not synced, a start must find the logs as
+with a crash there. Whichever unsynced pages survive, a start must find the logs as
 they were after some append, not before the last synced one. The engine must contain the effects
 of the applied entries and nothing else.
 """
@@ -186,7 +186,7 @@ def read_logs(engine: Engine) -> Logs:
 
 
 def check(engine: Engine, workload: Workload, where: str) -> Logs:
-    """Compare what a start has found with what was written; return the state of then."""
+    """Compare what a start has found with what was written; return the matching state."""
     logs = engine.groups.logs
     found = read_logs(engine)
     starts = {number: log.start for number, log in logs.items()}

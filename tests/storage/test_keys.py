@@ -1,4 +1,4 @@
-"""Storage keys: order, slots, and back."""
+"""Storage keys: order, slots and decoding."""
 
 from __future__ import annotations
 

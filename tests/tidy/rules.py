@@ -48,6 +48,7 @@ OPEN_WORK = re.compile(r"\b(" + "|".join(("TO" + "DO", "FIX" + "ME", "HA" + "CK"
 # Words that docs/STYLE.md replaces, also as parts of names. A quoted user name may be one.
 REPLACED_WORDS = re.compile(
     r'(?<![a-z])((?:no|some|any|every)body(?!")|whoever|people|anew|genesis'
+    r"|(?:is|are|was|be)[ _]told|from[ _]which[ _]on"
     r"|for[ _]ever|in[ _]step|hand(?:s|ed)?[ _]on)(?![a-z])"
 )
 MACHINE_PATH = re.compile(r"(?<![\w.])/(?:home|root|Users|work)/\w")

@@ -46,7 +46,7 @@ _decode = msgspec.msgpack.Decoder(PackedList).decode
 # Not frozen, which would make creation three times slower.
 @attrs.define(eq=False)
 class Splice:
-    """Replace a range of elements with new ones."""
+    """Replaces a range of elements with new ones."""
 
     index: int
     removed: int
@@ -55,7 +55,7 @@ class Splice:
 
 @attrs.define(eq=False)
 class Removal:
-    """Removes the first or last `count` elements with a value. There are at least as many."""
+    """Removes the first or last `count` occurrences of an element, which must all exist."""
 
     element: bytes
     count: int

@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 
-#: Gives the positions where a range of a sorted set starts and ends, the end excluded. The switch
-#: says that the range is read backwards.
+#: Gives the positions where a range of a sorted set starts and ends, the end excluded. The boolean
+#: is True if the range is read backwards.
 Find = Callable[[SortedSet, bool], tuple[int, int]]
 
 MIN: Final = Argument("min", "double")

@@ -22,7 +22,7 @@ COUNTING: Final = Flag.WRITE | Flag.DENYOOM | Flag.FAST
 
 @command(
     "INCR", arity=2, flags=COUNTING, group=Group.STRING, since="1.0.0",
-    summary="Adds one to the integer at a key; a key that does not exist counts as 0.",
+    summary="Adds 1 to the integer at a key; a key that does not exist counts as 0.",
     complexity="O(1)", keys=[READ_AND_UPDATE], categories=["@string"], arguments=[KEY],
     event="incrby",
 )  # fmt: skip
@@ -33,7 +33,7 @@ def incr(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "DECR", arity=2, flags=COUNTING, group=Group.STRING, since="1.0.0",
-    summary="Takes one from the integer at a key; a key that does not exist counts as 0.",
+    summary="Subtracts 1 from the integer at a key; a key that does not exist counts as 0.",
     complexity="O(1)", keys=[READ_AND_UPDATE], categories=["@string"], arguments=[KEY],
     event="incrby",
 )  # fmt: skip
@@ -55,7 +55,7 @@ def incrby(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "DECRBY", arity=3, flags=COUNTING, group=Group.STRING, since="1.0.0",
-    summary="Takes a number from the integer at a key; a key that does not exist counts as 0.",
+    summary="Subtracts a number from the integer at a key; a key that does not exist counts as 0.",
     complexity="O(1)", keys=[READ_AND_UPDATE], categories=["@string"],
     arguments=[KEY, integer("decrement")],
     event="incrby",
@@ -64,7 +64,7 @@ def decrby(context: Context, arguments: list[bytes]) -> Reply:
     """DECRBY key decrement."""
     amount = integer_argument(arguments[2])
     if amount == INT64_MIN:
-        # Its negative is no 64-bit integer, so Redis refuses it whatever the key holds.
+        # Its negative exceeds 64 bits, so Redis refuses it whatever the key holds.
         raise CommandError("ERR decrement would overflow")
     return _add(context, arguments[1], -amount)
 

@@ -1,4 +1,4 @@
-"""Jobs and results: bytes and back, and the edits they lead to."""
+"""Jobs and results: encoding and decoding, and the edits they lead to."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Version edits: bytes and back."""
+"""Version edits: encoding and decoding."""
 
 from __future__ import annotations
 

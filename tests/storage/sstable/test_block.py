@@ -1,4 +1,4 @@
-"""Blocks: what goes in comes out, and damage is seen."""
+"""Blocks: round trips and detection of damage."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Table metadata: bytes and back."""
+"""Table metadata: encoding and decoding."""
 
 from __future__ import annotations
 
