@@ -91,7 +91,7 @@ class GroupLog:
         self._configurations = [state.configuration]
 
     def state(self) -> GroupState:
-        """Returns the log up to `applied`."""
+        """Returns the metadata of the log as of `applied`."""
         count = bisect_right(self._indexes, self.applied)
         return GroupState(
             cluster=self.cluster,

@@ -1,4 +1,4 @@
-"""The state of a group at an entry of its log, and the entries that split a group.
+"""Encodes the state of a Raft group as of its applied index, and split entries.
 
 A state is stored in the manifest, begins a new group in the write-ahead log, and travels with a
 partition snapshot. States and splits are MessagePack arrays, described in
@@ -27,7 +27,7 @@ Slots = tuple[tuple[int, int], ...]
 
 
 class GroupState(msgspec.Struct, frozen=True, array_like=True):
-    """A log up to `applied`. The attributes are those of `GroupLog`."""
+    """The metadata of a log as of `applied`. The attributes are those of `GroupLog`."""
 
     cluster: str = ""
     slots: Slots = ()
@@ -93,7 +93,7 @@ def decode_split(group: int, data: bytes) -> list[SplitPart]:
 
 
 def share_counts(counts: KeyCounts, parts: Sequence[Slots]) -> list[KeyCounts]:
-    """Returns estimates for the parts by their numbers of slots. The sum stays the same."""
+    """Divides key counts in proportion to the parts' slots. The sum stays the same."""
     sizes = [sum([last - first + 1 for first, last in slots]) for slots in parts]
     keyspace, keys, expiring = counts
     left, shares = sum(sizes), []

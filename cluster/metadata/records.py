@@ -193,7 +193,7 @@ class RecordFold:
         log.append(saved.entries)
 
     def _begin(self, cluster: ClusterId) -> DurableGroup:
-        """Returns the group of this cluster, and ends that of any other."""
+        """Returns the Raft state of this cluster. Drops the log of a previous cluster."""
         group = self._group
         if group is None or group.cluster != cluster:
             if group is not None:

@@ -48,7 +48,7 @@ def spread_partitions(
 
 
 def would_lead(datacenter: str, other: str, home_datacenter: str) -> bool:
-    """Whether replicas in `datacenter` take the leadership from those in `other`."""
+    """Returns whether `datacenter` is preferred to `other` as the leader's datacenter."""
     if other in (datacenter, home_datacenter):
         return False
     return datacenter == home_datacenter or datacenter < other

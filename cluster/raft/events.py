@@ -38,7 +38,7 @@ class ChangeMembership:
     """Changes the members, on the leader. The result is `Accepted` or `Refused`.
 
     A voter listed in `learners` is demoted, and a learner listed in `voters` is promoted. An empty
-    change leaves a joint configuration.
+    change ends a joint configuration.
     """
 
     token: int

@@ -87,7 +87,7 @@ class Group:
     last_tick: int = 0
     """The last tick that wrote something."""
     deferred_tick: int = 0
-    """The last tick that only some of the receivers need at once."""
+    """The last tick whose entries may be sent late to some followers."""
     first: int = 0
     """Serving starts, with an empty cache, once the entry at this index is applied.
 

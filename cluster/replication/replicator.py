@@ -126,7 +126,7 @@ class Replicator:
         )
         self.state.is_clean, self.state.timers_at = options.is_fsync_always, now
         self._waits = QuorumWaits()
-        #: Equals `state.timers_at` while the only timer work is the routine check of peers.
+        #: Equals `state.timers_at` if the next timer is only the routine check of peers.
         self._routine_at = float("inf")
         self._adopted: Adopted | None = None
         #: A pending change of `is_fsync_always`: the new value, and the log offset or journal save

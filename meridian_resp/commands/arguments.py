@@ -40,7 +40,7 @@ def integer_argument(text: bytes, refusal: str = NOT_INTEGER) -> int:
 def bounded_integer_argument(
     text: bytes, lowest: int, highest: int, refusal: str | None = None
 ) -> int:
-    """An integer within bounds, both included; `refusal` is the text of either error.
+    """Parses an integer within inclusive bounds. `refusal` replaces the default error texts.
 
     Raises:
         CommandError: not an integer, or out of bounds.
@@ -140,10 +140,10 @@ def pop_arguments(
 
 
 def switch_argument(text: bytes, yes: bytes, no: bytes) -> bool:
-    """Returns whether `text` is the word `yes` (given in upper case), in any case.
+    """Returns True if `text` equals `yes` and False if it equals `no`, ignoring its case.
 
     Raises:
-        CommandError: it is not the word `no` either.
+        CommandError: it equals neither.
     """
     word = text.upper()
     if word == yes:

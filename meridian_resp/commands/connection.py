@@ -182,7 +182,7 @@ def hello(context: Context, arguments: list[bytes]) -> Reply:
 def _hello_options(
     arguments: list[bytes],
 ) -> tuple[tuple[bytes, bytes] | None, bytes | None]:
-    """The credentials and the name among HELLO's options, None where not given."""
+    """Returns the credentials and the name in HELLO's options; each may be None."""
     credentials: tuple[bytes, bytes] | None = None
     name: bytes | None = None
     at = 2

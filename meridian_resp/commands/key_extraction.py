@@ -24,7 +24,7 @@ class FoundKey:
 
 
 def keys_of(spec: CommandSpec, arguments: list[bytes]) -> list[bytes]:
-    """All keys of a call whose arity fits, in the order of the specifications.
+    """Returns the keys of a call with valid arity, in the order of the specifications.
 
     Returns no keys if the arguments are invalid, for example if the number of keys is not a
     number; the handler will refuse the command. Shard channels are not keys.
@@ -43,7 +43,7 @@ def keys_of(spec: CommandSpec, arguments: list[bytes]) -> list[bytes]:
 
 
 def keys_with_flags(spec: CommandSpec, arguments: list[bytes]) -> list[FoundKey]:
-    """All keys of a call with what the command does to each (COMMAND GETKEYSANDFLAGS).
+    """Returns the keys of a call with their access flags (COMMAND GETKEYSANDFLAGS).
 
     Raises:
         CommandError: the command takes no keys, or this call of it holds none.

@@ -60,7 +60,7 @@ TYPE_REPLIES: Final = {kind: b"+%b\r\n" % name.encode() for kind, name in TYPE_N
     keys=[ALL_DELETED], categories=["@keyspace"], arguments=[KEYS], tips=SUMMED_UP,
 )  # fmt: skip
 def delete(context: Context, arguments: list[bytes]) -> Reply:
-    """DEL key [key ...]: how many there were."""
+    """DEL key [key ...]: the number of deleted keys."""
     database = context.database
     if len(arguments) == 2:
         key = arguments[1]
@@ -113,7 +113,7 @@ def exists(context: Context, arguments: list[bytes]) -> Reply:
     keys=[Keys(("RO",))], categories=["@keyspace"], arguments=[KEY],
 )  # fmt: skip
 def type_of_key(context: Context, arguments: list[bytes]) -> Reply:
-    """TYPE key: `none` if there is none."""
+    """TYPE key: `none` for a missing key."""
     live = read(context, arguments[1])
     if live is None:
         return b"+none\r\n"

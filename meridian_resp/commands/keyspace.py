@@ -76,7 +76,7 @@ def scan_keys(context: Context, arguments: list[bytes]) -> Reply:
 def scan_options(
     options: list[bytes], *, with_type: bool = False
 ) -> tuple[bytes, int, bytes | None]:
-    """Pattern, count and type that options of SCAN, HSCAN and the like ask for.
+    """Parses the options of a scan command into (pattern, count, type).
 
     Raises:
         CommandError: an unknown option, or a count that is not positive.

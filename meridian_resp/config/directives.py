@@ -173,7 +173,7 @@ def is_plain_name(name: str) -> bool:
 
 
 def resembled_directive(name: str) -> str | None:
-    """The directive that protects data or access and that an unknown name resembles."""
+    """Returns the protective directive that an unknown name resembles, if any."""
     lowered = name.lower().replace("_", "-")
     close = difflib.get_close_matches(lowered, _PROTECTIVE, n=1, cutoff=_SIMILARITY_MIN)
     if close:

@@ -120,7 +120,7 @@ def _read_sources(line: CommandLine) -> list[Assignment]:
 
 @attrs.frozen
 class Remark:
-    """An accepted assignment without the effect that it has in Redis."""
+    """An assignment that is accepted, but has no effect in Meridian."""
 
     assignment: Assignment
     reason: str
@@ -271,9 +271,9 @@ def _shown(given: Assignment, file: str) -> str:
 
 
 def broken_relations(parameters: Parameters) -> list[str]:
-    """A sentence for each relation between options that does not hold.
+    """Returns an error message for each conflict between options.
 
-    CONFIG SET does not check them: components refuse what does not fit at run time.
+    CONFIG SET does not check them: at run time, each component validates its own options.
     """
     problems: list[str] = []
     if parameters.port == 0 and not parameters.unixsocket:

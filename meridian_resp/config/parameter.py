@@ -61,8 +61,8 @@ class Parameter:
         redis_default: the same for a server that is started with a redis.conf.
         unit: the unit of a plain number (`MB`, `s`, `us`); empty if the type defines it.
         no_effect: why the option is accepted without an effect; empty if it has one.
-        ignored: values, as written by `format`, that files and the command line may contain but
-            that are not applied, with the reason for the warning.
+        ignored: values that are accepted at startup but not applied, each with the text of its
+            warning. The keys are results of `format`.
         visible: whether CONFIG GET and CONFIG SET accept the name.
     """
 

@@ -289,7 +289,7 @@ def parse_toml(text: str, where: str) -> list[Assignment]:
 
 
 def words_of_value(value: object) -> tuple[str, ...] | None:
-    """The words of a line of redis.conf with the same meaning, or None if there are none.
+    """Converts a TOML value to the words of a redis.conf line; None if that is impossible.
 
     A text is one word. Each text in a list is split, so `save = ["900 1", "300 10"]` and
     `bind = ["127.0.0.1", "::1"]` both work. An empty text stays a word.

@@ -52,7 +52,7 @@ _HOST_NAME = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_])?")
 _PRINTABLE = re.compile(r"[!-~]*")
 _BIND_ADDRESSES_MAX = 16
 _PLACEHOLDER_CHARACTERS_MAX = 60
-#: Completes an endpoint without a port where only its form is checked.
+#: A dummy default port, for checking the syntax of endpoints.
 _ANY_PORT = 1
 
 
@@ -66,7 +66,7 @@ class ValueType(abc.ABC, Generic[Value]):
 
     @abc.abstractmethod
     def parse(self, arguments: Sequence[str], current: Value) -> Value:
-        """Parses a value. Types that can be set in parts change `current`.
+        """Parses a value. `current` supplies the parts that the words omit, if the type has parts.
 
         Raises:
             ValueRefusedError: not a value of this type.

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
 CLUSTER_DOWN: Final = "CLUSTERDOWN The cluster is down"
-#: Up to this many members all connect to each other, and so each one knows all leaders. In larger
+#: In clusters up to this size, all members connect to each other and so know all leaders. In
+#: larger
 #: clusters, nodes connect if they share a partition or have a request.
 FULL_MESH_MEMBERS_MAX: Final = 32
 

@@ -57,7 +57,7 @@ class BusyServing:
             output.dirty = earlier
 
     def _take_received(self, client: Session) -> None:
-        """Runs the commands of all clients but one, whose input must wait for its script.
+        """Runs the commands of all clients except the one whose script is running.
 
         This includes input that was read before the script began.
         """

@@ -52,7 +52,7 @@ logger = logging.getLogger(__name__)
 
 #: Maximum time of consecutive ticks before other Trio tasks may run.
 _YIELD_AFTER_S: Final = 0.002
-#: A longer pause applies to all clients, because flushes are at their limit.
+#: Back-pressure above this value pauses all clients, not only heavy writers.
 _PAUSE_ALL_S: Final = 0.02
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1

@@ -206,7 +206,7 @@ class Session:
         self.is_busy = False
         #: This command waits for elements of a key, so it is dropped if the client disconnects.
         self.is_blocked = False
-        #: Its command is running on all leaders. The end of its input must not cancel a part.
+        #: Its command is running on several leaders, and must finish even if the input ends.
         self.is_gathering = False
         #: The reply of this command is suppressed (CLIENT REPLY).
         self.is_muted = False

@@ -121,7 +121,7 @@ class PayloadReader:
         self._cursor = Cursor(payload, len(payload) - _FOOTER.size)
         self._value_bytes_max = value_bytes_max
         self._memory_bytes_max = MEMORY_BYTES_MAX + _MEMORY_PER_BYTE_MAX * len(payload)
-        #: Elements, or both halves of pairs, that are not in the collection yet.
+        #: Decoded elements or flattened pairs that are not in the collection yet.
         self._items: list[bytes] = []
 
     def read_string(self) -> Steps[bytes]:

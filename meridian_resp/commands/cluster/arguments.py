@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 DISABLED: Final = "ERR This instance has cluster support disabled"
 BAD_SLOT: Final = "ERR Invalid or out of range slot"
 _HAS_CODE: Final = re.compile(r"[A-Z]{2,} ")
-_MAYBE: Final = "; it may still be carried out, look before you repeat it"
+_MAYBE: Final = "; it may still take effect, so check before you retry"
 
 
 def cluster_of(context: Context) -> ClusterPort:
@@ -74,7 +74,7 @@ def node_argument(
     try:
         found = picture_of(context).find(from_redis_id(shown(text)))
     except ValueError:
-        pass  # no node has an id of another form
+        pass  # a malformed id is reported as unknown
     if found is None:
         raise CommandError(refusal(shown(text)))
     return found
@@ -83,7 +83,7 @@ def node_argument(
 def wanted_slots(
     context: Context, spans: Iterable[tuple[int, int]], *, must_be_free: bool
 ) -> SlotSet:
-    """Returns the slots of the spans; either all or none of them must be assigned.
+    """Returns the slots of the spans, after checking that each is in the expected state.
 
     Raises:
         CommandError: a slot is in the wrong state, or was specified twice.

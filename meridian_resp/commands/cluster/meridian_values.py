@@ -63,7 +63,7 @@ def key_of(key: object) -> str:
 
 
 def roles_of(roles: Role) -> list[JsonValue]:
-    """Returns the names of roles, each by itself."""
+    """Returns the name of each role."""
     return [str(role.name).lower() for role in roles]
 
 

@@ -91,7 +91,7 @@ class InfoState:
 
 
 def information_text(state: InfoState, sections: Sequence[str]) -> str:
-    """The sections named (those of `SECTIONS`), in the order of that table."""
+    """Formats the named sections in the order of `SECTIONS`."""
     texts = []
     for name, (title, fields) in SECTIONS.items():
         if name in sections:

@@ -74,7 +74,7 @@ def latency_history(context: Context, arguments: list[bytes]) -> Reply:
     tips=PER_NODE,
 )  # fmt: skip
 def latency_latest(context: Context, arguments: list[bytes]) -> Reply:
-    """LATENCY LATEST: name, Unix time, duration, and the longest ever, of each event."""
+    """LATENCY LATEST: each event's name, Unix time, latest and maximum duration."""
     return array([
         array([
             text(name),
@@ -178,13 +178,13 @@ def latency_help(context: Context, arguments: list[bytes]) -> Reply:
 #: Width and height of the graph in characters.
 COLUMNS: Final = 80
 ROWS: Final = 4
-#: Marks of a line from low to high, and of a line below the top of a column.
+#: Characters for the top of a column, from low to high, and for the rows below it.
 MARKS: Final = "_o#"
 FILLED: Final = "|"
 
 
 def graph_text(name: str, samples: Iterable[LatencySample], worst_ms: int, now_s: int) -> str:
-    """The last `COLUMNS` samples as columns whose height is the duration, ages below them."""
+    """Draws the last `COLUMNS` samples as a bar chart, with their ages below."""
     shown = list(samples)[-COLUMNS:]
     durations = [sample.duration_ms for sample in shown]
     low, high = min(durations), max(durations)

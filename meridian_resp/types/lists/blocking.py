@@ -108,7 +108,7 @@ def brpoplpush(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 def _moved_or_wait(context: Context, arguments: list[bytes], moved: Outcome) -> Outcome:
-    # A refused timeout drops the effects of the move.
+    # An invalid timeout raises an error, which drops the effects of the move.
     until_ms = timeout_argument(context, arguments[-1])
     if moved is not None or context.server.is_in_transaction:
         return moved

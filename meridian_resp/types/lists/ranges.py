@@ -157,7 +157,7 @@ def linsert(context: Context, arguments: list[bytes]) -> Reply:
     keys=[REMOVED_FROM], categories=["@list"], arguments=[KEY, integer("count"), ELEMENT],
 )  # fmt: skip
 def lrem(context: Context, arguments: list[bytes]) -> Reply:
-    """LREM key count element: how many were removed. 0 means all, a negative count the last."""
+    """LREM key count element: 0 removes all matches, a negative count starts at the tail."""
     _, key, limit_text, element = arguments
     limit = integer_argument(limit_text)
     current = context.database.get_collection(key, List)

@@ -41,7 +41,7 @@ def _greatest(total: float, score: float) -> float:
     return score if score > total else total
 
 
-#: How the scores of a member in several sources become one, by the argument of AGGREGATE.
+#: The function that combines a member's scores, for each argument of AGGREGATE.
 AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
     b"SUM": _sum,
     b"MIN": _least,
@@ -58,7 +58,7 @@ class Combination:
     aggregate: Callable[[float, float], float] = _sum
 
     def candidates(self, sources: Sequence[Source]) -> list[Collection[bytes]]:
-        """Members of the sources that together include all of the result."""
+        """Returns a superset of the result's members."""
         if self.operation is Operation.UNION:
             return [_members(source) for source in sources]
         if self.operation is Operation.INTERSECTION:

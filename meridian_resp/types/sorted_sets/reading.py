@@ -78,7 +78,7 @@ def zmscore(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "ZRANK", arity=3, flags=FAST_READ, group=Group.SORTED_SET, since="2.0.0",
-    summary="Returns how many members of a sorted set are before a member.",
+    summary="Returns the rank of a member of a sorted set, from the lowest score.",
     complexity="O(log(N)) where N is the number of members.",
     keys=[READ], categories=["@sortedset"], arguments=[KEY, MEMBER],
 )  # fmt: skip
@@ -101,7 +101,7 @@ def zrevrank(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _rank(context: Context, arguments: list[bytes]) -> tuple[int, int] | None:
-    """How many members are before the one that is asked for, and how many behind it."""
+    """Returns a member's rank and reverse rank; None if it is missing."""
     current = read_sorted_set(context, arguments[1])
     score = None if current is None else current.scores.get(arguments[2])
     if current is None or score is None:

@@ -26,7 +26,7 @@ def members_reply(
     *,
     with_scores: bool,
 ) -> Outcome:
-    """An array of the members of the command's first key that have these order keys."""
+    """Replies with the members for these order keys, which belong to the command's first key."""
     head, show = _form(context, count, with_scores)
     if count <= SLICE_ITEMS:
         return head + b"".join(map(show, keys))

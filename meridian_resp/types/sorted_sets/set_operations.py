@@ -93,7 +93,7 @@ def _read_call(
     first: int = 1,
     options: frozenset[bytes],
 ) -> Call:
-    """Reads the arguments from the number of keys on; `options` are those that exist."""
+    """Parses the arguments from `numkeys` on. `options` are the allowed options."""
     count = integer_argument(arguments[first])
     if count < 1:
         name = arguments[0].decode("latin-1").lower()

@@ -124,7 +124,7 @@ def bitcount(context: Context, arguments: list[bytes]) -> Reply:
     ],
 )  # fmt: skip
 def bitpos(context: Context, arguments: list[bytes]) -> Reply:
-    """BITPOS key bit [start [end [BYTE|BIT]]]. Without an end, clear bits follow the string."""
+    """BITPOS key bit [start [end [BYTE|BIT]]]. Without `end`, the string is zero-padded."""
     bit = integer_argument(arguments[2])
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")

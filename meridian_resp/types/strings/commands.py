@@ -1,4 +1,4 @@
-"""Whole strings: GET and SET with their many forms, several keys at once.
+"""Commands that read or write whole strings: GET, SET, their variants, MGET and MSET.
 
 GET and SET without options are the hot path of the server. GET of a plain string is one look-up
 in a shard of the cache and one formatting operation; SET records one effect.
@@ -268,7 +268,7 @@ def strlen(context: Context, arguments: list[bytes]) -> Reply:
     tips=["request_policy:multi_shard"],
 )  # fmt: skip
 def mget(context: Context, arguments: list[bytes]) -> Reply:
-    """MGET key [key ...]: null where there is no key, or none that holds a string."""
+    """MGET key [key ...]: null for missing keys and keys of other types."""
     database_get = context.database.get
     items: list[Reply] = []
     misses = 0
@@ -301,7 +301,7 @@ def mget(context: Context, arguments: list[bytes]) -> Reply:
     event="set",
 )  # fmt: skip
 def mset(context: Context, arguments: list[bytes]) -> Reply:
-    """MSET key value [key value ...]; of a repeated key the last value stays."""
+    """MSET key value [key value ...]; the last value wins if a key is repeated."""
     _put_pairs(context, arguments, "mset")
     return OK
 
@@ -351,10 +351,10 @@ EXPIRY_UNITS: Final = {
 
 @attrs.define(eq=False)
 class StringOptions:
-    """Options given, as words in upper case.
+    """The options of SET or GETEX, in upper case.
 
-    `condition` is NX, XX or empty; `unit` one of EXPIRY_UNITS or empty, then `expiry` is its
-    number as sent.
+    `condition` is NX, XX or empty. `unit` is one of EXPIRY_UNITS or empty, and `expiry` is its
+    unparsed argument.
     """
 
     condition: bytes = b""

@@ -55,7 +55,7 @@ class LcsOptions:
 
 @attrs.frozen
 class CommonRange:
-    """Bytes that match one to one: `length` of them from each start."""
+    """A common substring: its start in each string, and its length."""
 
     first_start: int
     second_start: int

@@ -43,7 +43,7 @@ def test_a_node_is_named_by_any_form_of_its_id() -> None:
         (
             "no answer",
             True,
-            "ERR no answer; it may still be carried out, look before you repeat it",
+            "ERR no answer; it may still take effect, so check before you retry",
         ),
     ],
 )

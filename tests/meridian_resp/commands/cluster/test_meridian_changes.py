@@ -90,7 +90,7 @@ def test_each_change_is_one_request(command: str, request_made: r.Request) -> No
         (r.RequestRefused("CLUSTERDOWN no leader"), "CLUSTERDOWN no leader"),
         (
             r.RequestRefused("no answer came", is_unknown=True),
-            "ERR no answer came; it may still be carried out, look before you repeat it",
+            "ERR no answer came; it may still take effect, so check before you retry",
         ),
     ],
 )
