@@ -20,6 +20,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster import events, requests
+from cluster.announcements import Announcements
 from cluster.bootstrap.core import BootstrapMessage, ClaimRequest, Stage
 from cluster.control_state import ControlState
 from cluster.duplicates import Duplicates
@@ -67,6 +68,7 @@ class ControlPlane:
         self._recovery = Recovery(state, self._old_copies)
         self._reporting = Reporting(state)
         self._rebalancing = Rebalancing(state, self._reporting)
+        self._announcements = Announcements(state)
         self._timers = (
             state.swim,
             state.bootstrap,
@@ -77,6 +79,7 @@ class ControlPlane:
             self._recovery,
             self._reporting,
             self._rebalancing,
+            self._announcements,
         )
         self._leave_requests: list[int] = []
         self._have_members_changed = True
@@ -192,8 +195,16 @@ class ControlPlane:
                 state.outbox.answer(request_id, requests.Done())
             case _ if state.map is None:
                 self._on_unformed_request(request_id, request)
+            case _:
+                self._on_member_request(request_id, request)
+
+    def _on_member_request(self, request_id: int, request: requests.MemberRequest) -> None:
+        state = self.state
+        match request:
             case requests.ShowLoss() | commands.AcceptLoss():
                 self._recovery.request(request_id, request)
+            case requests.AnnounceEpoch(epoch):
+                self._announcements.begin(request_id, epoch)
             case requests.CommitPlan():
                 self._rebalancing.commit(request_id, request)
             case requests.DelSlots() | requests.FlushSlots():
@@ -235,6 +246,7 @@ class ControlPlane:
         elif isinstance(message, wire.NodeStateRequest):
             state.outbox.send(endpoint, self._node_state(message.token))
         elif isinstance(message, wire.NodeStateReply):
+            self._announcements.on_node_state(node, message)
             self._others.on_node_state(endpoint, message)
             self._recovery.on_node_state(node, event.start, message)
             self._old_copies.on_node_state(node, endpoint, message)

@@ -89,6 +89,13 @@ class CollectReports:
 
 
 @frozen
+class AnnounceEpoch:
+    """Is answered when all live members have a map of at least this epoch."""
+
+    epoch: int
+
+
+@frozen
 class ShowLoss:
     """Describes the effect of `AcceptLoss` for these nodes."""
 
@@ -119,16 +126,14 @@ class ScaleSuspicions:
     scale: float
 
 
+#: Requests whose handling depends on whether the node is in a cluster.
+MemberRequest = Union[MapCommand, DelSlots, FlushSlots, CommitPlan, AnnounceEpoch, ShowLoss]
 Request = Union[
-    MapCommand,
+    MemberRequest,
     Meet,
     Form,
-    DelSlots,
-    FlushSlots,
     Reset,
-    CommitPlan,
     CollectReports,
-    ShowLoss,
     ForceSync,
     Leave,
     SetClientPort,

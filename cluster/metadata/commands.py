@@ -6,6 +6,7 @@ rejects it. A command that depends on what its proposer saw names that map with 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, Union
 
 from msgspec import Meta
@@ -186,6 +187,16 @@ class SetSetting(Value, frozen=True, tag=18):
     value: str
 
 
+class ChangeLibraries(Value, frozen=True, tag=27):
+    """Sets the code of function libraries by name; empty code removes a library.
+
+    Rejected unless the present libraries have this digest. Needs protocol version 2.
+    """
+
+    digest: bytes
+    changes: Mapping[str, bytes]
+
+
 MapCommand = Union[
     AddMember,
     UpdateMember,
@@ -208,6 +219,7 @@ MapCommand = Union[
     SplitPartitions,
     Unpin,
     SetSetting,
+    ChangeLibraries,
 ]
 
 ID_BITS = 62

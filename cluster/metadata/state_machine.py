@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cluster.metadata import (
     commands,
+    libraries,
     loss,
     member_changes,
     partition_changes,
@@ -74,7 +75,8 @@ def _set_setting(current: ClusterMap, command: SetSetting) -> ClusterMap:
     if command.value:
         length = len(command.value)
         require(length <= VALUE_CHARACTERS_MAX, f"a value has {length} characters")
-        require(len(settings) < NAMES_MAX, f"there are {NAMES_MAX} settings already")
+        others = libraries.settings_of(current).keys() - {command.name}
+        require(len(others) < NAMES_MAX, f"there are {NAMES_MAX} settings already")
         settings[command.name] = command.value
     return replace(current, settings=settings)
 
@@ -107,4 +109,5 @@ _HANDLERS: dict[type[MapCommand], Callable[[ClusterMap, Any], ClusterMap]] = {
     commands.CancelMove: partition_changes.cancel_move,
     commands.ReportVoters: partition_changes.report_voters,
     commands.SetSetting: _set_setting,
+    commands.ChangeLibraries: libraries.change_libraries,
 }

@@ -223,7 +223,7 @@ class ClusterMap(Value, frozen=True):
     Attributes:
         replicas: how many per datacenter a partition should have.
         next_partition: the number that the next new partition gets.
-        settings: cluster-wide settings by name.
+        settings: cluster-wide settings by name, and function libraries (libraries.py).
         removed: former members; their ids are never accepted again.
         continues: clusters that this one was recovered from, oldest first.
         results: of the newest commands, oldest first. Only members of the metadata log have them.

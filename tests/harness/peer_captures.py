@@ -45,11 +45,16 @@ def path_of(version: int) -> Path:
     return DIRECTORY / f"version-{version}.txt"
 
 
-def handshakes() -> tuple[Handshake, Handshake]:
+def handshakes(version: int = PROTOCOL_MAX) -> tuple[Handshake, Handshake]:
     """The two sides, before their first message: node 1 connects to node 2."""
-    initiator = Handshake(identity_of(1), SECRET, is_outgoing=True, challenge=b"i" * 32)
+    initiator = Handshake(
+        identity_of(1, protocol_max=version), SECRET, is_outgoing=True, challenge=b"i" * 32
+    )
     acceptor = Handshake(
-        identity_of(2, cluster=None), SECRET, is_outgoing=False, challenge=b"a" * 32
+        identity_of(2, cluster=None, protocol_max=version),
+        SECRET,
+        is_outgoing=False,
+        challenge=b"a" * 32,
     )
     return initiator, acceptor
 

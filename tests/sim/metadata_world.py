@@ -36,7 +36,7 @@ def endpoint_of(node: NodeId) -> Endpoint:
 
 
 def metadata_of(node: NodeId) -> NodeMetadata:
-    return NodeMetadata(machine=f"m{node[-2:]}", roles=ROLES)
+    return NodeMetadata(machine=f"m{node[-2:]}", roles=ROLES, protocol_max=1)
 
 
 #: The nonce of every process.

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from cluster.membership.messages import MemberStatus
+from cluster.metadata.libraries import settings_of
 from cluster.metadata.partition_changes import plan_moves
 from cluster.metadata.values import ClusterMap, MapMember, MemberState
 from cluster.overview import Overview
@@ -99,7 +100,7 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
         "size_bytes": sum(state.size_bytes for state in overview.partitions),
         "moves": plain(overview.moves(throttle_mb << 20)),
         "names": _names(cluster_map),
-        "settings": plain(cluster_map.settings),
+        "settings": plain(settings_of(cluster_map)),
         "metadata": plain(port.metadata()),
     }
     return document
@@ -280,7 +281,7 @@ def map_document(port: ClusterPort, cluster_map: ClusterMap) -> JsonObject:
         "wanted_owners": plain(cluster_map.wanted_owners),
         "unowned": str(cluster_map.unassigned_slots()),
         "removed": sorted(cluster_map.removed),
-        "settings": plain(cluster_map.settings),
+        "settings": plain(settings_of(cluster_map)),
     }
 
 

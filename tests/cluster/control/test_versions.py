@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import AcceptLoss, AddMember, UpdateMember
 from cluster.requests import Meet
-from tests.cluster.control.calm_world import CalmWorld, formed, map_of
+from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.sim.bootstrap_nodes import node_id
 from tests.sim.cluster_world import SimulatedMachine
 
@@ -20,8 +20,18 @@ def install(world: CalmWorld, machine: SimulatedMachine, oldest: int, newest: in
     world.run(4.0)
 
 
+def formed_at_version_1(*, is_stop_expected: bool = False) -> CalmWorld:
+    world = CalmWorld(3)
+    world.world.is_stop_expected = is_stop_expected
+    for machine in world.machines:
+        install(world, machine, 1, 1)
+    world.meet()
+    world.run(5.0)
+    return world
+
+
 def test_the_version_rises_with_the_last_member_and_downgrades_work_until_then() -> None:
-    world = formed(is_stop_expected=True)
+    world = formed_at_version_1(is_stop_expected=True)
     first, second, third = world.machines
     for machine, newest in ((first, 2), (second, 2), (first, 1), (third, 2)):
         install(world, machine, 1, newest)
@@ -35,13 +45,13 @@ def test_the_version_rises_with_the_last_member_and_downgrades_work_until_then()
 
 
 def test_a_build_that_has_dropped_the_version_in_use_does_not_start() -> None:
-    world = formed(is_stop_expected=True)
+    world = formed_at_version_1(is_stop_expected=True)
     install(world, world.machines[0], 2, 3)
     assert "uses protocol version 1" in world.machines[0].stopped_for
 
 
 def test_a_dead_member_holds_the_version_back_until_it_is_removed() -> None:
-    world = formed()
+    world = formed_at_version_1()
     first, second, dead = world.machines
     install(world, first, 1, 2)
     install(world, second, 1, 2)

@@ -14,6 +14,7 @@ from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata import commands
 from cluster.metadata.commands import MapCommand, PlannedChange, VoterReport
 from cluster.metadata.initial_map import initial_map
+from cluster.metadata.libraries import command_for
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import (
     Claim,
@@ -255,4 +256,5 @@ class _Draw:
             self.report,
             lambda: commands.Unpin(some_slots(rng)),
             lambda: commands.SetSetting(rng.choice(("a", "b", "")), rng.choice(("", "1"))),
+            lambda: command_for(rng.choice(({}, {"a": b"1"})), rng.choice(({}, {"a": b"1"}))),
         ]

@@ -15,6 +15,7 @@ from cluster.identity import ClusterId, Endpoint, Generation, NodeId, new_id
 from cluster.transport.frames import HEADER, encode_frame
 from cluster.transport.handshake import MAGIC, PROOF, REFUSAL, Handshake, Refusal, common_version
 from cluster.transport.hello import Hello, HelloError, PeerIdentity, decode_hello, encode_hello
+from cluster.versions import PROTOCOL_MAX
 from tests.harness.memory_peers import identity_of
 
 OURS, THEIRS = identity_of(1), identity_of(2)
@@ -63,7 +64,7 @@ def test_both_sides_learn_the_identity_of_the_other() -> None:
     sent = shake(initiator, acceptor)
     assert initiator.is_done and acceptor.is_done
     assert (initiator.peer, acceptor.peer) == (THEIRS, OURS)
-    assert (initiator.protocol, acceptor.protocol) == (1, 1)
+    assert initiator.protocol == acceptor.protocol == PROTOCOL_MAX
     assert [name for name, _ in sent] == ["initiator", "acceptor"] * 2
     assert sent[0][1].startswith(MAGIC) and sent[1][1].startswith(MAGIC)
 
@@ -98,7 +99,7 @@ def test_an_empty_secret_differs_from_any_other() -> None:
     ("theirs", "reason"),
     [
         (identity_of(2, cluster_name="other"), Refusal.CLUSTER_NAME),
-        (identity_of(2, protocol_min=2, protocol_max=9), Refusal.VERSION),
+        (identity_of(2, protocol_min=8, protocol_max=9), Refusal.VERSION),
         (OURS, Refusal.OWN_ID),
         (identity_of(1, generation=Generation(1, 5)), Refusal.DUPLICATE_ID),
         (identity_of(1, generation=Generation(2, 1001)), Refusal.DUPLICATE_ID),
@@ -145,7 +146,7 @@ def test_a_recorded_handshake_does_not_verify_again() -> None:
 def test_a_hello_changed_on_the_way_does_not_verify() -> None:
     initiator, acceptor = side(OURS, is_outgoing=True), side(THEIRS, is_outgoing=False)
     initiator.take()
-    forged = encode_hello(Hello(identity_of(1, protocol_max=2), bytes((2,)) * 32))
+    forged = encode_hello(Hello(identity_of(1, protocol_max=9), bytes((2,)) * 32))
     acceptor.receive(MAGIC + encode_frame(forged))
     initiator.receive(acceptor.take())
     acceptor.receive(initiator.take())

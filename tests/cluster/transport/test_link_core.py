@@ -8,6 +8,7 @@ from cluster.transport.frames import HEADER, KEEPALIVE, encode_frame
 from cluster.transport.handshake import Handshake, Refusal
 from cluster.transport.link_core import LinkCore
 from cluster.transport.messages import ClaimsRequest, GroupMessages, PeerMessage, encode_message
+from cluster.versions import PROTOCOL_MAX
 from tests.harness.memory_peers import identity_of
 
 SEND_BYTES = 1 << 18
@@ -47,7 +48,7 @@ def test_messages_wait_for_the_handshake_and_keep_their_order() -> None:
     assert far.receive(hello) == []
     assert carry(near, far) == [ClaimsRequest(number) for number in range(3)]
     assert (near.peer, far.peer) == (identity_of(2), identity_of(1))
-    assert near.protocol == far.protocol == 1
+    assert near.protocol == far.protocol == PROTOCOL_MAX
 
 
 def test_the_queue_is_bounded_by_bytes() -> None:

@@ -36,7 +36,7 @@ def rows_below(title: str) -> list[list[str]]:
 
 def test_the_example_of_a_handshake() -> None:
     names = ("initiator-hello", "acceptor-hello", "initiator-proof", "acceptor-proof")
-    assert [example(name) for name in names] == [data for _, data in peer_captures.conversation()]
+    assert [example(name) for name in names] == list(peer_captures.load(1).values())[:4]
 
 
 def test_the_example_of_a_frame() -> None:

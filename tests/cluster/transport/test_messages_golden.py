@@ -23,13 +23,14 @@ def test_encoded_bytes_equal_the_captures() -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_captured_handshake_is_understood(version: int) -> None:
     kept = peer_captures.load(version)
-    initiator, acceptor = peer_captures.handshakes()
+    initiator, acceptor = peer_captures.handshakes(version)
     initiator.take()
     acceptor.receive(kept["handshake 1 initiator"])
     acceptor.receive(kept["handshake 3 initiator"])
-    assert acceptor.is_done and acceptor.peer == identity_of(1)
+    assert acceptor.is_done and acceptor.peer == identity_of(1, protocol_max=version)
     initiator.receive(kept["handshake 2 acceptor"] + kept["handshake 4 acceptor"])
-    assert initiator.is_done and initiator.peer == identity_of(2, cluster=None)
+    assert initiator.is_done
+    assert initiator.peer == identity_of(2, cluster=None, protocol_max=version)
 
 
 @pytest.mark.parametrize("version", VERSIONS)

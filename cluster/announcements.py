@@ -1,0 +1,87 @@
+"""Announces an epoch of the map to all live members, and waits until they use it."""
+
+from __future__ import annotations
+
+from attrs import define, field
+
+from cluster.control_state import ControlState
+from cluster.encoding import encode
+from cluster.events import SendDatagram
+from cluster.identity import NodeId
+from cluster.membership.messages import Packet
+from cluster.metadata.values import MapMember
+from cluster.requests import Done
+from cluster.transport.messages import NodeStateReply, NodeStateRequest
+
+#: Longer than gossip usually needs to declare a crashed member dead.
+TIMEOUT_S = 15.0
+_FIRST_PAUSE_S = 0.01
+_PAUSE_MAX_S = 0.5
+
+
+@define
+class _Announcement:
+    epoch: int
+    expires_at: float
+    ask_at: float
+    pause_s: float = _FIRST_PAUSE_S
+    confirmed: set[NodeId] = field(factory=set)
+
+
+class Announcements:
+    """Answers `AnnounceEpoch`. The id of the request is the token of its messages."""
+
+    def __init__(self, state: ControlState) -> None:
+        self._state = state
+        self._pending: dict[int, _Announcement] = {}
+
+    def begin(self, request_id: int, epoch: int) -> None:
+        now = self._state.now
+        self._pending[request_id] = _Announcement(epoch, now + TIMEOUT_S, now)
+        self.on_deadline(now)
+
+    def on_node_state(self, node: NodeId, reply: NodeStateReply) -> None:
+        pending = self._pending.get(reply.token)
+        is_ours = reply.cluster == self._state.bootstrap.cluster
+        if pending is not None and is_ours and reply.epoch >= pending.epoch:
+            pending.confirmed.add(node)
+
+    def deadline(self) -> float | None:
+        return min(one.ask_at for one in self._pending.values()) if self._pending else None
+
+    def on_deadline(self, now: float) -> None:
+        for request_id, pending in list(self._pending.items()):
+            if now < pending.ask_at:
+                continue
+            lagging = self._lagging(pending)
+            if lagging and now < pending.expires_at:
+                self._ask(request_id, lagging)
+                pending.ask_at = now + pending.pause_s
+                pending.pause_s = min(2 * pending.pause_s, _PAUSE_MAX_S)
+                continue
+            del self._pending[request_id]
+            if lagging:
+                text = f"ERR The change is committed, but {lagging[0].label} does not use it yet"
+                self._state.outbox.refuse(request_id, text)
+            else:
+                self._state.outbox.answer(request_id, Done())
+
+    def _lagging(self, pending: _Announcement) -> list[MapMember]:
+        state, current = self._state, self._state.map
+        assert current is not None, "the control plane ends when it loses its map"
+        if current.epoch < pending.epoch:
+            return [current.members[state.own_id]]
+        live = {member.node for member in state.live_members()}
+        awaited = live - pending.confirmed - {state.own_id}
+        return [member for member in current.members.values() if member.node in awaited]
+
+    def _ask(self, request_id: int, members: list[MapMember]) -> None:
+        state = self._state
+        assert state.map is not None
+        # A node fetches the map when it sees a newer epoch in a packet.
+        packet = encode(Packet(state.map.cluster, state.own_id, state.map.epoch, ()))
+        for member in members:
+            if member.node != state.own_id:
+                endpoint = state.endpoint_of(member.node) or member.endpoint
+                state.outbox.put(SendDatagram(endpoint, packet))
+                state.outbox.send(endpoint, NodeStateRequest(request_id))

@@ -1,0 +1,27 @@
+"""A change of the libraries, and the wait until all live members have it."""
+
+from __future__ import annotations
+
+from cluster.metadata.commands import SetSetting
+from cluster.metadata.libraries import OUTDATED, command_for, libraries_of
+from cluster.requests import AnnounceEpoch
+from tests.cluster.control.calm_world import formed, map_of
+
+LIBRARIES = {"a": bytes(range(256))}
+
+
+def test_all_live_members_have_an_announced_change() -> None:
+    world = formed(7)
+    *live, crashed = world.machines
+    world.world.crash(crashed, "kept")
+    world.run(3.0)
+    done = world.must(live[0], command_for({}, LIBRARIES))
+    world.must(live[0], AnnounceEpoch(done.epoch))
+    assert [libraries_of(map_of(each)) for each in live] == 6 * [LIBRARIES]
+    assert OUTDATED in world.refused(live[1], command_for({}, {"b": b"code"}))
+    assert "no spaces" in world.refused(live[1], SetSetting("library a", ""))
+
+
+def test_an_epoch_that_does_not_arrive_is_an_error() -> None:
+    world = formed()
+    assert "does not use it yet" in world.refused(world.machines[0], AnnounceEpoch(1000))
