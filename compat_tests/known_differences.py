@@ -181,10 +181,20 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "functions",
-        "FUNCTION LOAD, FUNCTION RESTORE, FCALL, FCALL_RO",
-        "run functions of libraries",
-        "an error; the other subcommands of FUNCTION answer as without libraries",
-        "Functions are missing. Use EVAL and EVALSHA.",
+        "FUNCTION LOAD, FUNCTION RESTORE, FCALL",
+        "libraries have any size, and keep their local variables until they are replaced",
+        "all libraries together have at most 1 MB of code. Their local variables are reset when "
+        "a function is killed or exceeds the limits of scripts. The names of two functions in a "
+        "library must differ by more than case",
+        "The libraries are stored as one record, or in the cluster map. See docs/functions.md.",
+    ),
+    KnownDifference(
+        "functions in a cluster",
+        "FUNCTION LOAD, DELETE, FLUSH, RESTORE on a node of a cluster",
+        "change the libraries of one node and its replicas",
+        "change those of all nodes, and fail inside MULTI. It is no error to load or restore the "
+        "same code again, or to delete a missing library",
+        "Any node may become the leader of a key. Cluster clients send each change to all nodes.",
     ),
     KnownDifference(
         "script-limits",
@@ -234,7 +244,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "debug-internals",
-        "subcommands that DEBUG HELP does not list; DEBUG OBJECT of an expired key",
+        "subcommands and options that DEBUG HELP does not list; DEBUG OBJECT of an expired key",
         "change or show its data structures",
         "an error",
         "Meridian has other data structures, and does not answer OK to a command without effect.",

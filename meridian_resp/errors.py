@@ -100,6 +100,7 @@ OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 BUSY: Final = (
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
 )
+BUSY_FUNCTION: Final = BUSY.replace("SCRIPT KILL", "FUNCTION KILL")
 
 
 def writes_refused(reason: str) -> str:

@@ -12,7 +12,7 @@ new keyspace id, and compaction drops the records of the old one.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from meridian_resp.keyspace.database import Database, KeyspaceState
@@ -20,11 +20,14 @@ from meridian_resp.keyspace.system_records import (
     CLOCK_KEY,
     COUNTS_KEY,
     KEYSPACES_KEY,
+    LIBRARIES_KEY,
     decode_counts,
     decode_keyspaces,
+    decode_libraries,
     decode_number,
     encode_counts,
     encode_keyspaces,
+    encode_libraries,
     encode_number,
 )
 from storage import StorageError, WriteBatch
@@ -68,6 +71,8 @@ class NumberedDatabases:
         self.ceiling = 0
         #: Whether this tick has changed the number of keys.
         self.has_new_counts = False
+        #: The code of function libraries by name. It is replaced, not changed in place.
+        self.libraries: Mapping[str, bytes] = {}
         self._next_keyspace_id = count
         self._undo: list[Callable[[], None]] = []
 
@@ -83,6 +88,7 @@ class NumberedDatabases:
                 database.keyspace_id = self._next_keyspace_id
                 self._next_keyspace_id += 1
         self._read_counts()
+        self._read_libraries()
         record = self._state.store.get(CLOCK_KEY)
         self.ceiling = 0 if record is None else decode_number(record)
         self._state.version = self.ceiling
@@ -117,6 +123,38 @@ class NumberedDatabases:
         self._state.store.commit(batch)
         self.databases[0].keyspace_id, self._next_keyspace_id = new_id, new_id + 1
         self._read_counts()
+
+    # --- function libraries ---
+
+    def _read_libraries(self) -> None:
+        record = self._state.store.get(LIBRARIES_KEY)
+        self.libraries = {} if record is None else decode_libraries(record)
+
+    def set_libraries(self, libraries: Mapping[str, bytes]) -> None:
+        """Replaces the libraries as part of this tick."""
+        if libraries != self.libraries:
+            entries, record = self.batch.entries, self._libraries_record(libraries)
+            if self._read_libraries in self._undo:  # a tick needs only its last record
+                entries[[key for key, _ in entries].index(LIBRARIES_KEY)] = LIBRARIES_KEY, record
+            else:
+                self._undo.append(self._read_libraries)
+                entries.append((LIBRARIES_KEY, record))
+            self.libraries = libraries
+
+    def commit_libraries(self, libraries: Mapping[str, bytes]) -> None:
+        """Replaces the libraries of a cluster node, whose ticks commit only partitions.
+
+        Raises:
+            StorageError: the log could not be written, and nothing has changed.
+        """
+        batch = WriteBatch()
+        batch.put(LIBRARIES_KEY, self._libraries_record(libraries))
+        self._state.store.commit(batch)
+        self.libraries = libraries
+
+    def _libraries_record(self, libraries: Mapping[str, bytes]) -> bytes:
+        self._state.version += 1
+        return encode_libraries(self._state.version, libraries)
 
     # --- the end of a tick ---
 

@@ -9,6 +9,8 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from meridian_resp.keyspace.kinds import Kind
 from storage.errors import CorruptionError
 from storage.keys import SYSTEM_PREFIX, is_metadata_key, keyspace_id_of, system_key
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 COUNTS_KEY: Final = system_key("counts")
 KEYSPACES_KEY: Final = system_key("keyspaces")
 CLOCK_KEY: Final = system_key("clock")
+LIBRARIES_KEY: Final = system_key("libraries")
 
 _count = struct.Struct(">IQQ")
 _number = struct.Struct(">Q")
@@ -75,6 +78,19 @@ def decode_number(record: bytes) -> int:
         raise CorruptionError("", None, f"a system number has {len(payload)} bytes, expected 8")
     number: int = _number.unpack(payload)[0]
     return number
+
+
+def encode_libraries(version: int, libraries: Mapping[str, bytes]) -> bytes:
+    """Encodes the code of function libraries by name, as a MessagePack map."""
+    return encode_record(Record(version, msgspec.msgpack.encode(libraries), Kind.SYSTEM))
+
+
+def decode_libraries(record: bytes) -> dict[str, bytes]:
+    """Decodes a record of `encode_libraries`. Raises CorruptionError."""
+    try:
+        return msgspec.msgpack.decode(_payload(record, 1), type=dict[str, bytes])
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CorruptionError("", None, f"the record of libraries is malformed: {error}") from None
 
 
 def recount(store: Store) -> int:

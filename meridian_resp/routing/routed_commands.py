@@ -112,7 +112,7 @@ class RoutedCommands:
                 runnable.handler = partial(self._route_all_keys, command)
             elif name in ("script|load", "script|flush"):
                 runnable.handler = partial(self._change_scripts, command)
-            elif name in _ORDERED:
+            elif name in _ORDERED or (runnable.spec.container == "function" and command.is_write):
                 runnable.handler = partial(self._run_in_order, command)
             elif keys and runnable.spec.group is not Group.PUBSUB:
                 first = keys[0]
@@ -490,7 +490,7 @@ def _foreign_key(key: bytes, called: int, declared: int | None) -> str:
 
 def _with_source(context: Context, spec: CommandSpec, given: list[bytes]) -> list[bytes]:
     """Turns EVALSHA into EVAL, as the leader may lack the script. Caches the script of EVAL."""
-    if Flag.SCRIPT not in spec.flags:
+    if not spec.name.startswith("eval"):
         return given
     level, arguments = split_level(given)
     other = _EVAL_NAMES.get(spec.name)

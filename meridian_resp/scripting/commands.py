@@ -1,26 +1,19 @@
-"""EVAL, EVALSHA, their read-only forms, and SCRIPT."""
+"""EVAL, EVALSHA, FCALL, their read-only forms, and SCRIPT."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, array, bulk
-from meridian_resp.scripting.scripts import NO_SCRIPT
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
-TOO_MANY_KEYS: Final = "ERR Number of keys can't be greater than number of args"
-NEGATIVE_KEYS: Final = "ERR Number of keys can't be negative"
-#: Length of a SHA-1 digest in hexadecimal. Redis checks it before the other arguments.
-DIGEST_LENGTH: Final = 40
 NO_DEBUGGER: Final = "ERR There is no debugger for scripts"
-_KEY_COUNTS: Final = {b"%d" % count: count for count in range(1, 20)}
 
 RUN: Final = (
     Flag.NOSCRIPT | Flag.STALE | Flag.SKIP_MONITOR | Flag.MAY_REPLICATE | Flag.NO_MANDATORY_KEYS
@@ -31,6 +24,7 @@ READ: Final = (
     | Flag.MOVABLEKEYS | Flag.SCRIPT
 )  # fmt: skip
 COMPLEXITY: Final = "Depends on the script that is executed."
+FUNCTION_COMPLEXITY: Final = "Depends on the function that is executed."
 NOTES: Final = "We cannot tell how the keys will be used so we assume the worst, "
 ON_ALL_NODES: Final = ["request_policy:all_nodes", "response_policy:all_succeeded"]
 
@@ -54,24 +48,6 @@ HELP: Final = (
 )
 
 
-def run(
-    context: Context, arguments: list[bytes], *, is_digest: bool, is_read_only: bool = False
-) -> Reply:
-    """Runs the script of EVAL or EVALSHA."""
-    if is_digest and len(arguments[1]) != DIGEST_LENGTH:
-        raise CommandError(NO_SCRIPT)
-    count = _KEY_COUNTS.get(arguments[2]) or integer_argument(arguments[2])
-    if count > len(arguments) - 3:
-        raise CommandError(TOO_MANY_KEYS)
-    if count < 0:
-        raise CommandError(NEGATIVE_KEYS)
-    for key in arguments[3 : 3 + count]:
-        context.database.prepare(key, is_written=not is_read_only)
-    return context.server.scripts.evaluate(
-        arguments, count, is_digest=is_digest, is_read_only=is_read_only
-    )
-
-
 @command(
     "EVAL", arity=-3, flags=RUN, group=Group.SCRIPTING, since="2.6.0",
     summary="Runs a Lua script.", complexity=COMPLEXITY,
@@ -80,7 +56,7 @@ def run(
 )  # fmt: skip
 def evaluate(context: Context, arguments: list[bytes]) -> Reply:
     """EVAL script numkeys [key ...] [arg ...]."""
-    return run(context, arguments, is_digest=False)
+    return context.server.scripts.evaluate(arguments, is_digest=False, is_read_only=False)
 
 
 @command(
@@ -91,7 +67,7 @@ def evaluate(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def evaluate_digest(context: Context, arguments: list[bytes]) -> Reply:
     """EVALSHA sha1 numkeys [key ...] [arg ...]."""
-    return run(context, arguments, is_digest=True)
+    return context.server.scripts.evaluate(arguments, is_digest=True, is_read_only=False)
 
 
 @command(
@@ -102,7 +78,7 @@ def evaluate_digest(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def evaluate_read_only(context: Context, arguments: list[bytes]) -> Reply:
     """EVAL_RO script numkeys [key ...] [arg ...]."""
-    return run(context, arguments, is_digest=False, is_read_only=True)
+    return context.server.scripts.evaluate(arguments, is_digest=False, is_read_only=True)
 
 
 @command(
@@ -113,7 +89,29 @@ def evaluate_read_only(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def evaluate_digest_read_only(context: Context, arguments: list[bytes]) -> Reply:
     """EVALSHA_RO sha1 numkeys [key ...] [arg ...]."""
-    return run(context, arguments, is_digest=True, is_read_only=True)
+    return context.server.scripts.evaluate(arguments, is_digest=True, is_read_only=True)
+
+
+@command(
+    "FCALL", arity=-3, flags=RUN, group=Group.SCRIPTING, since="7.0.0",
+    summary="Runs a function of a library.", complexity=FUNCTION_COMPLEXITY,
+    keys=[Keys(("RW", "access", "update"), first=2, count_at=0, notes=f"{NOTES}RW and UPDATE")],
+    categories=["@scripting"], arguments=run_arguments("function"),
+)  # fmt: skip
+def call_function(context: Context, arguments: list[bytes]) -> Reply:
+    """FCALL function numkeys [key ...] [arg ...]."""
+    return context.server.functions.call(arguments, is_read_only=False)
+
+
+@command(
+    "FCALL_RO", arity=-3, flags=READ, group=Group.SCRIPTING, since="7.0.0",
+    summary="Runs a read-only function of a library.", complexity=FUNCTION_COMPLEXITY,
+    keys=[Keys(("RO", "access"), first=2, count_at=0, notes=f"{NOTES}RO and ACCESS")],
+    categories=["@scripting"], arguments=run_arguments("function"),
+)  # fmt: skip
+def call_function_read_only(context: Context, arguments: list[bytes]) -> Reply:
+    """FCALL_RO function numkeys [key ...] [arg ...]."""
+    return context.server.functions.call(arguments, is_read_only=True)
 
 
 @command(
@@ -183,7 +181,7 @@ def script_flush(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def script_kill(context: Context, arguments: list[bytes]) -> Reply:
     """SCRIPT KILL."""
-    context.server.scripts.kill()
+    context.server.scripts.kill(is_function=False)
     return OK
 
 

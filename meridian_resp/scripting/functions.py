@@ -1,25 +1,24 @@
-"""FUNCTION without support for functions: commands that read or empty the set of libraries
-work.
-"""
+"""FUNCTION and its subcommands."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from cluster.metadata.libraries import CODE_BYTES_MAX
 from meridian_resp.commands.arguments import shown
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
-from meridian_resp.errors import BUSY, CommandError
-from meridian_resp.protocol.replies import EMPTY_ARRAY, OK, ZERO, Map, Reply, bulk, text
-from meridian_resp.scripting.scripts import NOTHING_RUNS
+from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.glob import matcher
+from meridian_resp.keyspace.jobs import finish
+from meridian_resp.protocol.replies import OK, Reply, bulk
+from meridian_resp.scripting.catalog import TOO_LARGE
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
+from meridian_resp.transfer.payloads import PayloadReader, write_libraries
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
-
-#: What FUNCTION DUMP of Redis 7.0 returns without libraries: RDB version 10 and a checksum.
-NO_LIBRARIES: Final = b"\n\0]\x9b\\@\x0f\x7f\xa2\xda"
-NOT_SUPPORTED: Final = "ERR Functions are not supported yet. Use EVAL and EVALSHA"
+    from meridian_resp.session.outcomes import Outcome
 
 CHANGE: Final = Flag.WRITE | Flag.NOSCRIPT
 ADD: Final = CHANGE | Flag.DENYOOM
@@ -43,7 +42,7 @@ HELP: Final = (
     ("FLUSH [ASYNC|SYNC]", "Delete all libraries."),
     ("KILL", "End the running function."),
     ("LIST [LIBRARYNAME <pattern>] [WITHCODE]", "Describe the libraries."),
-    ("LOAD [REPLACE] <code>", "Create a library. Not supported yet."),
+    ("LOAD [REPLACE] <code>", "Create a library."),
     ("RESTORE <payload> [FLUSH|APPEND|REPLACE]", "Create the libraries of a payload."),
     ("STATS", "Return the running function and the number of libraries."),
 )
@@ -63,13 +62,13 @@ def function(context: Context, arguments: list[bytes]) -> Reply:
     summary="Deletes all libraries.", complexity="O(N) where N is the number of functions deleted",
     categories=["@scripting"], tips=ON_ALL, arguments=[MODE],
 )  # fmt: skip
-def function_flush(context: Context, arguments: list[bytes]) -> Reply:
-    """FUNCTION FLUSH [ASYNC|SYNC]: there are no libraries."""
+def function_flush(context: Context, arguments: list[bytes]) -> Outcome:
+    """FUNCTION FLUSH [ASYNC|SYNC]."""
     if len(arguments) > 3:
         refuse_call("FUNCTION", arguments)
     if len(arguments) == 3 and arguments[2].upper() not in (b"ASYNC", b"SYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    return OK
+    return context.server.functions.restore([], b"FLUSH")
 
 
 @command(
@@ -83,17 +82,20 @@ def function_flush(context: Context, arguments: list[bytes]) -> Reply:
     ],
 )  # fmt: skip
 def function_list(context: Context, arguments: list[bytes]) -> Reply:
-    """FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]: there are no libraries."""
-    given = set()
+    """FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]."""
+    given, matches = set(), None
     rest = iter(arguments[2:])
     for argument in rest:
         word = argument.upper()
         if word in given or word not in (b"LIBRARYNAME", b"WITHCODE"):
             raise CommandError(f"ERR Unknown argument {shown(argument)}")
         given.add(word)
-        if word == b"LIBRARYNAME" and next(rest, None) is None:
-            raise CommandError("ERR library name argument was not given")
-    return EMPTY_ARRAY
+        if word == b"LIBRARYNAME":
+            pattern = next(rest, None)
+            if pattern is None:
+                raise CommandError("ERR library name argument was not given")
+            matches = matcher(pattern.lower())
+    return context.server.functions.describe(matches, with_code=b"WITHCODE" in given)
 
 
 @command(
@@ -103,7 +105,7 @@ def function_list(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def function_dump(context: Context, arguments: list[bytes]) -> Reply:
     """FUNCTION DUMP."""
-    return bulk(NO_LIBRARIES)
+    return bulk(finish(write_libraries(context.server.functions.codes())))
 
 
 @command(
@@ -115,11 +117,7 @@ def function_dump(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def function_stats(context: Context, arguments: list[bytes]) -> Reply:
     """FUNCTION STATS."""
-    if context.server.scripts.is_running:
-        raise CommandError(BUSY)
-    counts = Map([(text("libraries_count"), ZERO), (text("functions_count"), ZERO)])
-    engines = Map([(text("LUA"), counts)])
-    return Map([(text("running_script"), None), (text("engines"), engines)])
+    return context.server.functions.statistics()
 
 
 @command(
@@ -127,9 +125,9 @@ def function_stats(context: Context, arguments: list[bytes]) -> Reply:
     summary="Deletes a library.", complexity="O(1)", categories=["@scripting"], tips=ON_ALL,
     arguments=[Argument("library-name")],
 )  # fmt: skip
-def function_delete(context: Context, arguments: list[bytes]) -> Reply:
-    """FUNCTION DELETE library-name: there are no libraries."""
-    raise CommandError("ERR Library not found")
+def function_delete(context: Context, arguments: list[bytes]) -> Outcome:
+    """FUNCTION DELETE library-name."""
+    return context.server.functions.delete(arguments[2].decode("latin-1"))
 
 
 @command(
@@ -139,10 +137,9 @@ def function_delete(context: Context, arguments: list[bytes]) -> Reply:
     tips=["request_policy:all_shards", "response_policy:one_succeeded"],
 )  # fmt: skip
 def function_kill(context: Context, arguments: list[bytes]) -> Reply:
-    """FUNCTION KILL: no function can be running, only a script."""
-    if context.server.scripts.is_running:
-        raise CommandError(BUSY)
-    raise CommandError(NOTHING_RUNS)
+    """FUNCTION KILL."""
+    context.server.scripts.kill(is_function=True)
+    return OK
 
 
 @command(
@@ -153,9 +150,13 @@ def function_kill(context: Context, arguments: list[bytes]) -> Reply:
         Argument("replace", "pure-token", "REPLACE", optional=True), Argument("function-code"),
     ],
 )  # fmt: skip
-def function_load(context: Context, arguments: list[bytes]) -> Reply:
-    """FUNCTION LOAD [REPLACE] function-code: not supported."""
-    raise CommandError(NOT_SUPPORTED)
+def function_load(context: Context, arguments: list[bytes]) -> Outcome:
+    """FUNCTION LOAD [REPLACE] function-code."""
+    options = arguments[2:-1]
+    for option in options:
+        if option.upper() != b"REPLACE":
+            raise CommandError(f"ERR Unknown option given: {shown(option)}")
+    return context.server.functions.load(arguments[-1], may_replace=bool(options))
 
 
 @command(
@@ -165,17 +166,17 @@ def function_load(context: Context, arguments: list[bytes]) -> Reply:
     categories=["@scripting"], tips=ON_ALL,
     arguments=[Argument("serialized-value"), POLICY],
 )  # fmt: skip
-def function_restore(context: Context, arguments: list[bytes]) -> Reply:
-    """FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]: only a payload without libraries."""
+def function_restore(context: Context, arguments: list[bytes]) -> Outcome:
+    """FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]."""
     if len(arguments) > 4:
         refuse_call("FUNCTION", arguments)
-    if len(arguments) == 4 and arguments[3].upper() not in (b"FLUSH", b"APPEND", b"REPLACE"):
+    policy = arguments[3].upper() if len(arguments) == 4 else b"APPEND"
+    if policy not in (b"FLUSH", b"APPEND", b"REPLACE"):
         raise CommandError(
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
         )
-    if arguments[2] != NO_LIBRARIES:
-        raise CommandError(NOT_SUPPORTED)
-    return OK
+    codes = finish(PayloadReader(arguments[2], CODE_BYTES_MAX, TOO_LARGE).read_libraries())
+    return context.server.functions.restore(codes, policy)
 
 
 @command(

@@ -43,6 +43,7 @@ _CHUNK_NAME: Final = b"@meridian"
 OUT_OF_MEMORY: Final = b"ERR The script exceeds the memory limit of scripts (%d MB)" % (
     MEMORY_BYTES_MAX >> 20
 )
+LOAD_TIMEOUT: Final = b"ERR FUNCTION LOAD timeout"
 BAD_ARGUMENTS: Final = b"ERR Lua redis lib command arguments must be strings or integers"
 NO_ARGUMENTS: Final = b"ERR Please specify at least one argument for this redis lib call"
 UNKNOWN_TO_ACL: Final = b"ERR Invalid command passed to redis.acl_check_cmd()"
@@ -97,6 +98,16 @@ class Failure(Exception):
     is_counted: bool = False
 
 
+@attrs.frozen
+class Registered:
+    """A function of a library. `function` is for `Interpreter.run`."""
+
+    name: str
+    function: object
+    description: bytes | None
+    flags: list[str]
+
+
 class Interpreter:
     """Compiles and runs scripts. If `is_exhausted` is set, it must be replaced.
 
@@ -127,10 +138,11 @@ class Interpreter:
         places = [self._lua.table() for _ in range(_FREE_PLACES)]
         del places
         self._null = self._lua.eval(b"newproxy()")
-        self._compile, self._run_with, self._run, ok = self._lua.execute(
+        self._compile, self._load_library, self._run_with, self._run, ok = self._lua.execute(
             _source("sandbox.lua"),
             self._functions(),
             self._libraries(),
+            self._lua.execute(_source("registration.lua"), name=_CHUNK_NAME),
             self._null,
             REDIS_VERSION.encode(),
             _version_number(),
@@ -182,6 +194,35 @@ class Interpreter:
         if result.__class__ is tuple:
             raise CompileError(result[1].decode("utf-8", "surrogateescape"))
         return result
+
+    def load_library(self, source: bytes) -> list[Registered]:
+        """Runs the code of a library. Raises CompileError or Failure."""
+        self._make_room(2 * len(source))
+        try:
+            result = self._load_library(source)
+            self._require_room()
+        except (self._lupa.LuaMemoryError, Raised):
+            self.is_exhausted = True
+            raise Failure(OUT_OF_MEMORY) from None
+        except self._lupa.LuaError:
+            # The hook has ended it outside of the library's code.
+            self.is_exhausted = True
+            raise Failure(LOAD_TIMEOUT) from None
+        if result.__class__ is tuple:
+            is_loaded, message = result
+            if is_loaded is None:
+                raise CompileError(message.decode("utf-8", "surrogateescape"))
+            self.is_exhausted |= message == OUT_OF_MEMORY
+            raise Failure(message.removeprefix(b"-").removesuffix(b"\r\n"))
+        return [
+            Registered(
+                one[b"function_name"].decode(),
+                one[b"callback"],
+                one[b"description"],
+                [flag.decode() for flag in one[b"flags"]],
+            )
+            for one in result.values()
+        ]
 
     def run(self, function: object, protocol: int, key_count: int, words: list[bytes]) -> bytes:
         """Runs a script with keys and arguments; returns the encoded reply. Raises Failure."""

@@ -10,7 +10,7 @@
 -- A script that must stop could catch that error, too. So from then on every line of it raises the
 -- error again (`on_hook`).
 
-local host, libraries, null, version, version_number = ...
+local host, libraries, registration, null, version, version_number = ...
 
 local error, getfenv, getmetatable, next, pairs = error, getfenv, getmetatable, next, pairs
 local rawequal, rawget, rawset, select, setfenv = rawequal, rawget, rawset, select, setfenv
@@ -655,10 +655,12 @@ local function compile(source)
   return compiled(source, USER_SCRIPT)
 end
 
+local load_library = registration(environment, globals, redis, protect, compiled, run)
+
 set_seed(host.seed())
 sethook(on_hook, '', INSTRUCTIONS)
 -- Nothing may be found in the real globals: Python's side of each call looks for `debug` there.
 for name in next, copied(real_globals) do
   real_globals[name] = nil
 end
-return compile, run_with, run, ok_reply
+return compile, load_library, run_with, run, ok_reply

@@ -1,4 +1,4 @@
-"""The cached scripts of this node, and the running one.
+"""The cached scripts of this node, and the running script or function.
 
 A script runs completely within one tick, so all its writes are in one batch of the log. After
 `busy-reply-threshold`, other clients get BUSY, and the script can be killed while it has not
@@ -12,15 +12,16 @@ import hashlib
 import logging
 import math
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 
-from meridian_resp.commands.arguments import shown
-from meridian_resp.errors import CommandError
+from meridian_resp.commands.arguments import integer_argument, shown
+from meridian_resp.errors import BUSY, BUSY_FUNCTION, OUT_OF_MEMORY, CommandError
 from meridian_resp.protocol.inline import split_inline
-from meridian_resp.scripting.interpreter import CompileError, Failure, Interpreter
+from meridian_resp.scripting.interpreter import LOAD_TIMEOUT, CompileError, Failure, Interpreter
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
@@ -33,6 +34,11 @@ EVALUATED_MAX: Final = 500
 #: Interval for serving other clients while a long script runs.
 SERVING_PAUSE_S: Final = 0.001
 NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
+TOO_MANY_KEYS: Final = "ERR Number of keys can't be greater than number of args"
+NEGATIVE_KEYS: Final = "ERR Number of keys can't be negative"
+#: Length of a SHA-1 digest in hexadecimal. Redis checks it before the other arguments.
+_DIGEST_LENGTH: Final = 40
+_KEY_COUNTS: Final = {b"%d" % count: count for count in range(1, 20)}
 NOTHING_RUNS: Final = "NOTBUSY No scripts in execution right now."
 HAS_WRITTEN: Final = (
     "UNKILLABLE Sorry the script already executed write commands against the dataset. You can "
@@ -42,9 +48,6 @@ HAS_WRITTEN: Final = (
 KILLED: Final = b"ERR Script killed by user with SCRIPT KILL..."
 STOPPED: Final = b"ERR The server is stopping"
 READ_ONLY_CALL: Final = "ERR Can not execute a script with write flag using *_ro command."
-OUT_OF_MEMORY: Final = (
-    "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
-)
 NOT_IN_CLUSTERS: Final = "ERR Can not run script on cluster, 'no-cluster' flag is set."
 
 
@@ -58,36 +61,46 @@ class ScriptFlag(enum.Flag):
     ALLOW_CROSS_SLOT_KEYS = enum.auto()
 
 
-_FLAGS: Final = {flag.name.lower().replace("_", "-"): flag for flag in ScriptFlag if flag.name}
+FLAGS: Final = {flag.name.lower().replace("_", "-"): flag for flag in ScriptFlag if flag.name}
 
 
 @attrs.define(eq=False)
 class Script:
-    """A compiled script.
+    """A compiled script, or a function of a library.
 
     Attributes:
+        name: for a script, its SHA-1 digest.
         flags: None without a first line that names the language.
         function: belongs to one interpreter; None if it must be compiled again.
     """
 
-    digest: str
+    name: str
     source: bytes
     flags: ScriptFlag | None
     function: object | None = None
+    is_function: bool = False
+
+    @property
+    def busy_error(self) -> str:
+        return BUSY_FUNCTION if self.is_function else BUSY
+
+    @property
+    def allows_oom(self) -> bool:
+        """Whether it may need memory although `maxmemory` is reached."""
+        return self.flags is not None and ScriptFlag.ALLOW_OOM in self.flags
 
 
 @attrs.define(eq=False)
 class Run:
     """A running script."""
 
-    digest: str
+    script: Script
     command: list[bytes]
-    keys: list[bytes]
+    key_count: int
     is_read_only: bool
+    started_s: float
     #: Time at which other clients are served next.
     serve_at_s: float
-    #: It may need memory although `maxmemory` is reached.
-    allows_oom: bool
     #: The script has called a write command.
     has_written: bool = False
     #: Other clients have been served while it runs.
@@ -150,6 +163,8 @@ class Scripts:
         self._named: tuple[dict[bytes, Script], dict[bytes, Script]] = ({}, {})
         self._interpreter: Interpreter | None = None
         self.running: Run | None = None
+        #: When the code of a library must have ended; None unless one is being loaded.
+        self._load_until_s: float | None = None
         self.call = caller.call
         self.set_protocol = caller.set_protocol
         self.may_call = caller.may_call
@@ -166,6 +181,14 @@ class Scripts:
     def is_running(self) -> bool:
         """See `ScriptPort.is_running`."""
         return self.running is not None
+
+    @property
+    def busy_error(self) -> str:
+        """See `ScriptPort.busy_error`."""
+        return BUSY if self.running is None else self.running.script.busy_error
+
+    def new_interpreter(self) -> Interpreter:
+        return Interpreter(self, self._random.getrandbits(31))
 
     # --- scripts ---
 
@@ -239,7 +262,7 @@ class Scripts:
             for one in self._scripts.values():
                 one.function = None
             self._forget_names()
-            interpreter = self._interpreter = Interpreter(self, self._random.getrandbits(31))
+            interpreter = self._interpreter = self.new_interpreter()
         if script.function is None:
             source = script.source
             # The first line is not Lua. Its line end remains, so that line numbers are unchanged.
@@ -253,24 +276,38 @@ class Scripts:
 
     # --- running ---
 
-    def evaluate(
-        self, command: list[bytes], key_count: int, *, is_digest: bool, is_read_only: bool
-    ) -> bytes:
+    def evaluate(self, command: list[bytes], *, is_digest: bool, is_read_only: bool) -> bytes:
         """See `ScriptPort.evaluate`."""
+        if is_digest and len(command[1]) != _DIGEST_LENGTH:
+            raise CommandError(NO_SCRIPT)
+        count = _KEY_COUNTS.get(command[2]) or integer_argument(command[2])
+        if not 0 <= count <= len(command) - 3:
+            raise CommandError(NEGATIVE_KEYS if count < 0 else TOO_MANY_KEYS)
         script = self._named[is_digest].get(command[1])
         interpreter = self._interpreter
         if script is None or interpreter is None or interpreter.is_exhausted:
             script = self._find(command[1], is_digest=is_digest)
             interpreter = self._interpreter
             assert interpreter is not None, "it has compiled the script"
+        return self.run(interpreter, script, command, count, is_read_only)
+
+    def run(
+        self,
+        interpreter: Interpreter,
+        script: Script,
+        command: list[bytes],
+        key_count: int,
+        is_read_only: bool,
+    ) -> bytes:
+        """Runs a script or function for the current client. Raises CommandError or NotInMemory."""
         if script.flags is not None:
             is_read_only = self._check_flags(script.flags, is_read_only=is_read_only)
+        for key in command[3 : 3 + key_count]:
+            self._context.database.prepare(key, is_written=not is_read_only)
         threshold_ms = self._settings.busy_reply_threshold_ms
         now_s = self._monotonic()
         busy_at_s = now_s + threshold_ms / 1000 if threshold_ms else math.inf
-        keys = command[3 : 3 + key_count]
-        allows_oom = script.flags is not None and ScriptFlag.ALLOW_OOM in script.flags
-        run = Run(script.digest, command, keys, is_read_only, busy_at_s, allows_oom)
+        run = Run(script, command, key_count, is_read_only, now_s, busy_at_s)
         protocol = self._context.session.protocol
         self._caller.begin(run)
         self.running = run
@@ -279,7 +316,7 @@ class Scripts:
         except Failure as failure:
             text = failure.text.decode("utf-8", "surrogateescape")
             if failure.place is not None:
-                text += f" script: {script.digest}, on {failure.place.decode()}."
+                text += f" script: {script.name}, on {failure.place.decode()}."
             raise CommandError(text, is_counted=failure.is_counted) from None
         finally:
             self.running = None
@@ -298,34 +335,48 @@ class Scripts:
             raise CommandError(OUT_OF_MEMORY)
         return False
 
+    @contextmanager
+    def loading(self, timeout_s: float | None) -> Iterator[None]:
+        """Limits the time of a library's code. No clients are served meanwhile."""
+        self._load_until_s = math.inf if timeout_s is None else self._monotonic() + timeout_s
+        try:
+            yield
+        finally:
+            self._load_until_s = None
+
     def interrupt(self) -> bytes | None:
         """See `Host.interrupt`."""
         run = self.running
-        if run is None:
-            return None  # compiling also takes instructions
         if self._keep_alive is not None:
             self._keep_alive()
+        if self._load_until_s is not None:
+            return LOAD_TIMEOUT if self._monotonic() > self._load_until_s else None
+        if run is None:
+            return None  # compiling also takes instructions
         if self._monotonic() < run.serve_at_s:
             return run.end
         if not run.is_busy:
             run.is_busy = True
             logger.warning(
-                "A script has been running for more than %d ms. SCRIPT KILL ends it unless it "
-                "has written data. Its digest is %s",
+                "A script has been running for more than %d ms. %s KILL ends it unless it "
+                "has written data. Its name is %s",
                 self._settings.busy_reply_threshold_ms,
-                run.digest,
+                "FUNCTION" if run.script.is_function else "SCRIPT",
+                run.script.name,
             )
         self._caller.serve_others()
         run.serve_at_s = self._monotonic() + SERVING_PAUSE_S
         return run.end
 
-    def kill(self) -> None:
+    def kill(self, *, is_function: bool) -> None:
         """See `ScriptPort.kill`."""
         if self.running is None:
             raise CommandError(NOTHING_RUNS)
         if self.running.has_written:
             raise CommandError(HAS_WRITTEN)
-        logger.warning("SCRIPT KILL ends the script %s", self.running.digest)
+        if self.running.script.is_function is not is_function:
+            raise CommandError(self.busy_error)
+        logger.warning("A client kills the script %s", self.running.script.name)
         self.running.end = KILLED
 
     def allow_all(self, is_allowed: bool) -> None:
@@ -365,7 +416,7 @@ def flags_of(source: bytes) -> ScriptFlag | None:
         if name != "flags" or "=" not in option:
             raise CommandError(f"ERR Unknown lua shebang option: {option}")
         for flag in value.split(",") if value else ():
-            if flag not in _FLAGS:
+            if flag not in FLAGS:
                 raise CommandError(f"ERR Unexpected flag in script shebang: {flag}")
-            flags |= _FLAGS[flag]
+            flags |= FLAGS[flag]
     return flags

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, frozen
 
 from meridian_resp import REDIS_VERSION, __version__
+from meridian_resp.errors import CommandError
 from meridian_resp.session.runnable import Runnable
 from meridian_resp.session.statistics import (
     CommandStatistics,
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
+    from meridian_resp.scripting.function_libraries import FunctionLibraries
     from meridian_resp.scripting.scripts import Scripts
     from meridian_resp.server.accounting import Accounting
     from meridian_resp.server.cluster_serving import ClusterServing
@@ -59,6 +61,7 @@ class StatisticsSources:
     expiry: Expiry
     pubsub: PubSub
     scripts: Scripts
+    functions: FunctionLibraries
     saving: Saving
     slow_log: SlowLog
     serving: ClusterServing | None
@@ -67,7 +70,17 @@ class StatisticsSources:
 def collect_statistics(
     node: StatisticsSources, status: ReplicationStatus | None
 ) -> ServerStatistics:
-    return _with_replication(_with_disk(_counters(node), node.settings.dir), node, status)
+    statistics = _with_functions(_counters(node), node.functions)
+    return _with_replication(_with_disk(statistics, node.settings.dir), node, status)
+
+
+def _with_functions(statistics: ServerStatistics, source: FunctionLibraries) -> ServerStatistics:
+    try:
+        libraries, functions = source.counts()
+    except CommandError:  # the node has no cluster map yet
+        return statistics
+    size = source.catalog.memory_bytes
+    return evolve(statistics, libraries=libraries, functions=functions, function_bytes=size)
 
 
 def _counters(node: StatisticsSources) -> ServerStatistics:

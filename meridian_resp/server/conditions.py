@@ -29,7 +29,8 @@ def has_writes(session: Session) -> bool:
 
 def needs_map(spec: CommandSpec) -> bool:
     """Returns whether a cluster node can run a command only if it knows the other nodes."""
-    return bool(spec.keys or spec.flags & (WRITING | Flag.READONLY)) or spec.name == "publish"
+    uses_data = bool(spec.keys or spec.flags & (WRITING | Flag.READONLY))
+    return uses_data or spec.name == "publish" or spec.container == "function"
 
 
 def needs_memory(session: Session, spec: CommandSpec) -> bool:

@@ -369,7 +369,7 @@ class Dispatcher:
         if session.protocol == 2 and session.is_subscriber and not _is_for_subscribers(spec):
             return self._refuse(session, runnable, errors.not_for_subscribers(runnable.name))
         if self._conditions.is_busy and Flag.ALLOW_BUSY not in spec.flags:
-            return self._refuse(session, runnable, errors.BUSY)
+            return self._refuse(session, runnable, self._context.server.scripts.busy_error)
         if session.queue is not None and spec.name not in _NOT_QUEUED:
             if Flag.NO_MULTI in spec.flags:
                 return self._refuse(session, runnable, errors.NOT_IN_MULTI)

@@ -23,6 +23,7 @@ from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.routing.forward_execution import ForwardExecution
 from meridian_resp.routing.publications import PUBLICATION_BYTES_MAX
 from meridian_resp.routing.routed_commands import RoutedCommands
+from meridian_resp.scripting.function_libraries import FunctionLibraries
 from meridian_resp.scripting.scripts import Scripts
 from meridian_resp.server.accounting import Accounting
 from meridian_resp.server.beats import REST_S, Beats, next_beat
@@ -134,6 +135,7 @@ class Node:
         )
         self.long_commands = LongCommands(self.context, self.output)
         self._sync_wanted = Wakeup()
+        self._map_changed = Wakeup()
         self._build_turns(cluster)
         self._build_reactor()
         self._build_scripts(rng)
@@ -194,6 +196,7 @@ class Node:
         if not cluster.port.is_starting:
             self._end_start()
         self.dispatcher.restart_orphans()
+        self._map_changed.ring()
         if self.keyspace.memory_limit.bytes_max:
             self.value_loading.wake()
 
@@ -249,6 +252,7 @@ class Node:
         self.scripts = Scripts(
             self.context, self.settings, calls, self.io.monotonic, rng, keep_alive
         )
+        self.functions = FunctionLibraries(self.context, self.scripts, self.engine.sync)
 
     def _follow_settings(self) -> None:
         """Applies settings now and whenever CONFIG SET changes them."""
@@ -327,6 +331,7 @@ class Node:
             if self.serving is not None:
                 nursery.start_soon(self.serving.run)
                 nursery.start_soon(self.serving.replicas.run)
+                nursery.start_soon(self.functions.store.run, self._map_changed)
             task_status.started()
             await self.reactor.run()
 
@@ -540,6 +545,7 @@ class Node:
             expiry=self.expiry,
             pubsub=self.pubsub,
             scripts=self.scripts,
+            functions=self.functions,
             saving=self.saving,
             slow_log=self.slow_log,
             serving=self.serving,

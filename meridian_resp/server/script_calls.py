@@ -81,7 +81,8 @@ class ScriptCalls:
         context, session = self._context, self._session
         self._run = run
         self._client = context.session
-        self._slot = None if self._router is None else common_slot(run.keys)
+        if self._router is not None:
+            self._slot = common_slot(run.command[3 : 3 + run.key_count])
         self._was_in_transaction = context.server.is_in_transaction
         context.server.is_in_transaction = True
         session.database = self._client.database
@@ -185,8 +186,8 @@ class ScriptCalls:
         run = self._run
         if run.is_read_only and flags & WRITING:
             return READ_ONLY
-        is_out = self._conditions.is_out_of_memory and not (run.has_written or run.allows_oom)
-        if is_out and Flag.DENYOOM in flags:
+        is_out = self._conditions.is_out_of_memory and not run.has_written
+        if is_out and Flag.DENYOOM in flags and not run.script.allows_oom:
             return errors.OUT_OF_MEMORY
         refusal = self._conditions.refusal
         if refusal is not None and runnable.is_write and not run.has_written:

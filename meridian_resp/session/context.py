@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.latency import LatencyMonitor
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.registry import CommandSpec, CommandTable
-    from meridian_resp.session.script_port import ScriptPort
+    from meridian_resp.session.script_port import FunctionPort, ScriptPort
     from meridian_resp.session.session import Session
     from meridian_resp.session.slow_log import SlowLog
     from meridian_resp.session.statistics import ServerStatistics
@@ -47,6 +47,7 @@ class ServerPort(Protocol):
     #: A transaction or script is running, so commands must not wait.
     is_in_transaction: bool
     scripts: ScriptPort
+    functions: FunctionPort
     #: The cluster; None if this server is not a cluster node.
     cluster: ClusterPort | None
     #: Marks of CLUSTER SETSLOT.

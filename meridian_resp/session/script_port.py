@@ -1,21 +1,30 @@
-"""The interface to Lua scripts for EVAL, SCRIPT and related commands."""
+"""The interfaces to Lua scripts and functions for commands."""
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from meridian_resp.keyspace.glob import Matcher
+    from meridian_resp.protocol.replies import Reply
+    from meridian_resp.session.outcomes import Outcome
 
 
 class ScriptPort(Protocol):
     """The scripts of this node. Methods raise CommandError."""
 
-    def evaluate(
-        self, command: list[bytes], key_count: int, *, is_digest: bool, is_read_only: bool
-    ) -> bytes:
+    def evaluate(self, command: list[bytes], *, is_digest: bool, is_read_only: bool) -> bytes:
         """Runs the script of an EVAL or EVALSHA for the current client."""
 
     @property
     def is_running(self) -> bool:
         """Returns whether a script is running. If so, this command interrupts it."""
+
+    @property
+    def busy_error(self) -> str:
+        """The error for commands that may not interrupt the running script."""
 
     def load(self, source: bytes) -> bytes:
         """Stores a script for EVALSHA; returns its digest."""
@@ -32,11 +41,36 @@ class ScriptPort(Protocol):
     def flush(self) -> None:
         """Removes all scripts."""
 
-    def kill(self) -> None:
-        """Ends the running script, unless it has written data."""
+    def kill(self, *, is_function: bool) -> None:
+        """Ends the running script or function, unless it has written data."""
 
     def allow_all(self, is_allowed: bool) -> None:
         """Lets scripts call every command (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
 
     def abandon(self) -> None:
         """Ends the running script and undoes its writes, because the server is stopping."""
+
+
+class FunctionPort(Protocol):
+    """The function libraries of this node or its cluster. Methods raise CommandError."""
+
+    def call(self, command: list[bytes], *, is_read_only: bool) -> bytes:
+        """Runs the function of an FCALL for the current client."""
+
+    def load(self, code: bytes, *, may_replace: bool) -> Outcome:
+        """Stores a library; the reply is its name."""
+
+    def restore(self, codes: Sequence[bytes], policy: bytes) -> Outcome:
+        """Stores all of these libraries, or none. `policy` is APPEND, REPLACE or FLUSH."""
+
+    def delete(self, name: str) -> Outcome:
+        """Deletes a library."""
+
+    def codes(self) -> list[bytes]:
+        """Returns the code of all libraries."""
+
+    def describe(self, matches: Matcher | None, *, with_code: bool) -> Reply:
+        """Returns the reply of FUNCTION LIST. `matches` gets names in lower case."""
+
+    def statistics(self) -> Reply:
+        """Returns the reply of FUNCTION STATS."""

@@ -104,6 +104,7 @@ class ServerStatistics:
         channels, patterns, shard_channels: number of channels, patterns and shard channels with
             subscribers.
         scripts, lua_bytes: number of stored scripts, and memory of Lua.
+        libraries, functions, function_bytes: the same for function libraries.
         changes, changes_since_save: number of applied effects, in total and since the last
             requested flush.
         cache_bytes, cache_bytes_max: estimated memory of cached values and its limit.
@@ -144,6 +145,9 @@ class ServerStatistics:
     ticks: int = 0
     scripts: int = 0
     lua_bytes: int = 0
+    libraries: int = 0
+    functions: int = 0
+    function_bytes: int = 0
     keyspace_hits: int = 0
     keyspace_misses: int = 0
     keys_expired: int = 0

@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 import math
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from itertools import islice
 from typing import Final, cast
@@ -49,6 +49,7 @@ _SLICE_BYTES: Final = 16 << 10
 _PLAIN_NODE, _PACKED_NODE = 1, 2
 _INTEGERS: Final = {0xC0: 1, 0xC1: 2, 0xC2: 4}
 _COMPRESSED: Final = 0xC3
+_LIBRARY: Final = 0xF5
 _SPECIAL_SCORES: Final = {253: b"nan", 254: b"inf", 255: b"-inf"}
 
 
@@ -103,6 +104,11 @@ def write_payload(value: bytes | Collection) -> Steps[bytes]:
     return (yield from with_footer(pieces))
 
 
+def write_libraries(codes: Iterable[bytes]) -> Steps[bytes]:
+    """Encodes the payload of FUNCTION DUMP."""
+    return with_footer([bytes([_LIBRARY]) + _string(code) for code in codes])
+
+
 def with_footer(pieces: list[bytes]) -> Steps[bytes]:
     """Joins the pieces of an encoded value, and appends version and checksum."""
     data = b"".join([*pieces, RDB_VERSION.to_bytes(2, "little")])
@@ -113,9 +119,11 @@ class PayloadReader:
     """Decodes one payload, with `read_string` if `is_string`, otherwise with `read_collection`.
 
     Both raise CommandError if it is malformed, or has a value longer than `value_bytes_max`.
+    `too_long` replaces the usual text of that error.
     """
 
-    def __init__(self, payload: bytes, value_bytes_max: int) -> None:
+    def __init__(self, payload: bytes, value_bytes_max: int, too_long: str = "") -> None:
+        self._too_long = too_long
         self.is_string = payload[:1] == bytes([RdbType.STRING])
         self._payload = payload
         self._cursor = Cursor(payload, len(payload) - _FOOTER.size)
@@ -149,15 +157,30 @@ class PayloadReader:
         require(len(value) > 0 and cursor.at == cursor.end)
         return value
 
+    def read_libraries(self) -> Steps[list[bytes]]:
+        """Decodes the payload of FUNCTION DUMP. `value_bytes_max` limits the sum of all code."""
+        yield from self._check_footer()
+        codes, size = [], 0
+        while self._cursor.at < self._cursor.end:
+            if self._cursor.byte() != _LIBRARY:
+                raise CommandError("ERR given type is not a function")
+            codes.append((yield from self._string(is_value=True)))
+            require(bool(codes[-1]))
+            size += len(codes[-1])
+            self._check_length(size)
+        return codes
+
     def _read_type(self) -> Steps[int]:
-        """Verifies the footer, and returns the first byte."""
+        yield from self._check_footer()
+        return self._cursor.byte()
+
+    def _check_footer(self) -> Steps[None]:
         end = self._cursor.end
         if end < 0:
             raise CommandError(WRONG_FOOTER)
         version, checksum = _FOOTER.unpack_from(self._payload, end)
         if version > RDB_VERSION or checksum != (yield from _checksum(self._payload, end + 2)):
             raise CommandError(WRONG_FOOTER)
-        return self._cursor.byte()
 
     def _read_entry(self, value: Collection, rdb_type: int) -> Steps[None]:
         """Reads an element, a pair, or a node of a list."""
@@ -235,7 +258,7 @@ class PayloadReader:
 
     def _check_length(self, length: int) -> None:
         if length > self._value_bytes_max:
-            raise CommandError(value_too_long(length, self._value_bytes_max))
+            raise CommandError(self._too_long or value_too_long(length, self._value_bytes_max))
 
 
 def _score(text: bytes) -> float:

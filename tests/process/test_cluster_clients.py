@@ -26,6 +26,9 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 MODULES = Path(__file__).resolve().parents[2] / ".venv" / "node" / "node_modules"
 PROGRAM = Path(__file__).with_name("cluster_client.js")
 KEYS = [f"key:{number}" for number in range(100)]
+LIBRARY = """#!lua name=counters
+redis.register_function('read', function(keys) return redis.call('get', keys[1]) end)
+"""
 
 
 @pytest.fixture
@@ -39,10 +42,13 @@ def test_redis_py(nodes: list[ClusterProcess]) -> None:
     with closing(RedisCluster(host="127.0.0.1", port=nodes[0].port)) as client:
         assert {client.incr(key) for key in KEYS} == {1}
         assert len(client.get_primaries()) == 3
+        assert set(client.function_load(LIBRARY).values()) == {b"counters"}
         nodes[0].kill()
         assert {client.incr(key) for key in KEYS} == {2}
+        assert {client.fcall("read", 1, key) for key in KEYS} == {b"2"}
         nodes[0].start()
         wait_healthy(nodes)
+        assert set(client.function_delete("counters").values()) == {True}
         nodes[1].stop()
         assert {client.incr(key) for key in KEYS} == {3}
         assert client.flushall()

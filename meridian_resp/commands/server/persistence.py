@@ -12,7 +12,7 @@ import logging
 import os
 from typing import TYPE_CHECKING
 
-from meridian_resp.errors import BUSY, SYNTAX, CommandError
+from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.protocol.replies import OK, Reply, integer, simple
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Outcome
@@ -135,7 +135,7 @@ def shutdown(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError("ERR No shutdown in progress.")
     if context.server.scripts.is_running:
         if b"NOSAVE" not in words:
-            raise CommandError(BUSY)
+            raise CommandError(context.server.scripts.busy_error)
         context.server.scripts.abandon()
     context.server.shutdown()
     return NO_REPLY

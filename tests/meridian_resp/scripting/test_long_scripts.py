@@ -211,3 +211,33 @@ def test_shutdown_undoes_what_a_running_script_has_written() -> None:
     server.evaluate(script, "SHUTDOWN NOSAVE")
     trio.run(server.node.stop_wanted.wait)
     assert server.ask(server.author, "GET a") == b"$6\r\nbefore\r\n"
+
+
+def test_an_endless_function_is_shown_and_killed() -> None:
+    server = BusyServer()
+    code = "#!lua name=a\nredis.register_function('f', function(keys) while keys[1] do end end)"
+    server.ask(server.author, request("FUNCTION", "LOAD", code))
+    commands = ("GET a", "SCRIPT KILL", "FUNCTION FLUSH", "FUNCTION STATS", "FUNCTION KILL")
+    server.busy_io.actions.append(lambda: server.other.send(b"".join(map(line, commands))))
+    assert server.ask(server.author, "FCALL f 1 k").startswith(KILLED)
+    others = server.other.take()
+    assert others.startswith(3 * error(errors.BUSY_FUNCTION))
+    assert line("FCALL f 1 k") in others and others.endswith(b"+OK\r\n")
+    assert server.ask(server.author, "FCALL f 0") == b"$-1\r\n"
+
+
+@pytest.mark.parametrize(
+    ("code", "reason"),
+    [("while true do end", b"FUNCTION LOAD timeout"), (HUNGRY["string"], b"memory limit")],
+)
+def test_an_unbounded_library_is_refused_and_the_old_one_stays(
+    code: str, reason: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
+    server = BusyServer()
+    old = "#!lua name=a\nfor i = 1, 1e6 do end redis.register_function('f', function() end)"
+    server.ask(server.author, request("FUNCTION", "LOAD", old))
+    server.busy_io.is_running = lambda: True
+    load = request("FUNCTION", "LOAD", "REPLACE", f"#!lua name=a\n{code}")
+    assert reason in server.ask(server.author, load)
+    assert server.ask(server.author, "FCALL f 0") == b"$-1\r\n"

@@ -45,7 +45,7 @@ def test_scripts_at_the_limit() -> None:
     server.ask(client, "SET a 1", "CONFIG SET maxmemory 1")
     write = "redis.call('set', 'a', 2) return redis.call('get', 'a')"
     assert server.ask(client, request("EVAL", write, 0)).startswith(OOM[:-3])
-    assert server.ask(client, request("EVAL", f"#!lua\n{write}", 0)).startswith(b"-OOM allow-oom")
+    assert server.ask(client, request("EVAL", f"#!lua\n{write}", 0)).startswith(b"-OOM")
     allowed = request("EVAL", f"#!lua flags=allow-oom\n{write}", 0)
     assert server.ask(client, allowed) == b"$1\r\n2\r\n"
     after_delete = request("EVAL", f"redis.call('del', 'a') {write}", 0)

@@ -1,0 +1,138 @@
+"""Stores the code of function libraries.
+
+Without a cluster it is in a system record, which is committed with the tick. In a cluster it is in
+the cluster map. A change there is a compare-and-set, and its reply waits until all live nodes have
+the new map. A node that enters a cluster moves the libraries of its system record to the map.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from cluster.metadata import libraries
+from cluster.requests import AnnounceEpoch, ClusterRequestRefused
+from meridian_resp.commands.cluster.arguments import refusal_text
+from meridian_resp.errors import NOT_IN_MULTI, CommandError, writes_refused
+from meridian_resp.session.outcomes import Later
+from storage import StorageError
+from storage.wakeup import Wakeup
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
+    from meridian_resp.scripting.catalog import Catalog, Sources
+    from meridian_resp.session.cluster_port import ClusterPort
+    from meridian_resp.session.context import Context
+
+    #: Returns the new libraries for the present ones. Raises CommandError.
+    Edit = Callable[[Sources], Sources]
+
+logger = logging.getLogger(__name__)
+
+_ATTEMPTS_MAX: Final = 50
+_RETRY_S: Final = 1.0
+_NO_MAP: Final = "CLUSTERDOWN This node does not have the current cluster map yet"
+_OLD_NODES: Final = "ERR Functions are available when all nodes of the cluster are upgraded"
+
+
+class LibraryStore:
+    """The libraries of this node or its cluster. `sync` fsyncs the log."""
+
+    def __init__(
+        self, context: Context, catalog: Catalog, sync: Callable[[], Awaitable[object]]
+    ) -> None:
+        self._server = context.server
+        self._own = context.keyspace.numbered
+        self._catalog = catalog
+        self._sync = sync
+        #: The libraries of the map, and the settings from which they were read.
+        self._shared: Sources = {}
+        self._settings: Mapping[str, str] = {}
+
+    def sources(self) -> Sources:
+        """Returns the libraries; usually the same object until they change."""
+        port = self._server.cluster
+        current = None if port is None else port.map()
+        if current is None:
+            if port is not None and port.is_starting:
+                raise CommandError(_NO_MAP)
+            return self._own.libraries
+        if current.settings is not self._settings:
+            self._settings, self._shared = current.settings, libraries.libraries_of(current)
+        return self._shared
+
+    def change(self, edit: Edit, reply: bytes) -> bytes | Later:
+        """Changes the libraries and returns the reply. `edit` may be called several times."""
+        port = self._server.cluster
+        if port is None:
+            self._own.set_libraries(edit(self.sources()))
+            return reply
+        if self._server.is_in_transaction:
+            raise CommandError(NOT_IN_MULTI)
+
+        async def work() -> bytes:
+            try:
+                if port.map() is None:
+                    await self._save_own(edit(self.sources()))
+                else:
+                    await self._share_own(port)
+                    await port.request(AnnounceEpoch(await self._commit(port, edit)))
+            except ClusterRequestRefused as refusal:
+                raise CommandError(refusal_text(refusal)) from None
+            return reply
+
+        return Later(work)
+
+    async def run(self, map_changed: Wakeup) -> None:
+        """Moves this node's own libraries to the map of its cluster, until cancelled."""
+        while (port := self._server.cluster) is not None:
+            try:
+                await self._share_own(port)
+            except (CommandError, ClusterRequestRefused) as failure:
+                logger.debug("The libraries are not in the cluster map yet: %s", failure.text)
+                await self._server.sleep(_RETRY_S)
+            else:
+                await map_changed.wait()
+
+    async def _commit(self, port: ClusterPort, edit: Edit) -> int:
+        """Returns the epoch of a map with the change."""
+        for _ in range(_ATTEMPTS_MAX):
+            current, before = port.map(), self.sources()
+            if current is None:
+                raise CommandError(_NO_MAP)
+            after = edit(before)
+            if current.protocol < libraries.PROTOCOL:
+                if after:
+                    raise CommandError(_OLD_NODES)
+                return current.epoch
+            try:
+                # Also without changes, because this node's map may be outdated.
+                return (await port.request(libraries.command_for(before, after))).epoch
+            except ClusterRequestRefused as refusal:
+                if not refusal.text.endswith(libraries.OUTDATED):
+                    raise
+        raise CommandError(f"TRYAGAIN {libraries.OUTDATED}; nothing was done")
+
+    async def _share_own(self, port: ClusterPort) -> None:
+        if self._own.libraries and port.map() is not None:
+            await self._commit(port, self._with_own)
+            await self._save_own({})
+
+    def _with_own(self, shared: Sources) -> Sources:
+        for name, code in self._own.libraries.items():
+            try:
+                if shared.get(name, code) != code:
+                    raise CommandError("the cluster has another library with this name")
+                shared = self._catalog.checked({**shared, name: code})
+            except CommandError as failure:
+                logger.warning("This node drops its library %s (%s): %r", name, failure.text, code)
+        return shared
+
+    async def _save_own(self, sources: Sources) -> None:
+        try:
+            self._own.commit_libraries(sources)
+            await self._sync()
+        except StorageError as failure:
+            raise CommandError(writes_refused(str(failure))) from None

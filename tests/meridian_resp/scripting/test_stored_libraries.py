@@ -1,0 +1,54 @@
+"""Function libraries on the disk of a server without a cluster."""
+
+from __future__ import annotations
+
+import errno
+from contextlib import suppress
+
+from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
+from tests.harness.failing_files import FailWhile, crash_at
+from tests.harness.simulated_server import SimulatedServer, line, request
+
+NOT_FOUND = b"-ERR Function not found\r\n"
+
+
+def load(result: object, name: str = "f") -> bytes:
+    code = f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
+    return request("FUNCTION", "LOAD", "REPLACE", code)
+
+
+def test_a_crash_keeps_the_acknowledged_libraries() -> None:
+    ticks = (b"", load(1), line("FLUSHALL"), load(2) + load(3), line("FUNCTION DELETE f"))
+    states = [NOT_FOUND, b":1\r\n", b":1\r\n", b":3\r\n", NOT_FOUND]
+    calls = acknowledged = 0
+    while acknowledged < len(ticks):
+        files = CrashableFileSystem()
+        files.on_call = crash_at(calls)
+        acknowledged = 0
+        with suppress(SimulatedCrash):
+            server = SimulatedServer(files=files).open()
+            client = server.connect()
+            for tick in ticks:
+                server.ask(client, tick)
+                acknowledged += 1
+        again = SimulatedServer(files=files.process_clone()).open()
+        found = again.ask(again.connect(), "FCALL f 0")
+        assert found in states[max(acknowledged - 1, 0) : acknowledged + 1]
+        calls += 1
+
+
+def test_a_change_that_cannot_be_logged_is_undone() -> None:
+    files = CrashableFileSystem()
+    server = SimulatedServer(files=files).open()
+    server.ask(server.connect(), load(1))
+    files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: True)
+    assert server.ask(server.connect(), load(2), "FCALL f 0").startswith(b"-MISCONF")
+    assert server.ask(server.connect(), "FCALL f 0") == b":1\r\n"
+
+
+def test_the_size_of_all_libraries_is_limited() -> None:
+    server = SimulatedServer().open()
+    client, padding = server.connect(), " " * 600_000
+    assert server.ask(client, load(padding)) == b"$1\r\nf\r\n"
+    assert b"limit of 1 MB" in server.ask(client, load(padding, "g"))
+    assert server.ask(client, "FCALL g 0") == NOT_FOUND
