@@ -1,12 +1,12 @@
 """The background task of replication: transfers snapshots, counts keys, frees dropped copies.
 
-The receiver drives a transfer, and repeats what is not answered:
+The receiver drives a transfer, and repeats unanswered requests:
 
     receiver    SnapshotRequest -->               FileRequest ... -->          TransferEnd -->
     sender                    <-- SnapshotOffer                 <-- FileData ...
 
-So it continues at its offset after a broken connection. It ends with the sender's leadership, and
-when the receiver needs no copy any more.
+So a transfer resumes at its offset after a broken connection. It is cancelled if the sender loses
+its leadership, or if the receiver no longer needs the copy.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ logger = logging.getLogger(__name__)
 #: Replies to clients wait behind the pieces on the same connection.
 PIECE_BYTES: Final = 128 << 10
 _PIECES_IN_FLIGHT: Final = 4
-#: Snapshots that a node sends at the same time, and those that it receives.
+#: Limit for concurrent transfers in each direction.
 TRANSFERS_MAX: Final = 2
 _POLL_S: Final = 0.25
 _REPEAT_S: Final = 2.0

@@ -2,8 +2,8 @@
 
 A `ReadView` is an immutable list of sources, newest first. Only the open memtable changes. Tables
 remain readable while a view refers to them, even if compaction has removed their files, because a
-map outlives the file name. So no reference counting is needed. The engine creates a new view after
-each seal, flush and compaction.
+memory map stays valid after an unlink. So no reference counting is needed. The engine creates a
+new view after each seal, flush and compaction.
 
 A lookup uses the first source that has the key: sources are ordered by age, and for a given key
 this is also the order of versions.

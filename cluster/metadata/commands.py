@@ -34,20 +34,20 @@ class AddMember(Value, frozen=True, tag=1):
 
 
 class UpdateMember(Value, frozen=True, tag=2):
-    """Update the fields that a member announces; the rest of `member` is ignored."""
+    """Updates the fields that a member announces; the rest of `member` is ignored."""
 
     member: MapMember
 
 
 class SetMemberState(Value, frozen=True, tag=3):
-    """Drain, decommission or activate a member."""
+    """Drains, decommissions or activates a member."""
 
     node: NodeId
     state: MemberState
 
 
 class SetWeight(Value, frozen=True, tag=4):
-    """Override the weight of a member; 0 restores its own."""
+    """Overrides the weight of a member; 0 restores its own."""
 
     node: NodeId
     weight: Annotated[float, Meta(ge=0.0, le=WEIGHT_MAX)]
@@ -60,7 +60,7 @@ class RemoveMember(Value, frozen=True, tag=5):
 
 
 class AcceptLoss(Value, frozen=True, tag=19):
-    """Remove members that are permanently lost, with the partitions that only they had.
+    """Removes members that are permanently lost, with the partitions that only they had.
 
     Rejected if such a partition has changed since `at_epoch`.
     """
@@ -70,38 +70,38 @@ class AcceptLoss(Value, frozen=True, tag=19):
 
 
 class AcceptOldCopy(Value, frozen=True, tag=25):
-    """Let a member start from an older copy of its data directory; newer writes are lost."""
+    """Lets a member start from an older copy of its data directory; newer writes are lost."""
 
     node: NodeId
 
 
 class ReplaceMember(Value, frozen=True, tag=6):
-    """Move all replicas of one member to another, and decommission the first."""
+    """Moves all replicas of one member to another, and decommissions the first."""
 
     old: NodeId
     new: NodeId
 
 
 class AssignSlots(Value, frozen=True, tag=7):
-    """Give unassigned slots to a member (CLUSTER ADDSLOTS)."""
+    """Gives unassigned slots to a member (CLUSTER ADDSLOTS)."""
 
     node: NodeId
     slots: SlotSet
 
 
 class MoveSlots(Value, frozen=True, tag=9):
-    """Record a member as the wanted owner of slots (CLUSTER SETSLOT NODE)."""
+    """Records a member as the wanted owner of slots (CLUSTER SETSLOT NODE)."""
 
     slots: SlotSet
     node: NodeId
 
 
 class ApplyWantedOwners(Value, frozen=True, tag=8):
-    """Split partitions at the slots that have wanted owners, and plan their moves."""
+    """Splits partitions at the slots that have wanted owners, and plans their moves."""
 
 
 class SetReplicates(Value, frozen=True, tag=10):
-    """Give a member replicas but no leaderships (CLUSTER REPLICATE); None ends that."""
+    """Gives a member replicas but no leaderships (CLUSTER REPLICATE); None ends that."""
 
     node: NodeId
     master: NodeId | None
@@ -115,7 +115,7 @@ class SetConfigEpoch(Value, frozen=True, tag=11):
 
 
 class BumpEpoch(Value, frozen=True, tag=12):
-    """Give a member the greatest config epoch; the text is `BUMPED n`, or `STILL n`."""
+    """Gives a member the greatest config epoch; the text is `BUMPED n`, or `STILL n`."""
 
     node: NodeId
 
@@ -136,7 +136,7 @@ class PlanMoves(Value, frozen=True, tag=13):
 
 
 class StartMoves(Value, frozen=True, tag=14):
-    """Start the queued moves of these partitions."""
+    """Starts the queued moves of these partitions."""
 
     partitions: tuple[Number, ...]
 
@@ -156,7 +156,7 @@ class VoterReport(Value, frozen=True):
 
 
 class ReportVoters(Value, frozen=True, tag=26):
-    """Record the voters that leaders of groups report; outdated reports are ignored.
+    """Records the voters that leaders of groups report; outdated reports are ignored.
 
     Leaders report only configurations that are committed and not joint.
     """
@@ -181,7 +181,7 @@ class Unpin(Value, frozen=True, tag=17):
 
 
 class SetSetting(Value, frozen=True, tag=18):
-    """Set a setting of the whole cluster; an empty value removes it."""
+    """Sets a setting of the whole cluster; an empty value removes it."""
 
     name: str
     value: str

@@ -37,7 +37,7 @@ NAMES_MAX = 256
 def apply_command(
     current: ClusterMap, command_id: int, command: MapCommand
 ) -> tuple[ClusterMap, CommandResult]:
-    """Return the next map and the result. A repeated id gets the cached result."""
+    """Returns the next map and the result. A repeated id gets the cached result."""
     for remembered in current.results:
         if remembered.command_id == command_id:
             return current, remembered.result

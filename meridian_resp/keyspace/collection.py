@@ -1,4 +1,4 @@
-"""What the keyspace needs of hashes, lists, sets and sorted sets."""
+"""The base class of hashes, lists, sets and sorted sets."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 #: Each type defines its changes. The keyspace only passes them on.
 OwnChange: TypeAlias = Any
-#: The end of an element's storage key, from its kind on, and the payload of its record.
+#: The suffix of an element's storage key, starting at its kind, and the payload of its record.
 Element = tuple[bytes, bytes]
 #: The payload is None if the element was removed.
 ChangedElement = tuple[bytes, bytes | None]
@@ -40,7 +40,7 @@ class Collection(abc.ABC):
     #: Estimated memory of an empty value, and of an element besides its text.
     empty_bytes: ClassVar[int]
     element_bytes: ClassVar[int]
-    #: How often the text of an element is in memory.
+    #: The number of copies of each element's bytes in memory.
     copies: ClassVar[int] = 1
     count: int
     content_bytes: int
@@ -142,10 +142,10 @@ class Summary(msgspec.Struct, array_like=True):
 
 
 class Unloaded:
-    """Stands in the cache for a collection that commands cannot use yet.
+    """A placeholder in the cache for a collection that commands cannot use yet.
 
-    Its elements are still on disk, or a long range of them is being removed. It counts with the
-    memory of the whole collection, so `maxmemory` does not depend on what was loaded.
+    Its elements are still on disk, or a long range of them is being removed. Its memory estimate
+    is that of the whole collection, so `maxmemory` does not depend on what was loaded.
 
     Attributes:
         value: the elements that `summary` counts; None until all of them are read.

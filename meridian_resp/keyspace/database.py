@@ -7,8 +7,8 @@ keys in `cold` are evicted, and `hot` becomes `cold`. A key that is found in `co
 This approximates LRU without any cost for reading a hot key.
 
 Every cached value is also in storage, in the batch of the tick, or listed in `changed`. So between
-two ticks, any value can be evicted. In a cluster, changes reach storage only when other nodes have
-them, too. Until then they are in the log of the partition, and stay cached (`is_settled`).
+two ticks, any value can be evicted. In a cluster, changes reach storage only when they are
+committed. Until then they are in the log of the partition, and stay cached (`is_settled`).
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ class Database:
         """Raises NotInMemory if commands on a key would have to wait.
 
         Transactions and scripts call it before their first command, because they cannot wait
-        later. Their commands report errors of storage.
+        later. Storage errors are left for those commands to report.
         """
         live = self.hot[hash(key) & SHARD_MASK].get(key)
         if live.__class__ is bytes or (live.__class__ is Entry and not live.kind):
@@ -352,7 +352,7 @@ class Observer(Protocol):
 
 
 class KeyspaceState:
-    """What all databases of a node share: storage, the time, and the changes of this tick."""
+    """The state that all databases share: storage, the time, and the changes of this tick."""
 
     def __init__(self, store: Store, collections: Mapping[int, type[Collection]]) -> None:
         self.store = store

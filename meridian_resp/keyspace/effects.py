@@ -42,7 +42,8 @@ class Effects:
     def put(self, database: Database, key: bytes, live: Live, generation: int = 0) -> None:
         """Sets a key to any value with its expiry. The keyspace owns the value afterwards.
 
-        `generation` is that of a draft with all elements of the value, if one was written.
+        If the elements were written in advance as a draft (large_collections.py), `generation`
+        identifies them.
         """
         if not isinstance(live, bytes):
             assert generation or not isinstance(live.value, Unloaded), "there are no elements"

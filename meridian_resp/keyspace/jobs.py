@@ -26,8 +26,8 @@ Steps = Generator[None, None, T]
 #: A database. Jobs only compare them.
 D = TypeVar("D")
 
-#: A writer stops waiting for jobs that have not advanced in this many of its own slices. Their
-#: clients are paused then, or the writer is a script, during which nothing else runs.
+#: A writer stops waiting for jobs that have not advanced in this many of its own slices. That
+#: happens if their clients are paused, or if the writer is a script.
 _IDLE_SLICES_MAX: Final = 16
 #: A job pauses while this many of its slices are not committed.
 _UNCOMMITTED_SLICES_MAX: Final = 16

@@ -57,7 +57,8 @@ from storage.keys import (
     parse_key,
 )
 
-#: With this much room, not every tick sums up the cache sizes. That saves 10 % of a short tick.
+#: With this much free cache, most ticks skip summing the cache sizes. That saves 10 % of a short
+#: tick.
 _AMPLE_ROOM_BYTES: Final = 64 << 20
 _TRIM_PERIOD_MS: Final = 5
 _LONG_RECORD_BYTES: Final = 16384

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from meridian_resp.keyspace.database import Database, KeyspaceState, Place
 
-#: Keys that a tick deletes in addition to those that make room for what it has added.
+#: A tick evicts enough keys to offset its own writes, plus at most this many.
 _EVICTIONS_MAX: Final = 1000
 _KEYS_PER_STEP: Final = 16
 #: With a smaller share of keys that expire, searching for them in the cache takes too long.

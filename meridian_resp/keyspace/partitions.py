@@ -4,8 +4,8 @@ Each partition that this node leads has a `Database` of its own, with its cached
 batch. All others are None in `here`: their keys are on other nodes, or have no leader now.
 
 Cached values are ahead of the storage engine, which has committed entries only. So a value stays
-cached until the entry with its last change is applied, and scans lay the waiting entries over the
-engine. A node that stops leading a partition drops its `Database`.
+cached until the entry with its last change is applied, and scans merge the uncommitted entries
+with the engine's records. A node that stops leading a partition drops its `Database`.
 """
 
 from __future__ import annotations
@@ -48,11 +48,9 @@ class PartitionDatabase(Database):
 
     @property
     def may_have_keys(self) -> bool:
-        """See `Database.may_have_keys`."""
         return self.count > 0 or self.log.is_estimate
 
     def parts(self, start: bytes, end: bytes) -> Iterator[tuple[Database, bytes, bytes]]:
-        """See `Database.parts`."""
         for first, last in self.ranges:
             low, high = max(start, slot_range(first)[0]), min(end, slot_range(last)[1])
             if low < high:
@@ -88,7 +86,6 @@ class NodeDatabase(Database):
 
     @property
     def may_have_keys(self) -> bool:
-        """See `Database.may_have_keys`."""
         return any(part.may_have_keys for part in self._partitions.led)
 
     def load(self, key: bytes, storage_key: bytes | None = None) -> Live:
@@ -97,29 +94,24 @@ class NodeDatabase(Database):
         return NEVER if part is None else part.load(key, storage_key)
 
     def peek(self, key: bytes) -> Live:
-        """See `Database.peek`."""
         part = self._partitions.here[slot_of(key)]
         return NEVER if part is None else part.peek(key)
 
     def get(self, key: bytes) -> Live | None:
-        """See `Database.get`."""
         part = self._partitions.here[slot_of(key)]
         return None if part is None else part.get(key)
 
     def prepare(self, key: bytes, *, is_written: bool) -> None:
-        """See `Database.prepare`."""
         part = self._partitions.here[slot_of(key)]
         if part is not None:
             part.prepare(key, is_written=is_written)
 
     def value_of(self, key: bytes, live: Live) -> bytes | Collection:
-        """See `Database.value_of`."""
         part = self._partitions.here[slot_of(key)]
         assert part is not None, "the key was found there"
         return part.value_of(key, live)
 
     def parts(self, start: bytes, end: bytes) -> Iterator[tuple[Database, bytes, bytes]]:
-        """See `Database.parts`."""
         here = self._partitions.here
         slot = int.from_bytes(start[:2].ljust(2, b"\0"), "big")
         while slot < SLOT_COUNT:

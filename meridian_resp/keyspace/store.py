@@ -1,4 +1,4 @@
-"""What the keyspace needs of the storage engine."""
+"""The interface of the storage engine for the keyspace."""
 
 from __future__ import annotations
 

@@ -40,7 +40,6 @@ class SlotData:
         self._engine = engine
 
     def key_count(self) -> int:
-        """See `DataPort.key_count`."""
         return count_stored_keys(self._engine, self._keyspace)
 
     def require_one_database(self) -> None:
@@ -58,7 +57,6 @@ class SlotData:
             raise ClusterStopped(other_databases_hold_keys(", ".join(others)))
 
     def report(self) -> NodeReport:
-        """See `DataPort.report`."""
         engine, replicas = self._engine, self._replicas()
         assert replicas is not None
         # Memtables have no sizes by slot, so each key gets an equal share of them.

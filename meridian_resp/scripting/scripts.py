@@ -179,12 +179,10 @@ class Scripts:
 
     @property
     def is_running(self) -> bool:
-        """See `ScriptPort.is_running`."""
         return self.running is not None
 
     @property
     def busy_error(self) -> str:
-        """See `ScriptPort.busy_error`."""
         return BUSY if self.running is None else self.running.script.busy_error
 
     def new_interpreter(self) -> Interpreter:
@@ -193,7 +191,6 @@ class Scripts:
     # --- scripts ---
 
     def load(self, source: bytes) -> bytes:
-        """See `ScriptPort.load`."""
         digest = hashlib.sha1(source, usedforsecurity=False).hexdigest()
         if digest not in self._scripts:
             self._add(digest, source)
@@ -201,21 +198,17 @@ class Scripts:
         return digest.encode()
 
     def remember(self, source: bytes) -> None:
-        """See `ScriptPort.remember`."""
         if source not in self._named[False]:
             self._find(source, is_digest=False)
 
     def source(self, digest: bytes) -> bytes | None:
-        """See `ScriptPort.source`."""
         script = self._scripts.get(digest.decode("latin-1").lower())
         return None if script is None else script.source
 
     def has(self, digest: bytes) -> bool:
-        """See `ScriptPort.has`."""
         return digest.decode("latin-1").lower() in self._scripts
 
     def flush(self) -> None:
-        """See `ScriptPort.flush`."""
         self._scripts.clear()
         self._evaluated.clear()
         self._forget_names()
@@ -277,7 +270,6 @@ class Scripts:
     # --- running ---
 
     def evaluate(self, command: list[bytes], *, is_digest: bool, is_read_only: bool) -> bytes:
-        """See `ScriptPort.evaluate`."""
         if is_digest and len(command[1]) != _DIGEST_LENGTH:
             raise CommandError(NO_SCRIPT)
         count = _KEY_COUNTS.get(command[2]) or integer_argument(command[2])
@@ -345,7 +337,6 @@ class Scripts:
             self._load_until_s = None
 
     def interrupt(self) -> bytes | None:
-        """See `Host.interrupt`."""
         run = self.running
         if self._keep_alive is not None:
             self._keep_alive()
@@ -369,7 +360,6 @@ class Scripts:
         return run.end
 
     def kill(self, *, is_function: bool) -> None:
-        """See `ScriptPort.kill`."""
         if self.running is None:
             raise CommandError(NOTHING_RUNS)
         if self.running.has_written:
@@ -380,11 +370,9 @@ class Scripts:
         self.running.end = KILLED
 
     def allow_all(self, is_allowed: bool) -> None:
-        """See `ScriptPort.allow_all`."""
         self._caller.allows_all = is_allowed
 
     def abandon(self) -> None:
-        """See `ScriptPort.abandon`."""
         if self.running is not None:
             if self.running.has_written:
                 self._context.keyspace.abandon_tick(

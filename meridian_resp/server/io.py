@@ -91,7 +91,6 @@ class SystemIo:
         self.modify = self._epoll.modify
 
     def wall_ms(self) -> int:
-        """See `Io.wall_ms`."""
         return time.time_ns() // 1_000_000
 
     def unregister(self, number: int) -> None:
@@ -102,7 +101,6 @@ class SystemIo:
             return
 
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
-        """See `Io.poll`."""
         events = self._epoll.poll(0, most)
         if self._is_woken:
             self._is_woken = False
@@ -111,17 +109,14 @@ class SystemIo:
         return events
 
     async def wait(self) -> None:
-        """See `Io.wait`."""
         await trio.lowlevel.wait_readable(self._epoll_number)
 
     def wake(self) -> None:
-        """See `Io.wake`."""
         if not self._is_woken:
             self._is_woken = True
             os.eventfd_write(self._wake_number, 1)
 
     def close(self) -> None:
-        """See `Io.close`."""
         self._epoll.close()
         os.close(self._wake_number)
 
@@ -135,11 +130,9 @@ class SocketListener:
         self.is_unix = listening.family == socket.AF_UNIX
 
     def fileno(self) -> int:
-        """See `Listener.fileno`."""
         return self._socket.fileno()
 
     def accept(self) -> tuple[Connection, str, str]:
-        """See `Listener.accept`."""
         connection, peer = self._socket.accept()
         connection.setblocking(False)
         own = connection.getsockname()
@@ -157,7 +150,6 @@ class SocketListener:
         return connection, address_text(peer), address_text(own)
 
     def close(self) -> None:
-        """See `Listener.close`."""
         self._socket.close()
 
 

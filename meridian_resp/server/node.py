@@ -349,7 +349,7 @@ class Node:
             self.reactor.on_synced()
 
     def _beat(self, now_s: float) -> None:
-        """Does the periodic work: expiry `hz` times a second, the rest ten times or once."""
+        """Runs expiry `hz` times a second, and other periodic work every 0.1 s or 1 s."""
         self.expiry.beat(now_s)
         if now_s >= self._tenth_at_s:
             self._tenth_at_s = next_beat(now_s, _TENTH_S)
@@ -359,9 +359,7 @@ class Node:
             self._each_second(now_s)
 
     def _may_rest(self) -> bool:
-        """Returns whether nothing is due within the next second unless a client sends a
-        request.
-        """
+        """Returns whether the server is idle and no timer is due within a second."""
         keyspace, calls = self.keyspace, self.accounting.total_calls
         soon_ms = self.io.wall_ms() + round(REST_S * 1000)
         is_idle = calls == self._calls_seen
@@ -419,39 +417,31 @@ class Node:
     # --- ServerPort ---
 
     def monotonic(self) -> float:
-        """See `ServerPort.monotonic`."""
         return self.io.monotonic()
 
     async def sleep(self, seconds: float | None) -> None:
-        """See `ServerPort.sleep`."""
         if seconds is None:
             await trio.sleep_forever()
         else:
             await trio.sleep(seconds)
 
     async def compute(self, work: Callable[[], T]) -> T:
-        """See `ServerPort.compute`."""
         return await trio.to_thread.run_sync(work)
 
     def set_active_expiry(self, is_enabled: bool) -> None:
-        """See `ServerPort.set_active_expiry`."""
         self.expiry.is_active = is_enabled
 
     def remove_monitor(self, session: Session) -> None:
-        """See `ServerPort.remove_monitor`."""
         self.conditions.remove_monitor(session)
 
     def sessions(self) -> Iterable[Session]:
-        """See `ServerPort.sessions`."""
         return [session for session in self.registry.all() if not session.is_gone]
 
     def find_session(self, identifier: int) -> Session | None:
-        """See `ServerPort.find_session`."""
         session = self.registry.find(identifier)
         return None if session is None or session.is_gone else session
 
     def close_session(self, session: Session) -> None:
-        """See `ServerPort.close_session`."""
         if session is self.context.session:
             self.output.close_after_output(session, "closed by its own command")
         else:
@@ -459,11 +449,9 @@ class Node:
             self.output.close_later(session, "closed by another client's command")
 
     def pause(self, until_ms: int, *, writes_only: bool) -> None:
-        """See `ServerPort.pause`."""
         self.conditions.pause(until_ms, writes_only=writes_only)
 
     def unblock(self, session: Session, refusal: str | None) -> bool:
-        """See `ServerPort.unblock`."""
         if self.dispatcher.unblock(session, refusal):
             return True
         return self.serving is not None and self.serving.forwarding.end_wait(
@@ -471,27 +459,22 @@ class Node:
         )
 
     def unpause(self) -> None:
-        """See `ServerPort.unpause`."""
         self.conditions.unpause()
         self._wake_waiting()
 
     def add_monitor(self, session: Session) -> None:
-        """See `ServerPort.add_monitor`."""
         self.conditions.add_monitor(session)
 
     def change_state(self, session: Session) -> None:
-        """See `ServerPort.change_state`."""
         session.parser.authenticated = session.is_authenticated
         self.conditions.change_state(session)
 
     def finish_now(self, steps: Iterable[None]) -> None:
-        """See `ServerPort.finish_now`."""
         for _ in steps:
             if self.serving is not None:
                 self.serving.keep_alive()
 
     def execute_queued(self, session: Session) -> bytes:
-        """See `ServerPort.execute_queued`."""
         self.is_in_transaction = True
         try:
             return self.dispatcher.execute_queued(session)
@@ -499,11 +482,9 @@ class Node:
             self.is_in_transaction = False
 
     def replication(self) -> ReplicationStatus | None:
-        """See `ServerPort.replication`."""
         return None if self.serving is None else self.serving.health.status(self.io.monotonic())
 
     async def compare_copies(self, partition: int) -> Comparison:
-        """See `ServerPort.compare_copies`."""
         assert self.serving is not None
         replicas = self.serving.replicas
         if replicas.map is not None and partition in replicas.map.partitions:
@@ -513,7 +494,6 @@ class Node:
     async def wait_copies(
         self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool
     ) -> int:
-        """See `ServerPort.wait_copies`."""
         if self.serving is not None:
             gathering = self.serving.gathering
             return await gathering.wait_copies(session, wanted, timeout_s, is_fsynced=is_fsynced)
@@ -527,7 +507,6 @@ class Node:
         return copies
 
     def statistics(self) -> ServerStatistics:
-        """See `ServerPort.statistics`."""
         sources = StatisticsSources(
             run_id=self.run_id,
             started_at_s=self.started_at_s,
@@ -553,11 +532,9 @@ class Node:
         return collect_statistics(sources, self.replication())
 
     def storage_statistics(self) -> StorageStatistics:
-        """See `ServerPort.storage_statistics`."""
         return self.engine.statistics()
 
     def reset_statistics(self) -> None:
-        """See `ServerPort.reset_statistics`."""
         for runnable in self.runnables.by_full_name.values():
             runnable.reset()
         self.accounting.total_calls = 0
@@ -567,21 +544,16 @@ class Node:
         self.keyspace.counters.reset()
 
     async def flush_storage(self) -> None:
-        """See `ServerPort.flush_storage`."""
         await self.saving.flush()
 
     def start_background_flush(self) -> bool:
-        """See `ServerPort.start_background_flush`."""
         return self.saving.start()
 
     def last_save(self) -> tuple[int, bool]:
-        """See `ServerPort.last_save`."""
         return self.saving.last_s, self.saving.was_good
 
     def is_saving(self) -> bool:
-        """See `ServerPort.is_saving`."""
         return self.saving.is_running
 
     def shutdown(self) -> None:
-        """See `ServerPort.shutdown`."""
         self.stop_wanted.ring()

@@ -77,7 +77,6 @@ class ScriptCalls:
         self._session = InternalSession(context.keyspace.databases[0], busy.output, "lua")
 
     def begin(self, run: Run) -> None:
-        """See `Caller.begin`."""
         context, session = self._context, self._session
         self._run = run
         self._client = context.session
@@ -90,7 +89,6 @@ class ScriptCalls:
         context.enter(session)
 
     def end(self, run: Run, took_s: float) -> None:
-        """See `Caller.end`."""
         context, client = self._context, self._client
         context.server.is_in_transaction = self._was_in_transaction
         if run.is_busy:
@@ -102,7 +100,6 @@ class ScriptCalls:
             self._dispatcher.accounting.report_slow(client, NO_FLAGS, run.command, took_s)
 
     def set_protocol(self, version: int) -> None:
-        """See `Caller.set_protocol`."""
         self._session.protocol = version
 
     def may_call(self, arguments: list[bytes]) -> bool | None:
@@ -114,12 +111,10 @@ class ScriptCalls:
         return True
 
     def serve_others(self) -> None:
-        """See `Caller.serve_others`."""
         self._busy.serve(self._client)
         self._context.enter(self._session)
 
     def call(self, arguments: list[bytes]) -> bytes:
-        """See `Caller.call`."""
         runnable = self._usual.get(arguments[0])
         run = self._run
         if (
@@ -151,7 +146,7 @@ class ScriptCalls:
         return self._encoded(runnable, arguments, outcome)
 
     def _call_checked(self, arguments: list[bytes]) -> bytes:
-        """Execute a command after all checks."""
+        """Executes a command after all checks."""
         try:
             runnable = self._dispatcher.find(arguments)
         except CommandError:

@@ -60,7 +60,6 @@ class Notifications:
         (keyspace.state.observe if self.is_on else keyspace.state.unobserve)(self)
 
     def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
-        """See `Observer.changed`."""
         if change is EXPIRED:
             self._publish(KeyspaceEvents.EXPIRED, "expired", database, key)
             return

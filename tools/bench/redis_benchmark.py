@@ -28,7 +28,7 @@ TESTS = (
     "hset", "spop", "zadd", "zpopmin", "lrange_100", "lrange_300", "lrange_500", "lrange_600",
     "mset",
 )  # fmt: skip
-#: The list for LRANGE. The program's own tests would add as many LPUSH to the measured time.
+#: The list for LRANGE. The built-in tests would fill it during the measurement.
 RANGE_KEY = "range-list"
 RANGE_LENGTH = 600
 

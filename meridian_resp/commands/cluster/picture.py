@@ -138,7 +138,7 @@ def _with_owners(nodes: list[PicturedNode], owners: dict[NodeId, SlotSet]) -> li
 
 
 def _shown(views: dict[NodeId, MemberView], cluster_map: ClusterMap | None) -> list[NodeId]:
-    """Selects the gossiped nodes that may join the cluster. Nodes that left are omitted."""
+    """Returns the nodes known by gossip, except those that have left or were removed."""
     removed = frozenset() if cluster_map is None else cluster_map.removed
     return [
         node

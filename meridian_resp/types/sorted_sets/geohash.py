@@ -204,7 +204,6 @@ class Circle:
         self.half_width = self.half_height = self.reach = radius_m
 
     def distance_to(self, point: Point) -> float | None:
-        """See `Shape.distance_to`."""
         distance = distance_m(self.center, point)
         return None if distance > self.reach else distance
 
@@ -218,7 +217,6 @@ class Box:
         self.reach = math.sqrt(self.half_width**2 + self.half_height**2)
 
     def distance_to(self, point: Point) -> float | None:
-        """See `Shape.distance_to`."""
         if _latitude_distance_m(point, self.center) > self.half_height:
             return None
         if distance_m(point, Point(self.center.longitude, point.latitude)) > self.half_width:
