@@ -205,7 +205,10 @@ class ClusterNode:
         self._view: SlotView | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Runs until cancelled. Raises ClusterStopped, in a group, if the process must exit."""
+        """Runs until cancelled.
+
+        Raises ClusterStopped, in an ExceptionGroup, to end the process.
+        """
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write_journal)

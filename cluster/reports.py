@@ -23,7 +23,7 @@ class PartitionReport(Value, frozen=True):
 
 
 class NodeReport(Value, frozen=True):
-    """How many partitions a node has a copy of, those that it leads, and its recent load."""
+    """A node's number of replicas, the partitions that it leads, and its recent load."""
 
     copies: Number = 0
     partitions: tuple[PartitionReport, ...] = ()

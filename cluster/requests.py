@@ -90,7 +90,7 @@ class CollectReports:
 
 @frozen
 class AnnounceEpoch:
-    """Is answered when all live members have a map of at least this epoch."""
+    """Waits until all live members have a map of at least this epoch."""
 
     epoch: int
 

@@ -5,15 +5,14 @@ sealed memtable has all entries up to `applied`, whatever is in its segment. Thr
 that each entry is in a table or in a segment that is replayed at a start:
 
 * A segment begins with the committed positions of all groups, and the entries not applied yet.
-* The state of each group (`GroupState`) goes to the manifest with the table of a memtable, as it
-  was when the memtable was sealed.
+* A flush also writes each group's state (`GroupState`) to the manifest, as of the seal.
 * The table replaces the segment only when the beginning of the next segment is fsynced.
 
 A start reads the states, and then the segments. A segment's first record has the commit positions
 at the time of the seal. So the entries that it commits go to the previous memtable.
 
-Groups begin and end in the log, too: by a record that creates or drops one, and by a committed
-split. Positions are replayed in the order of the groups, so a split comes before its new groups.
+The log also records when a group is created, dropped or split. Positions are replayed in the order
+of the groups, so a split comes before its new groups.
 """
 
 from __future__ import annotations
@@ -61,8 +60,8 @@ class GroupLogs:
 
     Attributes:
         logs: by group number.
-        unwritten: groups whose position is not in the write-ahead log yet. The values are None: a
-            set would have another order in each process.
+        unwritten: groups whose position is not in the write-ahead log yet. It is a dict, because
+            the order of a set is not deterministic.
         replaced: a log that is being replaced by a snapshot. Its position must not be written
             again.
         is_used: this node has or had a group, so segments may contain log entries.
@@ -93,7 +92,7 @@ class GroupLogs:
                     self.logs[number] = GroupLog(number, decode_state(value))
 
     def add(self, log: GroupLog, offset: int) -> None:
-        """Adds a group that begins in the write-ahead log, before an offset."""
+        """Adds a group whose creation was logged before `offset`."""
         self.logs[log.group] = log
         self._changed[log.group] = None
         self.is_used, self.reshaped_offset = True, offset
@@ -107,7 +106,7 @@ class GroupLogs:
         return children
 
     def remove(self, log: GroupLog, offset: int) -> None:
-        """Removes a group that ends in the write-ahead log, before an offset."""
+        """Removes a group whose removal was logged before `offset`."""
         del self.logs[log.group]
         self.unwritten.pop(log, None)
         self._changed[log.group] = None

@@ -46,7 +46,10 @@ def _leave_silent_nodes(state: NodeState) -> None:
 
 
 def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
-    """Asks successors to campaign. Waits briefly for pending replies, which would then fail."""
+    """Asks successors to campaign.
+
+    It first waits briefly for pending replies, because a change of leader turns them into errors.
+    """
     for group, until in list(state.hand_overs.items()):
         successor = group.successor
         if until <= state.now or successor is None:

@@ -51,7 +51,7 @@ def with_value(digest: bytes, live: Live) -> bytes:
 
 
 def key_digest(key: bytes, live: Live) -> bytes:
-    """Returns the digest of one key, which is part of that of its database."""
+    """Returns the digest of one key, to be combined into the database's digest."""
     return with_value(mixed(EMPTY, key), live)
 
 

@@ -103,7 +103,7 @@ class Request(PendingReply):
     versions: list[int] | None = None
 
     def find_previous(self) -> Request | None:
-        """Returns the newest earlier request for the slot that has not ended."""
+        """Returns the nearest preceding request for the slot that is still pending."""
         previous = self.previous
         while previous is not None and previous.is_settled:
             previous = previous.previous
@@ -167,7 +167,7 @@ class Forwarding:
         is_write: bool,
         kind: Kind = Kind.COMMAND,
     ) -> Request:
-        """Starts a request. Its message may be completed until the end of the tick."""
+        """Starts a request. The caller may still change its message until the tick ends."""
         number = self._last_number = self._last_number + 1
         request = Request()
         request.message = ForwardedRequest(

@@ -425,7 +425,7 @@ def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
 
 
 def _need_of(group: Group, level: str, *, is_write: bool) -> int:
-    """Returns the need of a level other than QUORUM, as in `Replicator.wait`."""
+    """Converts a level other than QUORUM to a number of voters for `Replicator.wait`."""
     if level in ONE:
         return 1
     if level == "LINEARIZABLE":

@@ -65,7 +65,7 @@ class Catalog:
         return self._by_code[code]
 
     def compile_new(self, new: Sources, present: Sources) -> None:
-        """Compiles code from a client, with a time limit. Local variables start again."""
+        """Compiles code from a client, with a time limit. Its local variables are reset."""
         _check_size(new)
         self._keep_only(present)
         compiled = {code: self._compile(code, _LOAD_TIMEOUT_S) for code in new.values()}

@@ -1,7 +1,7 @@
-"""What FCALL and the subcommands of FUNCTION do, after their arguments are parsed.
+"""Implements FCALL and the subcommands of FUNCTION, after their arguments are parsed.
 
 Cluster clients send each change to every node, but all nodes share their libraries. So on a
-cluster node it is no error to load the same code again, or to delete a missing library.
+cluster node it is not an error to load the same code again, or to delete a missing library.
 """
 
 from __future__ import annotations

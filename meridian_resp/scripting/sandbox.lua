@@ -453,7 +453,7 @@ function redis.setresp(...)
   host.set_protocol(protocol)
 end
 
--- All writes are logged, and will be replicated, whatever a script chooses.
+-- All writes are logged, and replicated, whatever a script chooses.
 function redis.set_repl(...)
   if select('#', ...) ~= 1 then
     fail('redis.set_repl() requires two arguments.')

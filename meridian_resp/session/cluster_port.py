@@ -50,7 +50,7 @@ class ClusterPort(Protocol):
 
     @property
     def is_starting(self) -> bool:
-        """Whether `map` is None only until the cluster has confirmed this start of the node."""
+        """True after a restart until the cluster confirms the node. `map` is None meanwhile."""
 
     def slot_view(self) -> SlotView | None:
         """Returns the newest map by slot. There is one object per epoch."""

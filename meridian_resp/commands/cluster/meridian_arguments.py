@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 UNFORMED: Final = (
-    "ERR this node belongs to no cluster yet; MERIDIAN JOIN (meridian-ctl join) makes contact"
+    "ERR this node belongs to no cluster yet; MERIDIAN JOIN (meridian-ctl join) connects"
     " with other nodes, MERIDIAN FORM (meridian-ctl form) forms a cluster"
 )
 #: Settings of the whole cluster, with the values that they take.

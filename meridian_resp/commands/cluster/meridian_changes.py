@@ -47,9 +47,9 @@ if TYPE_CHECKING:
 CHANGE: Final = Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_MULTI
 COMMITTED: Final = "A round of the metadata log"
 NODE: Final = Argument("node")
-_NO_EPOCH: Final = "ERR an epoch is a whole number from 1 on; MERIDIAN PLAN shows that of its plan"
-_NO_LOSS_EPOCH: Final = "ERR an epoch is a whole number from 1 on; MERIDIAN LOSS shows it"
-_NO_PARTITION: Final = "ERR a partition is a number from 0 on; MERIDIAN MAP shows which there are"
+_NO_EPOCH: Final = "ERR an epoch must be a positive integer; MERIDIAN PLAN shows it"
+_NO_LOSS_EPOCH: Final = "ERR an epoch must be a positive integer; MERIDIAN LOSS shows it"
+_NO_PARTITION: Final = "ERR a partition must be a non-negative integer; MERIDIAN MAP lists them"
 
 
 def ask(context: Context, request: requests.Request, **fields: str) -> Later:
@@ -147,7 +147,7 @@ def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
 @command(
     "ACCEPT-LOSS", container="meridian", arity=-4, flags=CHANGE, group=Group.CLUSTER,
     since="0.1.0",
-    summary="Continues without nodes that are permanently lost, with the loss that LOSS showed.",
+    summary="Removes permanently lost nodes, and accepts the data loss that LOSS showed.",
     complexity="A request to each member, and a round of the metadata log",
     arguments=[Argument("epoch", "integer"), Argument("node", multiple=True)],
 )  # fmt: skip

@@ -48,7 +48,7 @@ Operation = Callable[[list[dict[bytes, None]]], Search]
 
 @command(
     "SUNION", arity=-2, flags=Flag.READONLY, group=Group.SET, since="1.0.0",
-    summary="Returns the members of any of several sets.", complexity=ALL_MEMBERS,
+    summary="Returns the union of sets.", complexity=ALL_MEMBERS,
     keys=[SOURCES], categories=["@set"], arguments=SOURCE_KEYS, tips=UNORDERED,
 )  # fmt: skip
 def sunion(context: Context, arguments: list[bytes]) -> Outcome:
@@ -58,7 +58,7 @@ def sunion(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "SINTER", arity=-2, flags=Flag.READONLY, group=Group.SET, since="1.0.0",
-    summary="Returns the members that several sets have in common.",
+    summary="Returns the intersection of sets.",
     complexity=SMALLEST_TIMES_SETS,
     keys=[SOURCES], categories=["@set"], arguments=SOURCE_KEYS, tips=UNORDERED,
 )  # fmt: skip
@@ -69,7 +69,7 @@ def sinter(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "SDIFF", arity=-2, flags=Flag.READONLY, group=Group.SET, since="1.0.0",
-    summary="Returns the members of the first set that no other set has.",
+    summary="Returns the difference of sets.",
     complexity=ALL_MEMBERS,
     keys=[SOURCES], categories=["@set"], arguments=SOURCE_KEYS, tips=UNORDERED,
 )  # fmt: skip
@@ -80,7 +80,7 @@ def sdiff(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "SUNIONSTORE", arity=-3, flags=Flag.WRITE | Flag.DENYOOM, group=Group.SET, since="1.0.0",
-    summary="Stores the members of any of several sets in a key.", complexity=ALL_MEMBERS,
+    summary="Stores the union of sets in a key.", complexity=ALL_MEMBERS,
     keys=[OVERWRITTEN, STORED_SOURCES], categories=["@set"],
     arguments=DESTINATION_AND_SOURCE_KEYS,
 )  # fmt: skip
@@ -91,7 +91,7 @@ def sunionstore(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SINTERSTORE", arity=-3, flags=Flag.WRITE | Flag.DENYOOM, group=Group.SET, since="1.0.0",
-    summary="Stores the members that several sets have in common in a key.",
+    summary="Stores the intersection of sets in a key.",
     complexity=SMALLEST_TIMES_SETS,
     keys=[UPDATED, STORED_SOURCES], categories=["@set"], arguments=DESTINATION_AND_SOURCE_KEYS,
 )  # fmt: skip
@@ -102,7 +102,7 @@ def sinterstore(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SDIFFSTORE", arity=-3, flags=Flag.WRITE | Flag.DENYOOM, group=Group.SET, since="1.0.0",
-    summary="Stores the members of the first set that no other set has in a key.",
+    summary="Stores the difference of sets in a key.",
     complexity=ALL_MEMBERS,
     keys=[OVERWRITTEN, STORED_SOURCES], categories=["@set"],
     arguments=DESTINATION_AND_SOURCE_KEYS,
@@ -114,7 +114,7 @@ def sdiffstore(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SINTERCARD", arity=-3, flags=Flag.READONLY | Flag.MOVABLEKEYS, group=Group.SET,
-    since="7.0.0", summary="Counts the members that several sets have in common.",
+    since="7.0.0", summary="Returns the size of the intersection of sets.",
     complexity=SMALLEST_TIMES_SETS, keys=[COUNTED_SOURCES], categories=["@set"],
     arguments=[integer("numkeys"), *SOURCE_KEYS, integer("limit", "LIMIT", optional=True)],
 )  # fmt: skip

@@ -65,7 +65,7 @@ NO_OPTIONS: Final[frozenset[bytes]] = frozenset()
 
 @attrs.define(eq=False)
 class Call:
-    """The arguments of a command, from the number of keys on. Raises CommandError.
+    """The arguments of a command, starting at `numkeys`. Raises CommandError.
 
     Attributes:
         sources: what the keys hold.
@@ -182,7 +182,7 @@ def _store(
 
 @command(
     "ZUNION", arity=-3, flags=Flag.READONLY | Flag.MOVABLEKEYS, group=Group.SORTED_SET,
-    since="6.2.0", summary="Returns the members of any of several sorted sets or sets.",
+    since="6.2.0", summary="Returns the union of sorted sets or sets.",
     complexity=UNION_COST, keys=[SOURCES], categories=["@sortedset"],
     arguments=[NUMKEYS, SOURCE_KEYS, *SCORING, WITH_SCORES],
 )  # fmt: skip
@@ -193,7 +193,7 @@ def zunion(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "ZINTER", arity=-3, flags=Flag.READONLY | Flag.MOVABLEKEYS, group=Group.SORTED_SET,
-    since="6.2.0", summary="Returns the members that several sorted sets or sets have in common.",
+    since="6.2.0", summary="Returns the intersection of sorted sets or sets.",
     complexity=INTERSECTION_COST, keys=[SOURCES], categories=["@sortedset"],
     arguments=[NUMKEYS, SOURCE_KEYS, *SCORING, WITH_SCORES],
 )  # fmt: skip
@@ -204,7 +204,7 @@ def zinter(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "ZDIFF", arity=-3, flags=Flag.READONLY | Flag.MOVABLEKEYS, group=Group.SORTED_SET,
-    since="6.2.0", summary="Returns the members of the first sorted set or set that no other has.",
+    since="6.2.0", summary="Returns the difference of sorted sets or sets.",
     complexity=DIFFERENCE_COST, keys=[SOURCES], categories=["@sortedset"],
     arguments=[NUMKEYS, SOURCE_KEYS, WITH_SCORES],
 )  # fmt: skip
@@ -216,7 +216,7 @@ def zdiff(context: Context, arguments: list[bytes]) -> Outcome:
 @command(
     "ZUNIONSTORE", arity=-4, flags=Flag.WRITE | Flag.DENYOOM | Flag.MOVABLEKEYS,
     group=Group.SORTED_SET, since="2.0.0",
-    summary="Stores the members of any of several sorted sets or sets in a key.",
+    summary="Stores the union of sorted sets or sets in a key.",
     complexity=UNION_COST, keys=STORED, categories=["@sortedset"],
     arguments=[DESTINATION, NUMKEYS, STORED_SOURCE_KEYS, *SCORING],
 )  # fmt: skip
@@ -228,7 +228,7 @@ def zunionstore(context: Context, arguments: list[bytes]) -> Outcome:
 @command(
     "ZINTERSTORE", arity=-4, flags=Flag.WRITE | Flag.DENYOOM | Flag.MOVABLEKEYS,
     group=Group.SORTED_SET, since="2.0.0",
-    summary="Stores the members that several sorted sets or sets have in common in a key.",
+    summary="Stores the intersection of sorted sets or sets in a key.",
     complexity=INTERSECTION_COST, keys=STORED, categories=["@sortedset"],
     arguments=[DESTINATION, NUMKEYS, STORED_SOURCE_KEYS, *SCORING],
 )  # fmt: skip
@@ -240,7 +240,7 @@ def zinterstore(context: Context, arguments: list[bytes]) -> Outcome:
 @command(
     "ZDIFFSTORE", arity=-4, flags=Flag.WRITE | Flag.DENYOOM | Flag.MOVABLEKEYS,
     group=Group.SORTED_SET, since="6.2.0",
-    summary="Stores the members of the first sorted set or set that no other has in a key.",
+    summary="Stores the difference of sorted sets or sets in a key.",
     complexity=DIFFERENCE_COST, keys=STORED, categories=["@sortedset"],
     arguments=[DESTINATION, NUMKEYS, STORED_SOURCE_KEYS],
 )  # fmt: skip
@@ -251,7 +251,7 @@ def zdiffstore(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "ZINTERCARD", arity=-3, flags=Flag.READONLY | Flag.MOVABLEKEYS, group=Group.SORTED_SET,
-    since="7.0.0", summary="Counts the members that several sorted sets or sets have in common.",
+    since="7.0.0", summary="Returns the size of the intersection of sorted sets or sets.",
     complexity=INTERSECTION_COST, keys=[SOURCES], categories=["@sortedset"],
     arguments=[NUMKEYS, SOURCE_KEYS, integer("limit", "LIMIT", optional=True)],
 )  # fmt: skip
