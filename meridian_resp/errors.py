@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from storage.errors import StorageError, UncertainWriteError
+
 
 class CommandError(Exception):
     """An error reply. The command has changed nothing.
@@ -109,6 +111,15 @@ def writes_refused(reason: str) -> str:
         "MISCONF Meridian cannot write to its log: "
         f"{reason}. Commands that may change data are refused until it can. Reads still work."
     )
+
+
+def append_failed(failure: StorageError) -> str:
+    """Returns the error for the commands of a tick that could not be logged."""
+    if isinstance(failure, UncertainWriteError):
+        return (
+            f"UNKNOWN Meridian cannot write to its log: {failure}; the write may still take effect"
+        )
+    return writes_refused(str(failure))
 
 
 def key_too_long(given_bytes: int, bytes_max: int) -> str:

@@ -7,6 +7,7 @@ StorageError
 ├─ ClosedError            the engine is not open
 ├─ WriteRefusedError      writes cannot be made durable at present; reads continue
 │  └─ DiskFullError       the operator must free disk space
+├─ UncertainWriteError    a failed append could not be undone, so the next start may find it
 ├─ WorkerError            a flush or compaction failed in its worker
 └─ OptionError            an option has an invalid value
 
@@ -91,6 +92,10 @@ class WriteRefusedError(StorageError):
 
 class DiskFullError(WriteRefusedError):
     pass
+
+
+class UncertainWriteError(StorageError):
+    """An append has failed and is not in memory, but may be complete in the file."""
 
 
 class WorkerError(StorageError):

@@ -29,7 +29,13 @@ from typing import TYPE_CHECKING
 from attrs import Factory, define
 
 from storage.batch_format import encode_batch
-from storage.errors import ClosedError, DiskFullError, StorageError, WriteRefusedError
+from storage.errors import (
+    ClosedError,
+    DiskFullError,
+    StorageError,
+    UncertainWriteError,
+    WriteRefusedError,
+)
 from storage.group_logs import GroupLogs, has_entries
 from storage.keys import owner_of
 from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Contents, Memtable
@@ -218,12 +224,8 @@ class Store:
     def commit(self, batch: WriteBatch) -> int:
         """Appends and applies a batch; returns the log offset after it (`appended_offset`).
 
-        The batch is atomic: if this raises, nothing of it is left in memory, and it does not
-        come back at recovery. Writes must come in the order of their versions.
-
-        Raises:
-            WriteRefusedError, DiskFullError: it cannot be logged now.
-            ClosedError: the store is not open.
+        The batch is atomic: after an error (see `append`), nothing of it is left in memory. Writes
+        must come in the order of their versions.
         """
         if self._blocked is not None:
             raise self._refused()
@@ -246,6 +248,7 @@ class Store:
 
         Raises:
             WriteRefusedError, DiskFullError: nothing was appended.
+            UncertainWriteError: the same, but recovery may find the record.
             ClosedError: the store is not open.
         """
         if self._blocked is not None:
@@ -447,7 +450,8 @@ class Store:
         self._append_error = error
         self.assess()
         self._notify()
-        return self._refused()
+        is_undone = self.log.writer is None or not self.log.writer.broken
+        return self._refused() if is_undone else UncertainWriteError(self._blocked)
 
     def _refused(self) -> StorageError:
         if not self._is_open:

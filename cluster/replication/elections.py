@@ -224,6 +224,9 @@ def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None
     link.is_declining = message.is_declining
     for number, term in message.led:
         state.learn_leader(number, term, link.peer)
+        if state.leaders[number] != (term, link.peer):
+            # After the loss of a majority, only nodes outside the group may know its last term.
+            link.messages.append(LaterTerm(number, max(state.leaders[number][0], term + 1)))
     for number, term in message.lost:
         state.learn_leader(number, term, None)
     for group in state.groups.values():

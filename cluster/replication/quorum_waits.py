@@ -44,6 +44,8 @@ class Failed:
     group: Group
     needed: int = 0
     acknowledged: int = 0
+    unmet: Collection[tuple[Group, int]] | None = None
+    """The needs that were not met; None if the whole tick is undone."""
 
 
 def count_replicas(state: NodeState, group: Group, tick: int, *, is_fsynced: bool) -> int:
@@ -78,6 +80,14 @@ def _has_joint_quorum(state: NodeState, group: Group, tick: int, need: int) -> b
     ticks = state.fsynced_ticks(group) if need < 0 else state.appended_ticks(group)
     needed = abs(need) if abs(need) > group.majority else 0
     return group.quorum.reached(ticks, needed) >= tick
+
+
+def _unmet(state: NodeState, wait: Wait, lost: Collection[Group]) -> list[tuple[Group, int]]:
+    return [
+        (group, need)
+        for group, need in dict.fromkeys(wait.needs)
+        if group in lost or not has_quorum(state, group, wait.tick, need)
+    ]
 
 
 class QuorumWaits:
@@ -155,8 +165,8 @@ class QuorumWaits:
             needs.pop()
         released.append(wait.place)
 
-    def fail(self, groups: Collection[Group], reason: Failure) -> list[Failed]:
-        """Give up the replies that wait for one of these groups."""
+    def fail(self, state: NodeState, groups: Collection[Group]) -> list[Failed]:
+        """Give up the replies that wait for groups which this node leads no longer."""
         failed = []
         for queue in self._queues():
             for _ in range(len(queue)):
@@ -165,7 +175,8 @@ class QuorumWaits:
                 if group is None:
                     queue.append(wait)
                 else:
-                    failed.append(Failed(wait.place, reason, group))
+                    unmet = _unmet(state, wait, groups)
+                    failed.append(Failed(wait.place, Failure.LEADERSHIP_LOST, group, unmet=unmet))
         return failed
 
     def fail_tick(self, tick: int) -> list[Failed]:
@@ -184,8 +195,9 @@ class QuorumWaits:
         for queue in self._queues():
             while queue and queue[0].since <= since_min:
                 wait = queue.popleft()
-                group, need = wait.needs[-1]
+                unmet = _unmet(state, wait, state.lost) or wait.needs
+                group, need = unmet[-1]
                 count = count_replicas(state, group, wait.tick, is_fsynced=need < 0)
-                failure = Failed(wait.place, Failure.TIMEOUT, group, abs(need), count)
+                failure = Failed(wait.place, Failure.TIMEOUT, group, abs(need), count, unmet)
                 failed.append(failure)
         return failed

@@ -45,7 +45,7 @@ from cluster.replication.messages import (
     VoteRequest,
 )
 from cluster.replication.options import ReplicationOptions
-from cluster.replication.quorum_waits import Failed, Failure, QuorumWaits, Wait
+from cluster.replication.quorum_waits import Failed, QuorumWaits, Wait
 from cluster.replication.receiver import take_replicate
 from cluster.replication.reconfiguration import reconfigure
 from cluster.replication.sender import Write
@@ -425,7 +425,7 @@ class Replicator:
 
     def give_up_waits(self) -> list[Failed]:
         """Give up all replies, because this object will not be used any more."""
-        return self._waits.fail(self._waits.groups(), Failure.LEADERSHIP_LOST)
+        return self._waits.fail(self.state, self._waits.groups())
 
     def excuse_pause(self, seconds: float) -> None:
         """Extend the timeouts of peers by a pause in which this process read no sockets."""
@@ -463,7 +463,7 @@ class Replicator:
         if state.uncommitted:
             sender.commit(state)
         if state.lost:
-            failed += waits.fail(state.lost, Failure.LEADERSHIP_LOST)
+            failed += waits.fail(state, state.lost)
         released = waits.release(state)
         if state.won or state.lost:
             sender.announce_leaderships(state)

@@ -18,6 +18,7 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
+from cluster.replication.quorum_waits import Failed, Failure
 from meridian_resp import errors
 from meridian_resp.commands.consistency import ALL_LEVELS, split_level
 from meridian_resp.errors import CommandError
@@ -107,9 +108,10 @@ class _Answer:
         self._peer.reply_bytes -= len(self._reply.reply)
         self._peer.replies.append(self._reply)
 
-    def fail(self, text: str, *, is_leadership_lost: bool) -> None:
+    def fail(self, text: str, failed: Failed) -> None:
         self._peer.reply_bytes -= len(self._reply.reply)
-        status = Status.LEADERSHIP_LOST if is_leadership_lost else Status.ANSWERED
+        is_lost = failed.reason is Failure.LEADERSHIP_LOST
+        status = Status.LEADERSHIP_LOST if is_lost else Status.ANSWERED
         self._peer.replies.append(ForwardedReply(self._reply.number, error(text), status))
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import hiredis
 import trio
 
-from cluster.slots import SLOT_COUNT, slot_of
+from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.commands.keyspace import check_flush_arguments, scan_cursor, scan_options
 from meridian_resp.errors import CommandError, wrong_arguments
 from meridian_resp.protocol.replies import OK, Parts, Reply, array, bulk, bulks, error, integer
@@ -23,7 +23,7 @@ from meridian_resp.session.registry import WRITING
 from meridian_resp.session.replies import PendingReply
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
     from random import Random
 
     from cluster.metadata.values import MapPartition
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.session import Session
 
     #: Runs a command in partitions, and returns their replies. Raises CommandError.
-    Ask = Callable[[Iterable[MapPartition], list[bytes]], Awaitable[list[bytes]]]
+    Ask = Callable[[list[MapPartition], list[bytes]], Awaitable[list[bytes]]]
 
 #: Commands whose keys may have several slots.
 SPLIT_COMMANDS: Final = frozenset({"del", "exists", "mget", "mset", "touch", "unlink"})
@@ -42,6 +42,14 @@ _RETRY_S: Final = 0.1
 #: How often a command starts again because a partition was split meanwhile.
 _ATTEMPTS_MAX: Final = 50
 _MALFORMED: Final = "ERR Another node has sent a malformed reply"
+_PARTLY_FLUSHED: Final = "UNKNOWN Some keys may be left, because a partition is being split"
+
+
+class _WasSplit(Exception):
+    """The leaders of these partitions have other slots than the map says, and did nothing."""
+
+    def __init__(self, partitions: list[MapPartition]) -> None:
+        self.partitions = partitions
 
 
 class Gathering:
@@ -102,22 +110,34 @@ class Gathering:
     # --- all keys ---
 
     def cover(
-        self, session: Session, spec: CommandSpec, arguments: list[bytes], level: str
+        self,
+        session: Session,
+        spec: CommandSpec,
+        arguments: list[bytes],
+        level: str,
+        partitions: list[MapPartition],
     ) -> Later:
-        """Runs KEYS, SCAN, RANDOMKEY, FLUSHALL or FLUSHDB for the whole cluster."""
+        """Runs KEYS, SCAN, RANDOMKEY, FLUSHALL or FLUSHDB for the slots of these partitions."""
         ask = partial(self._ask, session, level, bool(spec.flags & WRITING))
         by_name = {"keys": self._keys, "scan": self._scan, "randomkey": self._random_key}
         gather = by_name.get(spec.name, self._flush)
 
         async def work() -> Reply:
+            """Starts a read again after a split. A write repeats only its missing parts."""
+            current = partitions
             for _ in range(_ATTEMPTS_MAX):
                 try:
-                    return await gather(ask, arguments)
+                    return await gather(ask, current, arguments)
+                except _WasSplit as split:
+                    current = split.partitions if spec.flags & WRITING else current
                 except CommandError as failure:
-                    if failure.text != WAS_SPLIT:
-                        raise
+                    if spec.flags & WRITING and current is not partitions:
+                        raise CommandError(_PARTLY_FLUSHED) from failure
+                    raise
                 await trio.sleep(_RETRY_S)
-            raise CommandError(WAS_SPLIT)
+                slots = SlotSet.union([one.slots for one in current])
+                current = [one for one in self._partitions.values() if one.slots & slots]
+            raise CommandError(_PARTLY_FLUSHED if spec.flags & WRITING else WAS_SPLIT)
 
         session.is_gathering = True
         return Later(work)
@@ -127,7 +147,7 @@ class Gathering:
         session: Session,
         level: str,
         is_write: bool,
-        partitions: Iterable[MapPartition],
+        partitions: list[MapPartition],
         command: list[bytes],
     ) -> list[bytes]:
         forwarding, requests = self._forwarding, []
@@ -137,26 +157,32 @@ class Gathering:
             request.message.count = len(partition.slots)
             requests.append(request)
         replies = [await forwarding.wait_reply(request) for request in requests]
-        if error(WAS_SPLIT) in replies:
-            raise CommandError(WAS_SPLIT)
-        _raise_errors(replies, is_write=is_write)
+        refusal = error(WAS_SPLIT)
+        _raise_errors([reply for reply in replies if reply != refusal], is_write=is_write)
+        if refusal in replies:
+            raise _WasSplit([p for p, r in zip(partitions, replies, strict=True) if r == refusal])
         return replies
 
-    async def _flush(self, ask: Ask, arguments: list[bytes]) -> Reply:
+    async def _flush(
+        self, ask: Ask, partitions: list[MapPartition], arguments: list[bytes]
+    ) -> Reply:
         check_flush_arguments(arguments)
-        await ask(self._partitions.values(), arguments)
+        await ask(partitions, arguments)
         return OK
 
-    async def _keys(self, ask: Ask, arguments: list[bytes]) -> Reply:
+    async def _keys(
+        self, ask: Ask, partitions: list[MapPartition], arguments: list[bytes]
+    ) -> Reply:
         count, pieces = 0, []
-        for reply in await ask(self._partitions.values(), arguments):
+        for reply in await ask(partitions, arguments):
             head, _, keys = reply.partition(b"\r\n")
             count += int(head[1:])
             pieces.append(keys)
         return Parts([b"*%d\r\n" % count, *filter(None, pieces)])
 
-    async def _random_key(self, ask: Ask, arguments: list[bytes]) -> Reply:
-        partitions = list(self._partitions.values())
+    async def _random_key(
+        self, ask: Ask, partitions: list[MapPartition], arguments: list[bytes]
+    ) -> Reply:
         self._random.shuffle(partitions)
         for some in (partitions[:1], partitions[1:]):
             for reply in await ask(some, arguments):
@@ -164,12 +190,15 @@ class Gathering:
                     return reply
         return None
 
-    async def _scan(self, ask: Ask, arguments: list[bytes]) -> Reply:
+    async def _scan(
+        self, ask: Ask, partitions: list[MapPartition], arguments: list[bytes]
+    ) -> Reply:
         """Scans the ranges of slots in order. The upper half of a cursor is its slot."""
         cursor = scan_cursor(arguments[1])
         _, count, _ = scan_options(arguments[2:], with_type=True)
-        partitions = self._partitions
-        ranges = sorted((*span, n) for n, one in partitions.items() for span in one.slots.ranges)
+        ranges = sorted(
+            (*span, n) for n, one in enumerate(partitions) for span in one.slots.ranges
+        )
         found: list[bytes] = []
         for first, last, number in ranges:
             if cursor >> 32 > last:

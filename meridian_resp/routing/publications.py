@@ -13,6 +13,7 @@ from cluster.transport.frames import FRAME_BYTES_MAX
 from cluster.transport.messages import Publications
 
 if TYPE_CHECKING:
+    from cluster.replication.quorum_waits import Failed
     from cluster.replication.sender import Write
     from meridian_resp.routing.replicas import Replicas
     from meridian_resp.session.cluster_port import ClusterPort
@@ -33,7 +34,7 @@ class _Batch:
     def release(self) -> None:
         self.is_released = True
 
-    def fail(self, text: str, *, is_leadership_lost: bool) -> None:
+    def fail(self, text: str, failed: Failed) -> None:
         self.messages = [one for one in self.messages if not one.awaits_commit]
         self.is_released = True
 

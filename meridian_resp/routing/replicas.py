@@ -25,7 +25,7 @@ from cluster.replication.sender import Write
 from cluster.slots import SLOT_COUNT
 from cluster.transfers import Transfers
 from meridian_resp.config.component_options import replication_options
-from meridian_resp.errors import CommandError, writes_refused
+from meridian_resp.errors import CommandError, append_failed, writes_refused
 from meridian_resp.protocol.replies import error
 from storage.entry_format import KeyCounts
 from storage.errors import StorageError
@@ -33,10 +33,10 @@ from storage.options import MEGABYTE
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from random import Random
 
-    from cluster.metadata.values import ClusterMap
+    from cluster.metadata.values import ClusterMap, MapPartition
     from cluster.replication.group import Group
     from cluster.replication.link import Link
     from cluster.replication.messages import Message
@@ -63,7 +63,7 @@ class Held(Protocol):
 
     def release(self) -> None: ...
 
-    def fail(self, text: str, *, is_leadership_lost: bool) -> None:
+    def fail(self, text: str, failed: Failed) -> None:
         """The quorum was not reached. `text` is the error for clients."""
 
 
@@ -102,12 +102,17 @@ class Partition:
         return is_same and group.is_serving
 
 
+#: A command's session, the position of its reply among those of the tick, and its need.
+_Use = tuple["Session", int, tuple["Group", int]]
+
+
 class _HeldReplies:
     """The replies of a client in one tick. Implements `Held`."""
 
-    __slots__ = ("_is_in_multi", "_output", "_place", "_session")
+    __slots__ = ("_is_in_multi", "_output", "_place", "_session", "_uses")
 
-    def __init__(self, session: Session, output: Replying) -> None:
+    def __init__(self, session: Session, output: Replying, uses: list[_Use]) -> None:
+        self._uses = uses
         self._session = session
         self._output = output
         self._place = session.replies.hold_tick()
@@ -118,14 +123,17 @@ class _HeldReplies:
         if not self._session.is_gone:
             self._output.mark_dirty(self._session)
 
-    def fail(self, text: str, *, is_leadership_lost: bool) -> None:
+    def fail(self, text: str, failed: Failed) -> None:
         session = self._session
         reply = error(text)
-        session.replies.fail_held(self._place, reply)
+        positions: Iterable[int] = range(len(self._place.parts))
+        if failed.unmet is not None:
+            positions = [at for s, at, need in self._uses if s is session and need in failed.unmet]
+        session.replies.fail_held(self._place, reply, positions)
         self._output.late_errors += [(session, text)] * self._place.parts.count(reply)
-        if self._is_in_multi and not session.is_gone:
+        if failed.unmet is None and self._is_in_multi and not session.is_gone:
             # The client would not expect QUEUED after an error for MULTI or a queued command.
-            self._output.close_after_output(session, "no quorum before its transaction")
+            self._output.close_after_output(session, "the log failed during its transaction")
         self.release()
 
 
@@ -182,8 +190,8 @@ class Replicas:
         #: Groups that will be served when their waiting entries are applied.
         self._unopened: list[int] = []
         self._full: list[Partition] = []
-        #: Sessions that have used a partition in this tick.
-        self._users: list[Session] = []
+        #: The commands that have used a partition in this tick.
+        self._uses: list[_Use] = []
 
     def _new_core(self) -> tuple[Replicator, Transfers]:
         wakeup = Wakeup()
@@ -287,14 +295,10 @@ class Replicas:
         """Gives up leaderships while the engine refuses writes, even if no append has failed."""
         self.core.set_declining(self._engine.refusal is not None)
 
-    @property
-    def serves_all(self) -> bool:
-        """Whether this node serves every partition of the map."""
-        # The log may have a split before the map does.
-        return self.map is None or all(
-            number in self.served and self.served[number].slots == partition.slots
-            for number, partition in self.map.partitions.items()
-        )
+    def serves(self, partition: MapPartition) -> bool:
+        """Returns whether this node serves a partition, and log and map agree on its slots."""
+        served = self.served.get(partition.number)
+        return served is not None and served.slots == partition.slots
 
     def will_serve(self, number: int, term: int, slot: int) -> bool:
         """Returns whether this node leads a group in this term, and the group has the slot."""
@@ -313,9 +317,12 @@ class Replicas:
         is_avoided = group.is_damaged and group.follows is not None
         return None if is_avoided or group.number in self.core.state.installing else group
 
-    def key_count(self) -> int:
-        """Returns the number of keys in all replicas on this node."""
-        return count_stored_keys(self._engine, self._keyspace)
+    @property
+    def awaits_map(self) -> bool:
+        """Whether this node has keys or a cluster, but no confirmed map."""
+        if self.map is not None:
+            return False
+        return self._port.is_starting or count_stored_keys(self._engine, self._keyspace) > 0
 
     # --- consistency levels ---
 
@@ -333,12 +340,14 @@ class Replicas:
         group = partition.group
         if level in _QUORUM:
             need = self._settings.write_quorum if is_write else self._settings.read_quorum
-            need = group.majority if need <= group.majority else min(need, len(group.replicas))
+            if need <= group.majority:
+                need = group.majority
+            else:
+                need = max(group.majority, min(need, len(group.replicas)))
         else:
             need = _need_of(group, level, is_write=is_write)
-        if not session.needs:
-            self._users.append(session)
-        session.needs.append((group, need))
+        session.needs.append(pair := (group, need))
+        self._uses.append((session, len(session.replies.ready), pair))
         if is_write:
             note_write(session, partition.number, partition.term, level)
 
@@ -355,15 +364,15 @@ class Replicas:
     def commit(self, writes: list[Write], now: float) -> list[tuple[Link, list[Message]]]:
         """Appends the tick, and releases replies that have their quorum; returns the messages."""
         core = self.core
-        for session in self._users:
+        uses, self._uses = self._uses, []
+        for session, _, _ in uses:
             if session.needs:
                 if session.replies.ready:
-                    core.wait(_HeldReplies(session, self._output), session.needs)
+                    core.wait(_HeldReplies(session, self._output, uses), session.needs)
                 session.needs = []
-        self._users.clear()
         refusal = self._keyspace.take_abandonment()
         if refusal:
-            self._fail(core.give_up_tick(), refusal)
+            self._fail(core.give_up_tick(), writes_refused(refusal))
         result = core.finish(now, () if refusal else writes)
         if result.error is not None and writes:
             logger.error("The log could not be written, so writes were undone: %s", result.error)
@@ -374,7 +383,7 @@ class Replicas:
         elif writes or self._full:
             self._limit_uncommitted(writes)
         if result.failed:
-            self._fail(result.failed, str(result.error))
+            self._fail(result.failed, append_failed(result.error) if result.error else "")
         for held in cast("list[Held]", result.released):
             held.release()
         if result.save is not None:
@@ -405,7 +414,7 @@ class Replicas:
     def _fail(self, failures: list[Failed], refusal: str) -> None:
         for failed in failures:
             if failed.reason is Failure.NOT_APPENDED:
-                text = writes_refused(refusal)
+                text = refusal
             elif failed.reason is Failure.LEADERSHIP_LOST:
                 text = LEADERSHIP_LOST
             else:
@@ -414,8 +423,7 @@ class Replicas:
                     f"got {failed.acknowledged} within {self._settings.quorum_timeout_ms} ms; "
                     "the write may still take effect"
                 )
-            is_lost = failed.reason is Failure.LEADERSHIP_LOST
-            cast("Held", failed.place).fail(text, is_leadership_lost=is_lost)
+            cast("Held", failed.place).fail(text, failed)
 
 
 def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
@@ -436,4 +444,4 @@ def _need_of(group: Group, level: str, *, is_write: bool) -> int:
         raise CommandError(
             f"NOQUORUM needed {need} replicas, but the key has only {voters}; nothing was done"
         )
-    return max(need, group.majority) if is_write else need
+    return max(need, group.majority) if is_write or level == "ALL" else need

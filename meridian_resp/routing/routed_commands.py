@@ -312,17 +312,19 @@ class RoutedCommands:
         database: Database
         if isinstance(session, ProxySession) and session.partition is not None:
             partitions, database = [session.partition], session.partition.database
-        elif replicas.map is None and replicas.key_count():
-            raise CommandError("CLUSTERDOWN This node has keys, but does not serve them yet")
-        elif context.settings.cluster_redirects or replicas.serves_all:
+        elif replicas.awaits_map:
+            raise CommandError("CLUSTERDOWN This node does not serve any keys yet")
+        elif all(map(replicas.serves, covered := self._routing.find_covered())):
             partitions, database = list(replicas.served.values()), session.database
         elif context.server.is_in_transaction:
+            if context.settings.cluster_redirects:
+                raise CommandError(NOT_READY)
             raise CommandError(
                 f"ERR A transaction or script cannot reach the keys of other nodes. Send "
                 f"{command.spec.name.upper()} on its own"
             )
         else:
-            return self._gathering.cover(session, command.spec, arguments, level)
+            return self._gathering.cover(session, command.spec, arguments, level, covered)
         for partition in partitions:
             replicas.use(session, partition, level, command.is_write)
         context.database = database

@@ -133,6 +133,24 @@ class Routing:
             raise CommandError(CLUSTER_DOWN)
         return partition
 
+    def find_covered(self) -> list[MapPartition]:
+        """Returns the partitions that a command such as KEYS covers.
+
+        With `cluster-redirects`, clients send it to all nodes. Each covers the partitions that it
+        leads, and those of its replicas without a leader, which no node would cover otherwise.
+        """
+        cluster_map, own = self._replicas.map, self._connections.own
+        if cluster_map is None:
+            return []
+        covered = []
+        for partition in cluster_map.partitions.values():
+            route = self.by_slot[partition.slots.ranges[0][0]]
+            if not self._settings.cluster_redirects or (
+                route.peer is own if route else own.node in cluster_map.voters_of(partition)
+            ):
+                covered.append(partition)
+        return covered
+
     def find_copy(self, slot: int) -> Route | None:
         """Returns the route to any replica, for a read at ONE. Raises CommandError."""
         partition = self.partition_of(slot)

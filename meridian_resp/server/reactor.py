@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from meridian_resp.errors import writes_refused
+from meridian_resp.errors import append_failed
 from meridian_resp.protocol.replies import error
 from meridian_resp.server.io import (
     EVENTS_MAX,
@@ -332,7 +332,7 @@ class Reactor:
         logger.error(
             "The log could not be written, and the last commands were undone: %s", failure
         )
-        refusal = error(writes_refused(str(failure)))
+        refusal = error(append_failed(failure))
         self._long_commands.fail_tick(refusal)
         for session in self._output.dirty:
             session.replies.fail_tick(refusal)

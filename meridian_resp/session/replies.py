@@ -135,10 +135,19 @@ class ReplyQueue:
         self.size += _size(held)
         return held
 
-    def fail_held(self, held: PendingReply, error: bytes) -> None:
-        """Replaces the replies of an earlier tick by errors, because it missed its quorum."""
+    def fail_held(self, held: PendingReply, error: bytes, positions: Iterable[int]) -> None:
+        """Replaces replies of an earlier tick by errors, because they missed their quorum.
+
+        `positions` has the length of `ready` when each of their commands ran. Pushed messages may
+        have come between that and the reply.
+        """
         self.size -= _size(held)
-        held.parts = [reply if _is_independent(reply) else error for reply in held.parts]
+        held.parts = parts = list(held.parts)
+        failed, is_due = set(positions), False
+        for position, reply in enumerate(parts):
+            is_due |= position in failed
+            if is_due and not _is_independent(reply):
+                parts[position], is_due = error, False
         self.size += _size(held)
 
     def settle(self, place: PendingReply, reply: bytes) -> None:

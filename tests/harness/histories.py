@@ -176,7 +176,7 @@ class History:
         name = operation.command[0]
         if isinstance(reply, Error):
             self.errors[reply] += 1
-            if _may_have_effect(reply) and name not in _READS and name != "WATCH":
+            if may_have_effect(reply) and name not in _READS and name != "WATCH":
                 target.unknown += 1
                 target.operations.append(operation)
         elif name != "WATCH" and (name, reply) != ("CAS", None):
@@ -216,7 +216,7 @@ async def ask(connection: Connection, *commands: Command) -> list[Any]:
         return [await connection.read() for _ in commands]
 
 
-def _may_have_effect(error: Error) -> bool:
+def may_have_effect(error: Error) -> bool:
     code = error.split()[0]
     if code in ("CLOSED", "UNKNOWN") or error.endswith("may still take effect"):
         return True

@@ -21,17 +21,22 @@ import trio
 import trio.testing
 
 from cluster.metadata.commands import ReportVoters
+from cluster.transfers import RECLAIM_AFTER_S
 from meridian_resp.config.choices import AppendFsync
+from storage.group_state import key_ranges, other_slots
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.histories import Error, History, ask
 from tests.harness.joined_servers import JoinedServers, joined
 from tests.harness.simulated_server import request
+from tests.sim.collection_client import CollectionClient
 from tests.sim.replication.maps import Maps, wanted
 
 _NUMBERS = (1, 2, 3, 4)
-_FAULTS = 8
+_FAULTS = 10
 _SETTLE_S = 60
+#: Keys that never change, so each scan must find them.
+_FIXED = sorted(f"fixed{number}" for number in range(40))
 #: Commands that take special ways through a cluster. Their results are not checked.
 _SPECIAL = [
     *map(str.split, ("MSET a 1 b 2 c 3", "MGET a b c", "DEL a b c", "SET a 1 PX 300", "WATCH a")),
@@ -56,6 +61,7 @@ class _World:
             (["QUORUM"], ["LINEARIZABLE"], ["QUORUM", "QUORUM", "LINEARIZABLE", "ALL"])
         )
         is_always = servers.options["appendfsync"] is AppendFsync.ALWAYS
+        self.collections = CollectionClient(servers, random, self.levels[0])
         #: The servers that may lose power without breaking a promise.
         is_durable = is_always or self.levels == ["LINEARIZABLE"]
         self._fragile = _NUMBERS if is_durable else (random.choice(_NUMBERS),)
@@ -69,14 +75,19 @@ class _World:
             self.levels = [level for level in self.levels if level != "ALL"]
         else:
             faults[-1:] = [self.kill, self.lose_power, self.isolate, self.pause, self.hold]
-            faults += [self.break_link, self.fill_disk]
-            faults = random.sample(faults, 5)
+            faults += [self.break_link, self.fill_disk, self.fail_disk]
+            faults = [*random.sample(faults, 4), self.move, self.split]
+        writes = [("SET", key, 1) for key in _FIXED]
+        await ask(self.servers.connect(1), ("CONSISTENCY", "LINEARIZABLE"), *writes)
         async with trio.open_nursery() as background:
             background.start_soon(self._spread_maps)
             async with trio.open_nursery() as nursery:
                 for number in _NUMBERS * 2:
                     nursery.start_soon(self._run_client, number, stop)
                 nursery.start_soon(self._run_special_clients, stop)
+                nursery.start_soon(self._scan, stop)
+                nursery.start_soon(self._flush_memtables, stop)
+                nursery.start_soon(self.collections.run, stop)
                 for fault in random.choices(faults, k=_FAULTS // (1 + is_planned)):
                     number = random.choice(_NUMBERS)
                     self.counts[fault.__name__] += 1
@@ -89,6 +100,7 @@ class _World:
                 stop.set()
             await self._settle(with_leaders=True)
             await self._check_replicas()
+            await self._check_storage()
             background.cancel_scope.cancel()
         self.counts += self.history.check()
         errors = [one for one in self.history.errors if not one.is_of_stopped_node]
@@ -123,6 +135,25 @@ class _World:
             client.send(request(*random.choice(_SPECIAL)), f"BLPOP never{number} 0")
             await trio.sleep(random.choice((0.001, 0.1)))
             client.socket.reset()
+
+    async def _scan(self, stop: trio.Event) -> None:
+        """Scans the keys again and again, with each call on another server."""
+        cursor, found = "0", []
+        while not stop.is_set():
+            await trio.sleep(0.2)
+            if (number := self.random.choice(_NUMBERS)) in self.servers.running:
+                (reply,) = await ask(self.servers.connect(number), ("SCAN", cursor, "MATCH", "f*"))
+                if not isinstance(reply, Error):
+                    cursor, found = reply[0], found + reply[1]
+                    if cursor == "0":
+                        assert sorted(found) == _FIXED, f"a scan has found {found}"
+                        found = []
+
+    async def _flush_memtables(self, stop: trio.Event) -> None:
+        while not stop.is_set():
+            await trio.sleep(0.3)
+            if (number := self.random.choice(_NUMBERS)) in self.servers.running:
+                self.servers.connect(number).send("SAVE")
 
     async def _spread_maps(self) -> None:
         """Acts as the metadata log. Each server gets a new map at another time."""
@@ -165,6 +196,7 @@ class _World:
         for number, server in self.servers.running.items():
             client = self.servers.connect(number)
             await self.history.read_all(client, level="ONE")
+            await self.collections.check(number)
             size += (await ask(client, ("DBSIZE",)))[0]
             serving = server.serving
             assert not (serving.forwarding.statistics().waiting or serving.execution.running)
@@ -173,6 +205,20 @@ class _World:
                 assert peer.request_bytes == peer.reply_bytes == 0
         (keys,) = await ask(client, ("KEYS", "*"))
         assert len(keys) == size, f"DBSIZE adds up to {size}, but the keys are {keys}"
+
+    async def _check_storage(self) -> None:
+        """The copies have the same records, and no server keeps records that it does not need."""
+        for number in self.maps.newest.partitions:
+            comparison = await self.servers[1].node.compare_copies(number)
+            assert len(comparison.equal) == 3, f"partition {number}: {comparison}"
+        deadline = trio.current_time() + 3 * RECLAIM_AFTER_S
+        for number, server in self.servers.running.items():
+            engine = server.engine
+            for keys in key_ranges(other_slots(log.slots for log in engine.groups.logs.values())):
+                while any(engine.store.scan(keys.start, keys.end)):
+                    assert trio.current_time() < deadline, f"server {number} keeps {keys}"
+                    await trio.sleep(1)
+            assert self.counts["fail_disk"] or not server.serving.replicas.transfers.repaired
 
     # --- planned changes ---
 
@@ -238,13 +284,20 @@ class _World:
             await trio.sleep(0.3)
 
     async def fill_disk(self, number: int) -> None:
+        calls = self.random.sample(("append", "write"), self.random.choice((1, 2)))
+        calls += ["create", "preallocate"]
+        await self._fail_calls(number, FailWhile(errno.ENOSPC, lambda call, _: call in calls))
+
+    async def fail_disk(self, number: int) -> None:
+        share = self.random.choice((0.03, 0.3))
+        rule = FailWhile(errno.EIO, lambda *_: self.random.random() < share)
+        await self._fail_calls(number, rule)
+
+    async def _fail_calls(self, number: int, rule: FailWhile) -> None:
         if number in self.servers.running:
-            # Not both: an append that can be neither completed nor undone may survive a kill.
-            calls = self.random.choice(("append", "write")), "create", "preallocate"
-            rule = FailWhile(errno.ENOSPC, lambda call, _: call in calls)
             self.servers[number].files.on_call = rule
             await self._wait()
-            self.trace(f"free the disk of {number}")
+            self.trace(f"repair the disk of {number}")
             rule.active = False
 
 
@@ -257,13 +310,20 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Counter[s
     random = Random(seed)
 
     async def run() -> Counter[str]:
-        async with joined(len(_NUMBERS), appendfsync=random.choice(list(AppendFsync))) as servers:
+        async with joined(
+            len(_NUMBERS),
+            appendfsync=random.choice(list(AppendFsync)),
+            replication_backlog_mb=random.choice((0, 1024)),
+        ) as servers:
             world = _World(servers, random, trace)
             await world.run(is_planned=seed % 3 == 0)
         return world.counts
 
     # Trio runs tasks in a random order, and has no public way to seed it.
-    with patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)):
+    with (
+        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)),
+        patch("meridian_resp.keyspace.large_collections.SLICE_ELEMENTS", 10),
+    ):
         try:
             return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
         except ExceptionGroup as group:

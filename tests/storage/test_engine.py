@@ -14,7 +14,12 @@ import trio.testing
 
 from storage.blocking import run_inline
 from storage.engine import Engine
-from storage.errors import ClosedError, DirectoryLockedError, DiskFullError, WriteRefusedError
+from storage.errors import (
+    ClosedError,
+    DirectoryLockedError,
+    DiskFullError,
+    UncertainWriteError,
+)
 from storage.keys import metadata_key
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string, version_of
@@ -168,9 +173,9 @@ async def test_failed_append_is_undone_and_probed(
         await trio.testing.wait_all_tasks_blocked()
         fault = FailWhile(errno.ENOSPC, lambda operation, name: operation in ("append", "write"))
         files.on_call = fault
-        with pytest.raises(DiskFullError):
+        with pytest.raises(UncertainWriteError):
             put(engine, 2)
-        with pytest.raises(WriteRefusedError):
+        with pytest.raises(DiskFullError):
             put(engine, 3)
         assert refusal(engine)
         assert len(versions(engine)) == 1

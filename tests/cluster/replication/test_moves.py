@@ -248,3 +248,17 @@ def test_a_node_hands_over_before_it_stops() -> None:
     assert script.run_ticks(
         until=lambda: script.leads("B", 1) and script.leads("C", 2), seconds=0.1
     )
+
+
+def test_other_nodes_find_a_last_voter_that_missed_several_terms() -> None:
+    script = written("ABC", "DAC")
+    script.stop("C")
+    script.processes["A"].core.state.step_down(script.group("A"), 10)
+    assert script.run_ticks(until=lambda: bool(script.leader()))
+    script.stop("A")
+    script.stop("B")
+    script.checkers._applied.clear()  # the operator accepts the loss of entries
+    script.start("C")
+    script.maps.move(1, "C")
+    script.maps.change(removed=("A", "B"))
+    assert script.run_ticks(until=lambda: script.processes["D"].core.leaders[1][1] == "C")

@@ -227,7 +227,7 @@ async def test_a_failed_append_does_not_hide_the_tick_before(
     first.send(f"SET {A} appended")
     await first.take()
     fill_disk(servers, 1)
-    assert (await servers.ask(1, f"SET {A} refused")).startswith("MISCONF")
+    assert (await servers.ask(1, f"SET {A} refused")).startswith("UNKNOWN")
     reader.send(f"GET {A}")
     await reader.take()
     servers.heal()
@@ -238,7 +238,7 @@ async def test_a_leader_with_a_full_disk_hands_over(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
     fill_disk(servers, 1)
-    assert (await servers.ask(4, f"INCR {A}")).startswith("MISCONF")
+    assert (await servers.ask(4, f"INCR {A}")).startswith("UNKNOWN")
     await trio.sleep(3)
     assert await servers.ask(4, f"INCR {A}") == 1
     servers[1].files.on_call = None

@@ -22,7 +22,7 @@ async def test_an_element_restored_by_a_failed_tick_goes_to_a_blocked_client(
         server.files.on_call = fault
         first.send("BLPOP k 0")
         second.send("BLPOP k 0")
-        assert (await first.take()).startswith(b"-MISCONF")
+        assert (await first.take()).startswith(b"-UNKNOWN")
         assert await second.take() == b""
         fault.active = False
         await trio.sleep(10)

@@ -44,7 +44,7 @@ async def test_pages_show_the_node() -> None:
             assert (await get(port, "/healthz"))[0] == 200
             server.files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: True)
             reply = await LiveClient(server.io.connect()).ask("SET a 1")
-            assert reply.startswith(b"-MISCONF")
+            assert reply.startswith(b"-UNKNOWN")
             code, body = await get(port, "/healthz")
             assert code == 503
             assert b"writes are refused" in body

@@ -148,5 +148,5 @@ def test_a_slice_whose_effects_cannot_be_logged() -> None:
     session.is_busy = True
     server.node.long_commands.start(session, Slices(steps()))
     server.step()
-    assert client.take().startswith(b"-MISCONF")
+    assert client.take().startswith(b"-UNKNOWN")
     assert server.ask(client, "EXISTS a") == b":0\r\n"

@@ -47,7 +47,7 @@ async def test_a_refusal_of_the_engine_reaches_dispatch_and_goes(autojump_clock:
         await client.ask("SET a 1")
         fault = FailWhile(errno.ENOSPC, lambda operation, name: name.endswith(".wal"))
         server.files.on_call = fault
-        assert (await client.ask("SET a 2")).startswith(b"-MISCONF")
+        assert (await client.ask("SET a 2")).startswith(b"-UNKNOWN")
         await trio.sleep(1)
         reply = await client.ask("SET a 3", "GET a", "MULTI", "SET a 4", "EXEC")
         assert reply.startswith(b"-MISCONF")

@@ -21,7 +21,7 @@ def test_what_is_not_logged_is_not_published() -> None:
     late.send(line("SUBSCRIBE a"))
     writer.send(line("MULTI") + line("SET k 1") + line("PUBLISH a done") + line("EXEC"))
     server.tick()
-    assert writer.take().count(b"-MISCONF") == 4
+    assert writer.take().count(b"-UNKNOWN") == 4
     assert listener.take() == b""
     assert late.take() == SUBSCRIBED
     fault.active = False

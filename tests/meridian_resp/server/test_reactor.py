@@ -284,8 +284,8 @@ def test_a_failed_append_undoes_the_tick() -> None:
     reader.send(line("GET a"))
     server.tick()
     replies = writer.take().split(b"\r\n")
-    assert [reply[:8] for reply in replies] == [b"-MISCONF"] * 3 + [b""]
-    assert reader.take().startswith(b"-MISCONF")
+    assert [reply[:8] for reply in replies] == [b"-UNKNOWN"] * 3 + [b""]
+    assert reader.take().startswith(b"-UNKNOWN")
     assert server.ask(reader, "GET a", "EXISTS b", "DBSIZE") == b"$3\r\nold\r\n:0\r\n:1\r\n"
     fault.active = False
 
@@ -297,7 +297,7 @@ def test_a_log_failure_ends_an_open_transaction() -> None:
     writer.send(line("SET a 1"))
     other.send(line("MULTI"))
     server.tick()
-    assert other.take().startswith(b"-MISCONF")
+    assert other.take().startswith(b"-UNKNOWN")
     assert other.is_closed
     assert not writer.is_closed
 
@@ -307,7 +307,7 @@ def test_nothing_of_a_failed_exec_is_left() -> None:
     client = server.connect()
     assert server.ask(client, "MULTI", "SET a 1", "SET b 2") == b"+OK\r\n+QUEUED\r\n+QUEUED\r\n"
     log_failure(server)
-    assert server.ask(client, "EXEC").startswith(b"-MISCONF")
+    assert server.ask(client, "EXEC").startswith(b"-UNKNOWN")
     assert server.ask(client, "EXISTS a b") == b":0\r\n"
 
 

@@ -1,0 +1,97 @@
+"""Replies while some partitions are electing, splitting or without a quorum, and others work."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from tests.harness.failing_files import FailWhile
+from tests.harness.fake_cluster import node_id
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.sim.replication.maps import Maps
+
+A, B, C = KEYS.values()
+
+
+@pytest.mark.parametrize("command", ["FLUSHALL", "KEYS *", "SCAN 0"])
+async def test_with_redirects_no_partition_is_missed_during_its_election(
+    command: str, autojump_clock: Clock
+) -> None:
+    async with joined(cluster_redirects=True) as servers:
+        for number, key in KEYS.items():
+            await servers.ask(number, f"SET {key} 1")
+        servers.latency = lambda: 0.01
+        servers.kill(3)
+        await trio.sleep(0.015)
+        reply = await servers.ask(1, command)
+        await trio.sleep(1)
+        if command == "FLUSHALL":
+            assert (reply, await servers.ask(1, "KEYS *")) == ("OK", [])
+        else:
+            assert reply in ([A, C], ["0", [A, C]])
+        assert await servers.ask(2, "KEYS *") == [B]
+
+
+async def test_with_redirects_flushall_fails_without_a_leader(autojump_clock: Clock) -> None:
+    async with joined(cluster_redirects=True) as servers:
+        servers.kill(2)
+        servers.kill(3)
+        await trio.sleep(2)
+        assert (await servers.ask(1, "FLUSHALL")).startswith("NOQUORUM")
+        assert (await servers.ask(1, "MULTI", "FLUSHALL", "EXEC"))[0].startswith("NOQUORUM")
+
+
+async def test_flushall_fails_on_a_node_without_copies_that_has_no_map_yet(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.kill(4)
+    await servers.start(4, is_confirmed=False)
+    assert (await servers.ask(4, "FLUSHALL")).startswith("CLUSTERDOWN")
+
+
+async def test_flushall_empties_each_partition_once_while_it_waits_for_a_split(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(4, f"MSET {A} old {B} old")
+    maps = Maps.starting_with(servers.map)
+    maps.split(1)
+    servers[4].cluster.set_map(maps.newest)
+    client = servers.connect(4)
+    client.send("FLUSHALL")
+    assert await client.take() == []
+    assert await servers.ask(2, f"SET {B} new NX") == "OK"
+    servers.set_map(maps.newest)
+    assert await client.replies(1) == ["OK"]
+    assert await servers.ask(4, f"MGET {A} {B}") == [None, "new"]
+
+
+async def test_a_missed_quorum_fails_only_the_replies_that_need_it(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.kill(3)
+    await trio.sleep(2)
+    assert servers[1].serving.routing.leaders[3] == node_id(1)
+    replies = await servers.connect(1).pipeline(
+        f"INCR {C}", f"CONSISTENCY ALL INCR {A}", "PING", f"INCR {C}", "MULTI", f"INCR {C}"
+    )
+    assert replies.pop(1).startswith("NOQUORUM needed 3 of 3 replicas, got 2")
+    assert replies == [1, "PONG", 2, "OK", "QUEUED"]
+
+
+async def test_an_isolated_leader_fails_only_the_replies_about_keys(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.isolate(1)
+    replies = await servers.connect(1).pipeline(f"INCR {A}", "PING", f"GET {A}")
+    assert [reply.split()[0] for reply in replies] == ["NOQUORUM", "PONG", "NOQUORUM"]
+
+
+@pytest.mark.parametrize(("calls", "code"), [("append", "MISCONF"), ("append write", "UNKNOWN")])
+async def test_a_failed_append_has_an_unknown_outcome_unless_it_is_undone(
+    servers: JoinedServers, autojump_clock: Clock, calls: str, code: str
+) -> None:
+    servers[1].files.on_call = FailWhile(errno.EIO, lambda call, _: call in calls.split())
+    assert (await servers.ask(4, f"SET {A} 1")).startswith(code)
