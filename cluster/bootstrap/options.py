@@ -21,6 +21,7 @@ class BootstrapOptions:
         form_timeout_s: timeout of a `Form` request.
         replicas: copies per datacenter in the new cluster.
         is_bootstrap: form a single-node cluster if no other node is known at the start.
+        members_min: fewer nodes form a cluster only if an operator asks for it.
         warning_interval_s: interval between warnings that this node cannot proceed.
         aborted_max: how many aborted proposals are remembered.
     """
@@ -36,6 +37,7 @@ class BootstrapOptions:
     form_timeout_s: float = 30.0
     replicas: int = 3
     is_bootstrap: bool = False
+    members_min: int = 0
     warning_interval_s: float = 60.0
     aborted_max: int = 256
 

@@ -68,8 +68,15 @@ class Proposer:
             state.warn_rarely(_DATA_WITHOUT_ROLE if state.has_data() else _NO_CANDIDATE)
         elif state.has_data() or not state.unformed():
             self._commit(self._compose(()))
-        else:
+        elif self._are_enough(len(state.unformed())):
             self._collect_claims()
+        else:
+            self._retry_at = state.now + state.options.stable_s
+            state.warn_rarely(
+                f"No cluster is formed yet: seeds names {state.options.members_min} nodes, and "
+                f"{len(state.unformed()) + 1} are connected. Start the others, or run "
+                "meridian-ctl form"
+            )
 
     def deadline(self) -> float | None:
         times = list(self._requests.values())
@@ -182,6 +189,10 @@ class Proposer:
         is_configured = self._state.options.is_bootstrap and not durable.is_detached
         return is_configured or bool(self._requests) or len(durable.claim.slots) == SLOT_COUNT
 
+    def _are_enough(self, others: int) -> bool:
+        """Returns whether these nodes are enough. Missing ones could form a cluster, too."""
+        return others + 1 >= self._state.options.members_min or self._may_form_alone()
+
     def _collect_claims(self) -> None:
         state = self._state
         self._skipped = {node: until for node, until in self._skipped.items() if until > state.now}
@@ -201,7 +212,10 @@ class Proposer:
             for node, reply in self._replies.items()
             if not reply.has_data and not reply.is_bound
         }
-        if self._asked:
+        if not self._are_enough(len(self._asked)):
+            self._skipped.clear()
+            self._fail("too few nodes can take part")
+        elif self._asked:
             self.phase = Phase.PREPARING
             self._proposal = self._compose(list(self._asked.values()))
             self._unprepared = set(self._asked)

@@ -191,7 +191,9 @@ def _control_options(settings: Parameters) -> ControlOptions:
             threshold_suspected=settings.phi_suspect, threshold_dead=settings.phi_threshold
         ),
         bootstrap=BootstrapOptions(
-            replicas=settings.cluster_replicas, is_bootstrap=settings.cluster_bootstrap
+            replicas=settings.cluster_replicas,
+            is_bootstrap=settings.cluster_bootstrap,
+            members_min=len(set(settings.seeds)),
         ),
         seeds=tuple(parse_endpoint(seed, gossip_port(settings)) for seed in settings.seeds),
         partition_bytes_max=settings.partition_size_max_bytes,

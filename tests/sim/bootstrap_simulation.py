@@ -42,6 +42,7 @@ class BootstrapWorld(VirtualTime):
         count: int,
         seed: int = 1,
         downtime: Callable[[int, int], float | None] = lambda number, step: None,
+        members_min: int = 0,
     ) -> None:
         super().__init__()
         self.rng = Random(seed)
@@ -54,6 +55,7 @@ class BootstrapWorld(VirtualTime):
         self.delay_max_s = self.save_max_s = 0.01
         self.trace: list[str] = []
         self._downtime = downtime
+        self._options = BootstrapOptions(members_min=members_min)
         self._crashed = {number: BootstrapProcess(number) for number in self.numbers}
         self._side: Collection[int] = ()
         #: The voters that have saved the entry, by cluster.
@@ -67,7 +69,7 @@ class BootstrapWorld(VirtualTime):
     def start(self, number: int) -> None:
         if crashed := self._crashed.pop(number, None):
             process = self.running[number] = BootstrapProcess(
-                number, crashed.journal, now=self.now
+                number, crashed.journal, now=self.now, options=self._options
             )
             if initial := process.log.initial:
                 process.log.has_entries = number in self._entries.get(initial.identifier, ())
@@ -199,7 +201,11 @@ class BootstrapWorld(VirtualTime):
 
 
 def run_seed(seed: int) -> BootstrapWorld:
-    """Applies random faults, then heals. Only crashes and partitions may split the nodes."""
+    """Applies random faults, then heals.
+
+    With an even seed, `seeds` names all nodes, and nothing may split them. Otherwise crashes,
+    partitions and long delays may.
+    """
     rng = Random(seed)
     crash_chance, end = rng.choice((0.0, 0.01, 0.05)), _FAULTS_S * rng.random()
 
@@ -207,13 +213,14 @@ def run_seed(seed: int) -> BootstrapWorld:
         is_hit = world.now < end and rng.random() < crash_chance
         return rng.choice((0.1, 5.0, 70.0)) * (0.5 + rng.random()) if is_hit else None
 
-    world: BootstrapWorld = BootstrapWorld(rng.randrange(3, 8), seed, downtime)
+    count, knows_all = rng.randrange(3, 8), seed % 2 == 0
+    world: BootstrapWorld = BootstrapWorld(count, seed, downtime, count * knows_all)
     world.loss, world.duplication = rng.choice((0.0, 0.05, 0.3)), rng.choice((0.0, 0.2))
     world.delay_max_s, world.save_max_s = rng.choice((0.01, 0.3, 3)), rng.choice((0.01, 0.5, 4))
     for number in rng.sample(world.numbers, rng.randrange(4)):
         claim = AssignSlots(node_id(number), SlotSet.of([number]))
         world.after(rng.random() * 3, partial(world.call, number, Bootstrap.request, 1, claim))
-    if rng.random() < 0.5:
+    if rng.random() < 0.5 and not knows_all:
         form = partial(world.call, rng.choice(world.numbers), Bootstrap.request, 2, Form())
         world.after(rng.uniform(0.5, 30), form)
     while world.now < end:
@@ -232,5 +239,5 @@ def run_seed(seed: int) -> BootstrapWorld:
     world.partition(())
     for number in world.numbers:
         world.start(number)
-    world.wait_formed(world.numbers, is_single=not is_split)
+    world.wait_formed(world.numbers, is_single=knows_all or not is_split)
     return world

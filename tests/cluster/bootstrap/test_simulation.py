@@ -5,7 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from cluster.bootstrap.core import Bootstrap
 from cluster.journal.save_queue import SaveQueue
+from cluster.requests import Form
 from tests.harness.effort import effort
 from tests.sim.bootstrap_simulation import BootstrapWorld, run_seed
 
@@ -45,6 +47,18 @@ def test_the_other_nodes_form_a_cluster_if_one_never_returns(count: int) -> None
     for crashed, world in worlds_with_one_crash(count, math.inf):
         world.wait_formed(set(world.numbers) - {crashed})
         assert world.now < 70.0
+
+
+def test_nodes_wait_for_as_many_as_their_seeds_name_unless_an_operator_decides() -> None:
+    world = BootstrapWorld(5, members_min=5)
+    world.partition((1, 2))
+    world.run_for(100)
+    assert not world.clusters
+    assert "seeds names 5 nodes, and 3 are connected" in "".join(world.trace)
+    world.call(4, Bootstrap.request, 1, Form())
+    world.wait_formed((3, 4, 5))
+    world.partition(())
+    world.wait_formed(world.numbers)
 
 
 def test_a_seed_replays_exactly() -> None:
