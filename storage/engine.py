@@ -33,8 +33,10 @@ from storage.compaction.installer import Installer
 from storage.compaction.shares import WHOLE_PERCENT
 from storage.filenames import LOCK
 from storage.group_logs import GroupLogs
+from storage.group_state import LiveKeyspaces
 from storage.groups import Groups
 from storage.keeper import Keeper
+from storage.keys import SLOT_COUNT
 from storage.options import MEGABYTE, FsyncPolicy, StorageOptions
 from storage.os_files import OsFileSystem
 from storage.snapshots import Snapshots
@@ -433,11 +435,12 @@ class Engine:
         if self.on_expired is not None:
             self.on_expired(expired)
 
-    def _live_keyspaces(self) -> frozenset[int] | None:
+    def _live_keyspaces(self) -> LiveKeyspaces | None:
         keyspaces = None if self.live_keyspaces is None else self.live_keyspaces()
         if keyspaces is None:
             return None
-        return keyspaces | self.store.group_logs.keyspaces(self._table_set.state.values)
+        live = self.store.group_logs.keyspaces(self._table_set.state.values)
+        return live | dict.fromkeys(keyspaces, ((0, SLOT_COUNT - 1),))
 
 
 def _unix_ms() -> int:

@@ -33,7 +33,14 @@ from storage.entry_format import (
 )
 from storage.errors import CorruptionError
 from storage.group_log import GroupLog
-from storage.group_state import decode_state, encode_state
+from storage.group_state import (
+    GroupState,
+    LiveKeyspaces,
+    Slots,
+    decode_state,
+    encode_state,
+    other_slots,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -84,11 +91,9 @@ class GroupLogs:
         self._changed: dict[int, None] = {}
         for name, value in (values or {}).items():
             if name.startswith(_VALUE_NAME):
-                self.is_used = True
+                self.is_used = self.has_dropped = True
                 number = int(name.removeprefix(_VALUE_NAME))
-                if value == _DROPPED:
-                    self.has_dropped = True
-                else:
+                if value != _DROPPED:
                     self.logs[number] = GroupLog(number, decode_state(value))
 
     def add(self, log: GroupLog, offset: int) -> None:
@@ -156,21 +161,26 @@ class GroupLogs:
 
     def install(self, log: GroupLog) -> None:
         """Adds or replaces a group whose state was stored in the manifest."""
+        if self.logs.get(log.group, log).slots != log.slots:  # the old copy has missed a split
+            self.has_dropped, self.reshaped_offset = True, log.offset
         self.logs[log.group] = log
         self._changed.pop(log.group, None)
         self.is_used = True
 
-    def keyspaces(self, values: Mapping[str, bytes]) -> frozenset[int]:
+    def keyspaces(self, values: Mapping[str, bytes]) -> LiveKeyspaces:
         """Returns the keyspace ids whose records are needed, now or after a power loss.
 
         Args:
             values: those in the manifest. They are as new as the tables; the log may not be.
         """
-        found = {log.counts.keyspace for log in self.logs.values()}
+        states: list[GroupLog | GroupState] = list(self.logs.values())
         for name, value in values.items():
             if name.startswith(_VALUE_NAME) and value != _DROPPED:
-                found.add(decode_state(value).counts.keyspace)
-        return frozenset(found)
+                states.append(decode_state(value))
+        found: dict[int, list[Slots]] = {}
+        for state in states:
+            found.setdefault(state.counts.keyspace, []).append(state.slots)
+        return {keyspace: other_slots([other_slots(parts)]) for keyspace, parts in found.items()}
 
     def return_states(self, states: Iterable[str]) -> None:
         """Must be called if the values could not be stored in the manifest."""

@@ -24,6 +24,9 @@ Term = Annotated[int, Meta(ge=0, lt=1 << 31)]
 Index = Annotated[int, Meta(ge=0, lt=1 << 62)]
 #: (first, last) of each range of slots; sorted, and with gaps between them.
 Slots = tuple[tuple[int, int], ...]
+#: The slots in which each keyspace id is in use. After a split, partitions share an id until one
+#: of them is emptied.
+LiveKeyspaces = dict[int, Slots]
 
 
 class GroupState(msgspec.Struct, frozen=True, array_like=True):
@@ -117,6 +120,12 @@ def other_slots(parts: Iterable[Slots]) -> Slots:
             gaps.append((start, first - 1))
         start = max(start, last + 1)
     return tuple(gaps)
+
+
+def is_live(live: LiveKeyspaces, keyspace: int, smallest: bytes, largest: bytes) -> bool:
+    """Returns whether a keyspace id is in use in any slot from one storage key to another."""
+    low, high = int.from_bytes(smallest[:2]), int.from_bytes(largest[:2])
+    return any(first <= high and low <= last for first, last in live.get(keyspace, ()))
 
 
 def _check_slots(slots: Slots) -> None:

@@ -259,7 +259,7 @@ class Snapshots:
             output_level=level,
             options=options.table_options(level),
             table_bytes=options.table_bytes,
-            live_keyspaces=frozenset([checkpoint.state.counts.keyspace]),
+            live_keyspaces={checkpoint.state.counts.keyspace: checkpoint.state.slots},
             outputs_max=len(keys) + 4 * (size // options.table_bytes + 1),
             keys=keys,
         )

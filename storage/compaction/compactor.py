@@ -25,6 +25,7 @@ from storage.compaction.picker import pick
 from storage.compaction.salvage import doubtful, salvage
 from storage.compaction.set_aside import close_gaps, set_aside
 from storage.errors import CorruptionError, StorageError
+from storage.group_state import LiveKeyspaces
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
 from storage.memtable import Memtable
 from storage.sstable.metadata import TableMetadata
@@ -68,7 +69,7 @@ class Compactor:
         unix_ms: Callable[[], int],
         sync_log: Callable[[], Awaitable[None]],
         *,
-        live_keyspaces: Callable[[], frozenset[int] | None],
+        live_keyspaces: Callable[[], LiveKeyspaces | None],
         on_expired: Callable[[list[tuple[bytes, int]]], None],
         on_compacted: Callable[[int, float], None],
     ) -> None:

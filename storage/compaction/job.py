@@ -20,6 +20,7 @@ from attrs import evolve, frozen
 from storage.codec import U64_MAX
 from storage.errors import CorruptionError
 from storage.filenames import segment_name, table_name, temporary_name
+from storage.group_state import LiveKeyspaces
 from storage.keys import KeyRange
 from storage.manifest.edit import AddedTable, CompactionPointer, RemovedTable, VersionEdit
 from storage.options import TableOptions
@@ -110,7 +111,7 @@ class CompactionJob:
     table_bytes: int
     is_move: bool = False
     pointer: bytes | None = None
-    live_keyspaces: frozenset[int] | None = None
+    live_keyspaces: LiveKeyspaces | None = None
     deeper: tuple[KeyRange, ...] = ()
     lookups: tuple[TableMetadata, ...] = ()
     tombstone_version_max: int = U64_MAX

@@ -27,6 +27,7 @@ from storage.compaction.job import CompactionJob, ExpiredKey, InputTable, JobRes
 from storage.errors import CorruptionError
 from storage.filenames import table_name
 from storage.files import FileSystem
+from storage.group_state import is_live
 from storage.iterators import Chunk, merge_chunks
 from storage.keys import DRAFT_MARKER, KeyRange, owner_of, slot_range
 from storage.records import (
@@ -205,25 +206,25 @@ class _RecordFilter:
         self._job = job
         self._deeper = KeyRanges(job.deeper)
         self._generations = generations
-        self._live: frozenset[bytes] | None = None
-        if job.live_keyspaces is not None:
-            self._live = frozenset(number.to_bytes(4, "big") for number in job.live_keyspaces)
 
     def apply(self, keys: list[bytes], records: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the records of a batch that are kept."""
-        if self._is_plain(keys, records):
+        dead = self._find_dead(keys)
+        if not (dead or bytes(map(_flags, records)).translate(None, _PLAIN_FLAGS)):
             return keys, records
-        kept = [entry for entry in zip(keys, records, strict=True) if self._stays(*entry)]
+        entries = zip(keys, records, strict=True)
+        kept = [entry for entry in entries if entry[0][2:6] not in dead and self._stays(*entry)]
         return [key for key, _ in kept], [record for _, record in kept]
 
-    def _is_plain(self, keys: list[bytes], records: list[bytes]) -> bool:
-        if bytes(map(_flags, records)).translate(None, _PLAIN_FLAGS):
-            return False
-        return self._live is None or self._live.issuperset(map(_keyspace, keys))
+    def _find_dead(self, keys: list[bytes]) -> set[bytes]:
+        """Returns the keyspace ids in a batch that none of its slots uses."""
+        live = self._job.live_keyspaces
+        if live is None:
+            return set()
+        found = set(map(_keyspace, keys))
+        return {one for one in found if not is_live(live, int.from_bytes(one), keys[0], keys[-1])}
 
     def _stays(self, key: bytes, record: bytes) -> bool:
-        if self._live is not None and key[2:6] not in self._live:
-            return False
         flags = record[0]
         if flags & TOMBSTONE:
             return version_of(record) > self._job.tombstone_version_max or self._deeper.covers(key)

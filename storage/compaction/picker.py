@@ -11,12 +11,17 @@ tombstones that could be dropped there.
 
 If no level is due and the tables exceed `data_bytes_max`, upper levels are merged downwards until
 they replace or delete at most a quarter of the deepest level. So evicted values leave the disk.
+The same is done, without level 0, when the last level is in use. Partition snapshots are put
+there, and no other rule would ever bring tombstones down to them.
 
 *Tiered.* The level-0 tables and each deeper level are runs, from newest to oldest. When level 0 is
 due, all its tables are merged, and each following run is included if it is at most as large as all
 runs before it together. The result goes to the deepest free level above the remaining runs. Each
 byte is thus rewritten about log2(total / flushed) times instead of ten times per level. In return,
 reads check more runs, and up to half of the space may be taken by outdated records.
+
+When nothing else is due, both strategies rewrite the tables that begin and end with records of
+deleted keyspaces. This frees the space after FLUSHALL.
 
 Tables in `busy` are damaged or belong to running jobs. No job is started that needs one of them.
 Two jobs never write the same keys of a level, because all overlapping tables of that level are
@@ -34,7 +39,8 @@ from attrs import evolve, frozen
 
 from storage.codec import U64_MAX
 from storage.compaction.job import CompactionJob, InputTable
-from storage.keys import SYSTEM_PREFIX, KeyRange, owner_of
+from storage.group_state import LiveKeyspaces, is_live
+from storage.keys import SYSTEM_PREFIX, KeyRange, keyspace_id_of, owner_of
 from storage.manifest.version import Version
 from storage.options import CompactionStrategy, StorageOptions
 from storage.sstable.metadata import TableMetadata
@@ -56,7 +62,7 @@ class LevelScore:
 def pick(
     version: Version,
     options: StorageOptions,
-    live_keyspaces: frozenset[int] | None,
+    live_keyspaces: LiveKeyspaces | None,
     *,
     pointers: Mapping[int, bytes] | None = None,
     busy: Collection[int] = (),
@@ -79,6 +85,8 @@ def pick(
         job = planner.tiered()
     else:
         job = planner.leveled(pointers or {})
+    if job is None and live_keyspaces is not None:
+        job = planner.against_dead_keyspaces(live_keyspaces)
     if job is None:
         return None
     return evolve(job, live_keyspaces=live_keyspaces, tombstone_version_max=tombstone_version_max)
@@ -88,7 +96,7 @@ def clear(
     version: Version,
     options: StorageOptions,
     keys: Sequence[KeyRange],
-    live_keyspaces: frozenset[int] | None,
+    live_keyspaces: LiveKeyspaces | None,
     numbers: Collection[int],
 ) -> list[CompactionJob]:
     """Returns the jobs that remove key ranges from the tables with these numbers.
@@ -155,19 +163,30 @@ class _Planner:
 
     def _against_garbage(self, pointers: Mapping[int, bytes]) -> CompactionJob | None:
         version = self._version
-        total = sum(table.size for table in version.tables())
-        if self._busy or not 0 < self._options.data_bytes_max < total:
+        is_over = 0 < self._options.data_bytes_max < sum(t.size for t in version.tables())
+        if self._busy or not (is_over or version.level(self._options.levels_max - 1)):
             return None
         used = [level for level, tables in enumerate(version.levels) if tables]
         deepest = max(1, used[-1])
-        upper = [level for level in used if level < deepest]
-        size = version.level_bytes(deepest)
+        upper = [level for level in used if level < deepest and (level or is_over)]
+        size, upper_size = version.level_bytes(deepest), sum(map(version.level_bytes, upper))
         entries = sum(table.entries for table in version.level(deepest))
         tombstones = sum(table.tombstones for level in upper for table in version.level(level))
-        if max((total - size) / (size or 1), tombstones / (entries or 1)) <= _GARBAGE_SHARE_MAX:
+        if max(upper_size / (size or 1), tombstones / (entries or 1)) <= _GARBAGE_SHARE_MAX:
             return None
         level = upper[-1]
         return self._from_level(level, pointers.get(level, b"")) if level else self._from_level0()
+
+    def against_dead_keyspaces(self, live: LiveKeyspaces) -> CompactionJob | None:
+        """Returns a job for a table whose first and last record are of deleted keyspaces."""
+        for level, tables in enumerate(() if self._busy else self._version.levels):
+            for table in tables:
+                ends = table.smallest, table.largest
+                if not any(is_live(live, keyspace_id_of(key), *ends) for key in ends):
+                    if level == 0:
+                        return self.merge_level0()
+                    return self.make_job([InputTable(level, table)], level, pointer=None)
+        return None
 
     def tiered(self) -> CompactionJob | None:
         """Returns the job that merges level 0 with the following runs that are not larger."""

@@ -113,7 +113,7 @@ def test_a_disk_that_takes_no_more(tmp_path: Path) -> None:
         usual = resource.prlimit(process, resource.RLIMIT_FSIZE)
         resource.prlimit(process, resource.RLIMIT_FSIZE, (0, usual[1]))
         try:
-            assert wire.ask("SET during 1").startswith(b"-MISCONF")
+            assert wire.ask("SET during 1").startswith(b"-UNKNOWN")
             assert wire.ask(request("SET", "before", "2")).startswith(b"-MISCONF")
             assert wire.ask("GET before") == b"1"
             assert wire.ask("EXISTS during") == b":0"

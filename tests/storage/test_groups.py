@@ -237,12 +237,12 @@ async def test_a_replaced_keyspace_is_dropped_when_that_is_in_the_manifest() -> 
     await engine.background_step()
     entry = encode_effects(5, 1, 2, 2, [], [KeyCounts(7, 0, 0)])
     engine.groups.append([log], [entry])
-    assert live() == {0, 100}
+    assert live().keys() == {0, 100}
     engine.groups.apply(log, 2)
     assert log.counts == KeyCounts(7, 0, 0)
-    assert live() == {0, 7, 100}
+    assert live().keys() == {0, 7, 100}
     await seal(engine)
     await engine.background_step()
-    assert live() == {7, 100}
+    assert live().keys() == {7, 100}
     found = open_engine(files.process_clone()).groups.logs[5]
     assert found.counts == KeyCounts(7, 0, 0)

@@ -20,6 +20,8 @@ SLEEPS: Mapping[str, str] = {
     "tests/harness/joined_servers.py": "waits in virtual time",
     "tests/process/failovers.py": "lets clients work between two faults of processes",
     "tests/harness/histories.py": "paces its clients",
+    "tests/meridian_resp/routing/test_disk_space.py": "waits in virtual time",
+    "tests/sim/collection_client.py": "waits in virtual time",
     "tests/sim/server_simulation.py": "waits in virtual time",
     "compat_tests/both.py": "polls what a server shows of its own time, with a deadline",
     "compat_tests/servers.py": "polls a starting process until it answers, with a deadline",

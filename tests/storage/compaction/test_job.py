@@ -46,7 +46,7 @@ compaction_jobs = st.builds(
     table_bytes=numbers,
     is_move=st.booleans(),
     pointer=st.none() | keys,
-    live_keyspaces=st.none() | st.frozensets(numbers, max_size=4),
+    live_keyspaces=st.none() | st.dictionaries(numbers, st.just(((0, 9),)), max_size=4),
     deeper=key_ranges,
     lookups=st.lists(tables, max_size=3).map(tuple),
     tombstone_version_max=st.integers(0, 2**64 - 1),

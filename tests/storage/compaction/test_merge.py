@@ -179,7 +179,7 @@ def test_records_of_deleted_keyspaces_are_dropped():
         element(1, key=dead): encode_tombstone(1),
         alive: encode_string(1, b""),
     }
-    found, _ = one_source(entries, live_keyspaces=frozenset((8,)), deeper=(EVERYTHING,))
+    found, _ = one_source(entries, live_keyspaces={8: ((0, 16383),)}, deeper=(EVERYTHING,))
     assert {alive} == set(found)
     assert entries == one_source(entries, live_keyspaces=None, deeper=(EVERYTHING,))[0]
 

@@ -166,10 +166,10 @@ def test_level0_takes_all_and_what_it_overlaps():
     version = version_of(
         [table(5, 1, 9), table(4, 3, 5), table(3, 30, 31)], [table(1, 0, 20), table(2, 40, 50)]
     )
-    job = pick(version, LEVELED, frozenset((1, 2)))
+    job = pick(version, LEVELED, {1: ((0, 9),)})
     assert [source.table.number for source in job.inputs] == [5, 4, 3, 1]
     assert (job.first_level, job.output_level, job.is_move) == (0, 1, False)
-    assert job.live_keyspaces == frozenset((1, 2))
+    assert job.live_keyspaces == {1: ((0, 9),)}
     assert job.options == LEVELED.table_options(1)
 
 
