@@ -24,7 +24,7 @@ from storage.errors import CorruptionError
 
 
 def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> None:
-    """Start an election. A leadership transfer skips the pre-vote."""
+    """Starts an election. A leadership transfer skips the pre-vote."""
     if not _may_campaign(state, group):
         state.leaderless.pop(group, None)
         return
@@ -86,7 +86,7 @@ def _ask(
 
 
 def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> None:
-    """Grant the vote if allowed. A refusal is silent, unless the request has an old term."""
+    """Grants the vote if allowed. A refusal is silent, unless the request has an old term."""
     group = state.find(request.group)
     if group is None:
         return
@@ -133,7 +133,7 @@ def _has_leader(state: NodeState, group: Group) -> bool:
 
 
 def take_vote(state: NodeState, voter: str, vote: Vote) -> None:
-    """Count a vote for this node. Its own vote comes here as well, after it was saved."""
+    """Counts a vote for this node. Its own vote comes here as well, after it was saved."""
     group = state.groups.get(vote.group)
     if group is None:
         return
@@ -173,7 +173,7 @@ def has_won(group: Group) -> bool:
 
 
 def _lead(state: NodeState, group: Group) -> None:
-    """Lead the term; commands run when the first entry of this term is committed."""
+    """Leads the term; commands run when the first entry of this term is committed."""
     group.role, group.leader, group.votes = Role.LEADER, state.name, {}
     group.is_released = False
     state.end_recovery(group)
@@ -189,7 +189,7 @@ def _lead(state: NodeState, group: Group) -> None:
 
 
 def take_later_term(state: NodeState, message: LaterTerm) -> None:
-    """Step down and adopt the later term."""
+    """Steps down and adopts the later term."""
     group = state.groups.get(message.group)
     if group is not None and message.term > group.term:
         state.append_received()
@@ -197,7 +197,7 @@ def take_later_term(state: NodeState, message: LaterTerm) -> None:
 
 
 def take_take_over(state: NodeState, link: Link, message: TakeOver) -> None:
-    """Campaign at once, because the leader is transferring its leadership."""
+    """Campaigns at once, because the leader is transferring its leadership."""
     group = state.groups.get(message.group)
     if group is None or group.term != message.term or group.leader != link.peer:
         return
@@ -217,7 +217,7 @@ def take_release(state: NodeState, link: Link, message: Release) -> None:
 
 
 def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None:
-    """Elect new leaders for the groups that the peer no longer leads."""
+    """Elects new leaders for the groups that the peer no longer leads."""
     led, lost = dict(message.led), dict(message.lost)
     if max(len(led), len(lost)) > SLOT_COUNT:
         raise CorruptionError("", None, "a node cannot lead so many partitions")

@@ -1,4 +1,4 @@
-"""One replica of a partition: its part in the group's elections, and in the steady state."""
+"""The election and replication state of one replica of a partition."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class Group:
     probed_by: Link | None = None
     """The link on which the leader's probe arrived."""
     matched: Link | None = None
-    """Log tails are accepted from this link."""
+    """Catch-up entries (log tails) are accepted from this link."""
     follows: Link | None = None
     """The entries of each tick are accepted from this link."""
     next: int = 0
@@ -156,9 +156,9 @@ class Group:
     def is_serving(self) -> bool:
         """Whether this node may run commands for the partition.
 
-        All writes of earlier leaders are applied by then. Own entries may still wait after a
-        failed hand-over; a server that has dropped its cached values runs no command until they
-        are applied.
+        All writes of earlier leaders are applied by then. After a failed hand-over, this leader's
+        own entries may not be applied yet. If the server has dropped its cache, it must wait for
+        them.
         """
         return 0 < self.first <= self.log.applied and self.successor is None
 

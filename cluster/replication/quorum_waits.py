@@ -49,7 +49,7 @@ class Failed:
 
 
 def count_replicas(state: NodeState, group: Group, tick: int, *, is_fsynced: bool) -> int:
-    """Return how many voters have appended, or fsynced, all that a tick wrote and read.
+    """Returns how many voters have appended, or fsynced, all that a tick wrote and read.
 
     Call it after this node has appended the tick.
     """
@@ -117,11 +117,11 @@ class QuorumWaits:
         return {group for queue in self._queues() for wait in queue for group, _ in wait.needs}
 
     def add(self, wait: Wait, *, is_local: bool) -> None:
-        """Register a reply of the running tick; a local one needs no other replica."""
+        """Registers a reply of the running tick; a local one needs no other replica."""
         (self._local if is_local else self._new).append(wait)
 
     def start_clock(self, now: float) -> None:
-        """Start the timeouts of the replies of the tick that ends now."""
+        """Starts the timeouts of the replies of the tick that ends now."""
         for wait in reversed(self._new):
             if wait.since != math.inf:
                 return
@@ -166,7 +166,7 @@ class QuorumWaits:
         released.append(wait.place)
 
     def fail(self, state: NodeState, groups: Collection[Group]) -> list[Failed]:
-        """Give up the replies that wait for groups which this node leads no longer."""
+        """Gives up the replies that wait for groups which this node leads no longer."""
         failed = []
         for queue in self._queues():
             for _ in range(len(queue)):
@@ -180,7 +180,7 @@ class QuorumWaits:
         return failed
 
     def fail_tick(self, tick: int) -> list[Failed]:
-        """Give up the replies of the running tick, which could not be appended."""
+        """Gives up the replies of the running tick, which could not be appended."""
         failed = []
         for queue in (self._local, self._new):
             while queue and queue[-1].tick == tick:
@@ -189,7 +189,7 @@ class QuorumWaits:
         return failed
 
     def expire(self, state: NodeState) -> list[Failed]:
-        """Give up the replies that have waited for too long."""
+        """Gives up the replies that have waited for too long."""
         failed = []
         since_min = state.now - state.options.quorum_timeout_s
         for queue in self._queues():

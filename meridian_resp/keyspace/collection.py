@@ -58,7 +58,7 @@ class Collection(abc.ABC):
         raise TypeError(f"the elements of a {self.kind.name} have no indexes")
 
     def prepare(self) -> None:
-        """Raises NotInMemory if something that most commands need must be built first."""
+        """Raises NotInMemory if an index, such as the order of a sorted set, is not built yet."""
         return
 
     @abc.abstractmethod
@@ -109,7 +109,7 @@ class Collection(abc.ABC):
         """Adds elements from storage, in the order of their keys. Raises CorruptionError."""
 
     def track(self) -> None:
-        """Notes changes from now on. All `records` have been written."""
+        """Starts tracking changes. Must be called after all `records` have been written."""
         self.changes = {}
 
     @abc.abstractmethod

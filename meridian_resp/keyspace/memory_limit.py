@@ -51,7 +51,7 @@ class MemoryLimit:
         self.policy = EvictionPolicy.NOEVICTION
         self.is_exceeded = False
         self._bytes_before = 0
-        #: The shard of all databases from which keys are taken.
+        #: The next shard to evict from. Shards are numbered across all databases.
         self._at = 0
 
     @property
@@ -65,9 +65,9 @@ class MemoryLimit:
 
     @property
     def cache_bytes_max(self) -> int:
-        """Size of the cached values above which some are evicted, but not deleted.
+        """Cache size above which values are dropped from memory and kept only on disk.
 
-        It is above the limit. Otherwise `is_exceeded` would be false afterwards.
+        It is larger than `maxmemory`, so that dropping values does not clear `is_exceeded`.
         """
         if not self.is_exceeded:
             return sys.maxsize
@@ -81,7 +81,7 @@ class MemoryLimit:
         self.is_exceeded = bytes_max > 0 and is_fixed and self.excess_bytes > 0
 
     def choose_evictions(self) -> list[Place]:
-        """Returns keys above the limit. The caller must delete them, and then commit the tick."""
+        """Returns the keys to evict. The caller must delete them, and then commit the tick."""
         state = self._state
         # This notes the deletions. Also, `_choose` may move changed keys out of `hot`.
         state.write_changes()

@@ -46,7 +46,7 @@ _PARTLY_FLUSHED: Final = "UNKNOWN Some keys may be left, because a partition is 
 
 
 class _WasSplit(Exception):
-    """The leaders of these partitions have other slots than the map says, and did nothing."""
+    """The command did not run in these partitions, because their slots differ from the map."""
 
     def __init__(self, partitions: list[MapPartition]) -> None:
         self.partitions = partitions

@@ -136,8 +136,8 @@ class Routing:
     def find_covered(self) -> list[MapPartition]:
         """Returns the partitions that a command such as KEYS covers.
 
-        With `cluster-redirects`, clients send it to all nodes. Each covers the partitions that it
-        leads, and those of its replicas without a leader, which no node would cover otherwise.
+        With `cluster-redirects`, clients send it to all nodes. Each node covers the partitions
+        that it leads. It also covers its leaderless partitions, because no other node would.
         """
         cluster_map, own = self._replicas.map, self._connections.own
         if cluster_map is None:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from meridian_resp.server.output import Output
     from meridian_resp.session.session import Session
 
-#: Commands between two checks of the clock: five hundred new keys take 5 ms.
+#: Commands between two checks of the clock. Writing a new key takes about 10 us.
 _COMMANDS_PER_LOOK: Final = 64
 #: A session with more bytes of input in a turn is parked under back-pressure.
 _HEAVY_BYTES: Final = 4096
@@ -76,7 +76,7 @@ class Turns:
         if session.is_closing:
             return
         if not data:
-            if not session.backlog:  # otherwise it is reported again after the backlog
+            if not session.backlog:  # else epoll reports EOF again after the backlog
                 self._end_of_stream(session)
             return
         self.input_bytes += len(data)
@@ -106,7 +106,7 @@ class Turns:
     def _end_of_stream(self, session: Session) -> None:
         """Handles the end of the input. Replies that only wait for the log are still sent."""
         if session.is_gathering:
-            self._output.update_interest(session)  # it is reported again after the command
+            self._output.update_interest(session)  # epoll reports EOF again after the command
         elif session.replies.has_pending:
             self._output.close_after_output(session, "client closed connection")
             self._output.update_interest(session)

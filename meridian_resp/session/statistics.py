@@ -30,8 +30,8 @@ class CommandStatistics:
         calls_by_consistency: number of executed calls, including failed ones, by consistency
             level.
         errors: number of executed calls that returned an error.
-        errors_by_consistency: those of them with a known level. The others count for the default
-            level.
+        errors_by_consistency: errors by consistency level. Errors without a known level count for
+            the default level.
         rejected: number of calls refused before execution (arity, authentication, refused writes).
         usec: execution time in microseconds.
         duration_buckets: number of calls per bucket of `DURATION_BOUNDS_S`, not

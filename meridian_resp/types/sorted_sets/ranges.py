@@ -98,7 +98,7 @@ def _score_bound(text: bytes) -> tuple[float, bool]:
 
 
 def by_member(low: bytes, high: bytes) -> Find:
-    """Members between two others: `[` includes one, `(` excludes it, `-` and `+` are the ends.
+    """A lexicographical range: `[` includes a bound, `(` excludes it, `-` and `+` are the ends.
 
     All members must have the same score.
     """
@@ -308,7 +308,7 @@ def zrevrangebyscore(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "ZRANGEBYLEX", arity=-4, flags=Flag.READONLY, group=Group.SORTED_SET, since="2.8.9",
-    summary="Returns the members of a sorted set between two others, if all scores are equal.",
+    summary="Returns the members of a sorted set in a lexicographical range.",
     complexity=RANGE_COST, keys=[READ], categories=["@sortedset"],
     arguments=[KEY, FIRST, LAST, LIMIT],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
@@ -321,8 +321,7 @@ def zrangebylex(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "ZREVRANGEBYLEX", arity=-4, flags=Flag.READONLY, group=Group.SORTED_SET, since="2.8.9",
-    summary="Returns the members of a sorted set between two others, the last one first, if all"
-    " scores are equal.",
+    summary="Returns the members of a sorted set in a lexicographical range, in reverse order.",
     complexity=RANGE_COST, keys=[READ], categories=["@sortedset"],
     arguments=[KEY, LAST, FIRST, LIMIT],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
@@ -378,7 +377,7 @@ def zcount(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "ZLEXCOUNT", arity=4, flags=Flag.READONLY | Flag.FAST, group=Group.SORTED_SET, since="2.8.9",
-    summary="Counts the members of a sorted set between two others, if all scores are equal.",
+    summary="Counts the members of a sorted set in a lexicographical range.",
     complexity="O(log(N)) where N is the number of members.",
     keys=[READ], categories=["@sortedset"], arguments=[KEY, FIRST, LAST],
 )  # fmt: skip
@@ -419,7 +418,7 @@ def zremrangebyscore(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "ZREMRANGEBYLEX", arity=4, flags=Flag.WRITE, group=Group.SORTED_SET, since="2.8.9",
-    summary="Removes the members of a sorted set between two others, if all scores are equal.",
+    summary="Removes the members of a sorted set in a lexicographical range.",
     complexity=REMOVAL_COST, keys=[MEMBERS_DELETED], categories=["@sortedset"],
     arguments=[KEY, FIRST, LAST],
 )  # fmt: skip
