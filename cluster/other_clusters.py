@@ -18,7 +18,7 @@ from cluster.transport.messages import ClusterRecovered, NodeStateReply, NodeSta
 
 _REPEAT_S = 0.5
 _WARNING_INTERVAL_S = 60.0
-#: Time for a successor of this cluster to identify itself, which needs no warning.
+#: The warning is delayed, because the other cluster may turn out to be a recovery of this one.
 _WARNING_DELAY_S = 2.0
 _CLUSTERS_MAX = 64
 
@@ -64,7 +64,7 @@ class OtherClusters:
                 self._ask(request_id, meeting)
 
     def meet(self, request_id: int, endpoints: tuple[Endpoint, ...]) -> None:
-        """Contacts a node unless it is in another cluster. As in Redis, silence is no error."""
+        """Contacts a node unless it is in another cluster. As in Redis, a timeout is no error."""
         state = self._state
         if state.map is None:
             self._join(request_id, endpoints)

@@ -1,18 +1,19 @@
 """The logs of all groups of a node, and their records in the write-ahead log.
 
-Entries are appended when they are created or received, and applied when they are committed. So a
-sealed memtable has all entries up to `applied`, whatever is in its segment. Three rules ensure
-that each entry is in a table or in a segment that is replayed at a start:
+Entries are appended when they are created or received, and applied when they are committed. So an
+entry can be in one segment, but in the memtable of a later one. Three rules ensure that each entry
+is in a table or in a segment that is replayed at a start:
 
 * A segment begins with the committed positions of all groups, and the entries not applied yet.
 * A flush also writes each group's state (`GroupState`) to the manifest, as of the seal.
 * The table replaces the segment only when the beginning of the next segment is fsynced.
 
-A start reads the states, and then the segments. A segment's first record has the commit positions
-at the time of the seal. So the entries that it commits go to the previous memtable.
+Recovery reads the states from the manifest, and then replays the segments. A segment's first
+record has the commit positions at the time of the seal. Entries up to these positions belong to
+the previous segment's memtable.
 
-The log also records when a group is created, dropped or split. Positions are replayed in the order
-of the groups, so a split comes before its new groups.
+The log also records when a group is created, dropped or split. Commit positions are replayed by
+ascending group number, so a split is applied before any entry of the groups that it creates.
 """
 
 from __future__ import annotations

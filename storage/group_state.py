@@ -1,4 +1,4 @@
-"""Encodes the state of a Raft group as of its applied index, and split entries.
+"""Encodes split entries, and the state of a Raft group as of its applied index.
 
 A state is stored in the manifest, begins a new group in the write-ahead log, and travels with a
 partition snapshot. States and splits are MessagePack arrays, described in

@@ -1,8 +1,8 @@
 """The task that keeps the store writable: preallocates segments, seals memtables, ends refusals.
 
-It runs when it is woken, and every second while writes are refused. Then it tries to preallocate
-the next segment, which succeeds once a full disk has space again. After a failed append, it tests
-the segment by writing zeros at the position of the failed record.
+It runs when it is woken, and every second while writes are refused. In that state it tries to
+preallocate the next segment, which succeeds once a full disk has space again. After a failed
+append, it tests the segment by writing zeros at the position of the failed record.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Keeper:
             await self._store.keeper_wakeup.wait(RETRY_INTERVAL_S if in_trouble else None)
 
     async def step(self) -> None:
-        """Does what is necessary now, once."""
+        """Runs one round of the task."""
         store = self._store
         if store.log.spare is None and await self._reserve():
             # Without an open segment, the store uses the first one immediately and needs another

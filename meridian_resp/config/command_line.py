@@ -63,7 +63,7 @@ class CommandLine:
 
     Attributes:
         file: path of the configuration file; empty for none.
-        reads_standard_input: whether a redis.conf follows there.
+        reads_standard_input: whether to read a redis.conf from standard input.
     """
 
     action: Action = Action.SERVE

@@ -27,7 +27,7 @@ class Store(Protocol):
         """Like `scan`, but without the elements of collections."""
 
     def prepare_scan(self, start: bytes) -> bool:
-        """Does a part of the preparation of a scan from `start`; returns whether more is left."""
+        """Runs one step of preparing a scan from `start`; returns whether more are needed."""
 
     def commit(self, batch: WriteBatch) -> int:
         """Logs and applies a batch; returns the log offset after it.

@@ -20,7 +20,7 @@ from meridian_resp.session.statistics import DURATION_BOUNDS_S
 if TYPE_CHECKING:
     from meridian_resp.session.handlers import Handler
 
-#: Counted in place of a consistency level for requests of the clients of other nodes.
+#: Forwarded requests are counted under this label instead of a consistency level.
 FORWARDED: Final = "forwarded"
 #: A command, a number of calls, and the seconds that each has taken so far.
 Duration = tuple["Runnable", int, float]

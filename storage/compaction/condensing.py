@@ -4,7 +4,7 @@ A worker that flushes a segment decodes every effect in it. That is wasteful if 
 written many times: flushing 550,000 SETs of 100,000 keys took 0.9 s of CPU time, and takes 0.2 s
 with a condensed copy (2026-11-29). The sealed memtable contains each key once. Its records are
 written to a temporary file, which the worker reads instead of the segment (condensed.py). If few
-effects were overwritten, the worker reads the segment itself, unless that has log entries of
+effects were overwritten, the worker reads the segment itself, unless it contains log entries of
 replicated partitions.
 
 The file is used for one flush attempt and is never synced, since the log still has the data. If
