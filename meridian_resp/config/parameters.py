@@ -334,7 +334,7 @@ class Parameters:
     )
     level0_tables_slow: int = integer(
         "level0-tables-slow", 16, 2, 10000, Section.STORAGE,
-        "Number of tables in level 0 from which writes are slowed down.", change=Change.NEVER,
+        "Number of tables in level 0 at which writes are slowed down.", change=Change.NEVER,
     )
     level0_tables_stop: int = integer(
         "level0-tables-stop", 40, 3, 10000, Section.STORAGE,
@@ -556,12 +556,12 @@ class Parameters:
     )
     phi_threshold: float = row(
         "phi-threshold", DecimalType(1.0, 300.0), 8.0, Section.CLUSTER,
-        "Phi value from which a node is reported as dead. With 8, one decision in 10^8 is"
+        "Phi value at which a node is reported as dead. With 8, one decision in 10^8 is"
         " wrong.", change=Change.NEVER,
     )
     phi_suspect: float = row(
         "phi-suspect", DecimalType(0.1, 300.0), 1.0, Section.CLUSTER,
-        "Phi value from which a node is suspected; at most phi-threshold.", change=Change.NEVER,
+        "Phi value at which a node is suspected; at most phi-threshold.", change=Change.NEVER,
     )
     cluster_tls_cert_file: str = path(
         "cluster-tls-cert-file", "", Section.CLUSTER,

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 #: Yields after each slice of about half a millisecond, and returns the result.
 Steps = Generator[None, None, T]
-#: A database. Jobs only compare them.
+#: A database, which jobs use only as an identity.
 D = TypeVar("D")
 
-#: A writer stops waiting for jobs that have not advanced in this many of its own slices. That
-#: happens if their clients are paused, or if the writer is a script.
+#: A writer stops waiting for a job after this many checks without progress. Jobs stall if their
+#: clients are paused, or if the writer is a script.
 _IDLE_SLICES_MAX: Final = 16
 #: A job pauses while this many of its slices are not committed.
 _UNCOMMITTED_SLICES_MAX: Final = 16
@@ -76,7 +76,7 @@ class Job:
         self.is_done = self.is_stale = False
         self.result: object = None
         self.failure: Exception | None = None
-        #: The last entry of the log before each of the latest slices.
+        #: The log's last index at the start of each recent slice.
         self._entries: deque[int] = deque(maxlen=_UNCOMMITTED_SLICES_MAX)
 
     def step(self) -> None:

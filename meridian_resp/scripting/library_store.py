@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context
 
-    #: Returns the new libraries for the present ones. Raises CommandError.
+    #: Takes the current libraries and returns the new ones. Raises CommandError.
     Edit = Callable[[Sources], Sources]
 
 logger = logging.getLogger(__name__)
@@ -108,7 +108,7 @@ class LibraryStore:
                     raise CommandError(_OLD_NODES)
                 return current.epoch
             try:
-                # Also without changes, because this node's map may be outdated.
+                # Proposed even if nothing changes, because this node's map may be outdated.
                 return (await port.request(libraries.command_for(before, after))).epoch
             except ClusterRequestRefused as refusal:
                 if not refusal.text.endswith(libraries.OUTDATED):

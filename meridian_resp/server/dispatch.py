@@ -544,8 +544,8 @@ class Dispatcher:
         """Drops the effects of a handler that raised an exception; returns the error reply.
 
         Returns None if the command must run again because data was missing. If
-        `session.is_waiting` is set, it must wait until the data is loaded. In a transaction, which
-        cannot wait, it is already loaded.
+        `session.is_waiting` is set, it must wait until the data is loaded. A transaction cannot
+        wait, so its data is loaded at once.
         """
         self._context.effects.pending.clear()
         if isinstance(failure, NotYet):

@@ -243,7 +243,8 @@ class Session:
         self.reply_bytes = 1 << 16
         #: The requests of WATCH for the versions of keys.
         self.watch_requests: list[Any] = []
-        #: Written partitions, for WAIT: the term of the first write without a majority, or 0.
+        #: The partitions that this client has written to, for WAIT. Each value is the term of the
+        #: first write that was answered without a majority, or 0.
         self.written: dict[int, int] = {}
 
     def put(self, reply: Reply) -> None:

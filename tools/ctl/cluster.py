@@ -219,8 +219,8 @@ class Cluster:
     def is_auto_rebalance(self) -> bool:
         """Returns whether plans are carried out automatically.
 
-        Uses the cluster's setting, or else the option of this node. The leader's option counts,
-        but they rarely differ.
+        Uses the cluster's setting, or else the option of this node. Strictly, the metadata
+        leader's option applies, but nodes rarely differ in it.
         """
         chosen = self.status().settings.get("auto-rebalance")
         if chosen is None:

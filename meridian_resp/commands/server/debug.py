@@ -208,7 +208,7 @@ def _digest_value(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 def _loaded(database: Database, key: bytes) -> Live | None:
-    """Returns a value with its elements. Loads them at once: their digest takes longer anyway."""
+    """Loads all elements of a value without a pause; hashing them takes longer anyway."""
     part = database.state.find_database(database.index, key) or database
     while True:
         live = part.get(key)
