@@ -53,8 +53,9 @@ _NO_CONFIG_EPOCH: Final = (
     "ERR The user can assign a config epoch only when the node does not know any other node."
 )
 _ORPHANED_KEYS: Final = (
-    "This node was removed from its cluster. Its keys are still in the data directory, but are "
-    "not served. To join a cluster, start it with an empty directory"
+    "This node was removed from its cluster, or has lost its id. Its keys are still in the data "
+    "directory, but are not served. To join a cluster, start it with an empty directory. To serve "
+    "them as a separate cluster, run meridian-ctl form"
 )
 
 
@@ -85,14 +86,21 @@ class ControlPlane:
         self._have_members_changed = True
         #: The last map with which this node tried to join a cluster.
         self._offered: ClusterMap | None = None
-        if state.is_detached and state.data.key_count():
+        if self._has_orphaned_keys:
             state.outbox.log(logging.WARNING, _ORPHANED_KEYS)
         self._propagate()
         known = [] if state.map is None else [m.endpoint for m in state.map.members.values()]
-        if not state.is_detached:
+        if not (state.is_detached or self._has_orphaned_keys):
             known += state.options.seeds
         state.swim.join(tuple(e for e in dict.fromkeys(known) if e != state.endpoint), state.now)
         self._propagate()
+
+    @property
+    def _has_orphaned_keys(self) -> bool:
+        state = self.state
+        if state.bootstrap.durable.is_bound:
+            return False
+        return bool(state.data.key_count() if state.is_detached else state.data.copies())
 
     def handle(self, event: events.Input, now: float) -> None:
         state = self.state
@@ -170,7 +178,7 @@ class ControlPlane:
     def _on_request(self, request_id: int, request: requests.Request) -> None:
         state = self.state
         match request:
-            case requests.Meet() if state.is_detached and state.data.key_count():
+            case requests.Meet() if self._has_orphaned_keys:
                 state.outbox.refuse(request_id, f"ERR {_ORPHANED_KEYS}")
             case requests.Meet(endpoints):
                 self._others.meet(request_id, endpoints)

@@ -81,6 +81,7 @@ class ControlState:
                 outbox=self.outbox,
                 log=log,
                 has_data=lambda: data.key_count() > 0,
+                copies=data.copies,
                 contact=self.swim.join,
                 rng=rng,
                 now=now,

@@ -6,6 +6,7 @@ from typing import Protocol, Union, get_args
 
 from cluster.identity import Endpoint, NodeId
 from cluster.reports import NodeReport
+from cluster.slots import SlotSet
 from cluster.transport.messages import (
     GroupConnection,
     GroupMessages,
@@ -62,6 +63,9 @@ class DataPort(Protocol):
 
     def key_count(self) -> int:
         """Returns the number of keys in all copies on this node."""
+
+    def copies(self) -> list[SlotSet]:
+        """Returns the slots of each copy on this node; nothing if all copies are empty."""
 
     def report(self) -> NodeReport:
         """Returns the current state of the partitions on this node."""

@@ -76,6 +76,6 @@ class Duplicates:
     def _stop(self, endpoint: Endpoint) -> None:
         self._state.stop(
             f"another process, at {endpoint}, has this node's id {self._state.own_id}: was the "
-            "data directory copied? If this directory is the copy, remove the directory `cluster` "
-            "in it and start again. If it is the original, stop the other process first"
+            "data directory copied? If this directory is the copy, start with an empty "
+            "directory. If it is the original, stop the other process first"
         )

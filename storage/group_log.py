@@ -111,6 +111,11 @@ class GroupLog:
         return KeyCounts(*COUNTS.unpack(self._counts))
 
     @property
+    def may_have_keys(self) -> bool:
+        """Whether there are keys, or will be when the waiting entries are applied."""
+        return self.counts.keys > 0 or self.is_estimate or self.last_counts().keys > 0
+
+    @property
     def configuration(self) -> tuple[int, bytes]:
         """Index and content of the newest configuration; the first one has index 0.
 
@@ -160,7 +165,7 @@ class GroupLog:
         return entries
 
     def last_counts(self) -> KeyCounts:
-        """Returns the counts after `last`. No split and no recount may be waiting."""
+        """Returns the counts after `last`, ignoring waiting splits and recounts."""
         for entry in reversed(self.waiting):
             if entry[4] == _EFFECTS and entry[HEADER_BYTES]:
                 return KeyCounts(*COUNTS.unpack_from(entry, _COUNTS_AT))

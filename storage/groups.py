@@ -63,17 +63,21 @@ class Groups:
         """Up to where the write-ahead log is known to be fsynced."""
         return self._store.log.synced_offset
 
-    def create(self, states: Mapping[int, GroupState]) -> None:
+    def create(self, states: Mapping[int, GroupState], replaced: Sequence[GroupLog] = ()) -> None:
         """Adds groups without entries, by number, with one record in the log.
+
+        The same record drops the `replaced` groups, so their data always belongs to a group.
 
         Raises:
             StorageError: nothing was written, and there are no such groups.
         """
-        assert not states.keys() & self.logs.keys()
+        assert not states.keys() & self.logs.keys() - {log.group for log in replaced}
         states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
         kind = EntryKind.CREATED
         entries = [encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()]
-        end_offset = self._append_with_positions(entries)
+        end_offset = self._append_with_positions([*map(_encode_dropped, replaced), *entries])
+        for log in replaced:
+            self._store.group_logs.remove(log, end_offset)
         for number, state in states.items():
             log = GroupLog(number, state)
             self._store.group_logs.add(log, end_offset)
@@ -85,8 +89,7 @@ class Groups:
         Raises:
             StorageError: nothing was written, and the group is still there.
         """
-        entry = encode_entry(EntryKind.DROPPED, log.group, 0, 0, 0, b"")
-        self._store.group_logs.remove(log, self._append_with_positions([entry]))
+        self._store.group_logs.remove(log, self._append_with_positions([_encode_dropped(log)]))
 
     def append(self, logs: Sequence[GroupLog], entries: Sequence[bytes]) -> None:
         """Writes the entries as one record, then adds `entries[i]` to `logs[i]`.
@@ -171,3 +174,7 @@ class Groups:
         group_logs.is_used = True
         self._is_split_unwritten = False
         return end_offset
+
+
+def _encode_dropped(log: GroupLog) -> bytes:
+    return encode_entry(EntryKind.DROPPED, log.group, 0, 0, 0, b"")

@@ -16,7 +16,7 @@ from cluster.journal.records import RecordKind
 from cluster.membership.events import MemberView
 from cluster.membership.node_metadata import Role
 from cluster.metadata.duties import member_of
-from cluster.metadata.values import InitialCluster
+from cluster.metadata.values import Claim, InitialCluster
 from cluster.metadata.voters import voters_wanted
 from cluster.requests import Answer, RequestRefused
 from cluster.slots import SLOT_COUNT
@@ -168,7 +168,7 @@ class Proposer:
             return None
         stable_at = state.stable_since + state.options.stable_s
         if state.has_data():
-            if state.durable.is_detached and not self._requests:
+            if (state.durable.is_detached or state.copies()) and not self._requests:
                 return None
             return state.stable_since if _may_vote(own) else max(stable_at, self._retry_at)
         others = state.unformed()
@@ -247,12 +247,13 @@ class Proposer:
         claims = {member.node: self._replies[member.node].claim for member in others}
         if not state.has_data():  # a node with keys needs all slots
             claims[state.own] = state.durable.claim
+        kept = [Claim(state.own, slots) for slots in state.copies()]
         return InitialCluster(
             ClusterId(new_id(state.rng)),
             state.own,
             choose_voters(own, others),
             tuple(member_of(member) for member in members),
-            claims=tuple(claim for _, claim in sorted(claims.items()) if not is_empty(claim)),
+            claims=tuple(kept or [one for _, one in sorted(claims.items()) if not is_empty(one)]),
             replicas=state.options.replicas,
         )
 

@@ -116,6 +116,7 @@ class BootstrapState:
 
     Attributes:
         has_data: returns whether this node has keys.
+        copies: see `DataPort.copies`. On an unformed node, they are of a former cluster.
         contact: starts an exchange of membership tables with another node.
         now: time of the current event.
         live: nodes that are alive or suspected, including this one.
@@ -128,6 +129,7 @@ class BootstrapState:
     outbox: Outbox
     log: InitialLog
     has_data: Callable[[], bool]
+    copies: Callable[[], list[SlotSet]]
     contact: Callable[[tuple[Endpoint, ...], float], None]
     rng: Random
     now: float

@@ -6,6 +6,8 @@ keys founds its cluster alone, so it is the only first voter of all partitions.
 With claims (CLUSTER ADDSLOTS, as `redis-cli --cluster create` sends it), each claimant is the
 pinned leader of its slots. The higher config epoch wins a conflict, then the lower node id.
 Unclaimed slots stay unassigned.
+
+A founder with copies from a former cluster has a claim for each, which becomes one partition.
 """
 
 from __future__ import annotations
@@ -39,7 +41,9 @@ def initial_map(initial: InitialCluster) -> ClusterMap:
     storing = sum(member.is_storage for member in members.values())
     wanted = partitions_wanted(storing) if storing else 0
     pieces: list[tuple[SlotSet, NodeId | None]]
-    if owned:
+    if owned and len(initial.claims) > len(members):
+        pieces = [(claim.slots, None) for claim in initial.claims if claim.slots]
+    elif owned:
         pieces = list(_cut(owned, wanted))
     else:
         pieces = [(slots, None) for slots in ALL_SLOTS.pieces(wanted)]

@@ -407,7 +407,8 @@ class InitialCluster(Value, frozen=True):
     Attributes:
         identifier: the id that the cluster will have.
         voters: must accept the proposal, and then run the metadata log.
-        claims: at most one per member.
+        claims: at most one per member. A single member may have several: one for each of its
+            copies from a former cluster.
         replicas: how many per datacenter a partition should have.
     """
 
@@ -438,7 +439,12 @@ class InitialCluster(Value, frozen=True):
             return "its voters are not a set of members"
         if self.proposer not in self.voters:
             return "its proposer is not a voter"
-        if len(set(claimants)) != len(claimants) or not set(claimants) <= set(nodes):
+        if len(nodes) == 1:
+            slots = [claim.slots for claim in self.claims]
+            is_repeated = len(SlotSet.union(slots)) != sum(map(len, slots))
+        else:
+            is_repeated = len(set(claimants)) != len(claimants)
+        if is_repeated or not set(claimants) <= set(nodes):
             return "its claims are not one per member"
         if not 1 <= self.replicas <= REPLICAS_MAX:
             return f"replicas are not 1 to {REPLICAS_MAX}"

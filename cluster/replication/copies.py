@@ -7,8 +7,10 @@ No two copies on a node share a slot. A node that gives up a log first saves whe
 from __future__ import annotations
 
 import zlib
+from itertools import takewhile
 
 import attrs
+from msgspec.structs import replace
 
 from cluster.replication.configuration import (
     Configuration,
@@ -20,7 +22,7 @@ from cluster.replication.layout import Layout
 from cluster.replication.messages import Damaged
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
-from storage.entry_format import KeyCounts
+from storage.entry_format import EntryKind, KeyCounts
 from storage.errors import CorruptionError, StorageError
 from storage.group_log import GroupLog
 from storage.group_state import GroupState, share_counts
@@ -56,8 +58,14 @@ def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> 
                 del state.dropping[number]
                 state.wake_background()
         states = _first_states(state, layout, adopted)
-        if states:
-            state.store.create(states)
+        former = [log for log in state.store.logs.values() if log.cluster != layout.cluster]
+        if any(log.may_have_keys for log in former):
+            inherited = _inherited_states(state, former, states)
+            if not inherited:
+                return  # the node has no storage role; its keys must not be deleted
+            states |= inherited
+        if states or former:
+            state.store.create(states, former)
             state.attach_all()
     except StorageError:
         state.review(state.options.retry_s)
@@ -93,6 +101,30 @@ def _first_states(
         )
         for group, own in slots.items()
     }
+
+
+def _inherited_states(
+    state: NodeState, former: list[GroupLog], states: dict[int, GroupState]
+) -> dict[int, GroupState]:
+    """Gives the records of copies from a former cluster to the partitions with their slots.
+
+    A node with keys joins no cluster. It founds one alone, with the slots of its copies.
+    """
+    inherited = {}
+    for log in former:
+        # These entries may have been acknowledged, and no leader will ever commit them.
+        waiting = list(takewhile(lambda entry: entry[4] != EntryKind.SPLIT, log.waiting))
+        state.store.apply(log, log.applied + len(waiting))
+        heirs = {
+            number: new
+            for number, new in states.items()
+            if state.groups[number].target.reported == (state.name,)
+            and any(first <= new.slots[0][0] <= last for first, last in log.slots)
+        }
+        shares = share_counts(log.counts, [new.slots for new in heirs.values()])
+        for (number, new), counts in zip(heirs.items(), shares, strict=True):
+            inherited[number] = replace(new, counts=counts, is_estimate=True, version=log.version)
+    return inherited
 
 
 def _has_had_copies(state: NodeState, layout: Layout) -> bool:

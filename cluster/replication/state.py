@@ -190,7 +190,9 @@ class NodeState:
         for number, log in self.store.logs.items():
             if number in self.copies or number in self.dropping or number in self.installing:
                 continue
-            group = self.find(number) if log.cluster == self.layout.cluster else None
+            if log.cluster != self.layout.cluster:
+                continue  # see `create_copies`
+            group = self.find(number)
             if group is None:
                 self.dropping[number] = 0
             else:

@@ -19,8 +19,10 @@ class GroupStore(Protocol):
     def logs(self) -> Mapping[int, GroupLog]:
         """The logs of all groups on this node, by number: found on disk or created since."""
 
-    def create(self, states: Mapping[int, GroupState]) -> None:
+    def create(self, states: Mapping[int, GroupState], replaced: Sequence[GroupLog] = ()) -> None:
         """Adds groups without entries, by number, with one record in the log.
+
+        The same record drops the `replaced` groups, so their data always belongs to a group.
 
         Raises:
             StorageError: nothing was written, and there are no such groups.

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from cluster.errors import ClusterStopped
 from cluster.identity import NodeId
 from cluster.reports import NodeReport, PartitionReport
+from cluster.slots import SlotSet
 from meridian_resp.routing.replicas import Replicas, count_stored_keys
 
 if TYPE_CHECKING:
@@ -41,6 +42,11 @@ class SlotData:
 
     def key_count(self) -> int:
         return count_stored_keys(self._engine, self._keyspace)
+
+    def copies(self) -> list[SlotSet]:
+        logs = self._engine.groups.logs.values()
+        has_keys = any(log.may_have_keys for log in logs)
+        return [SlotSet(log.slots) for log in logs if has_keys]
 
     def require_one_database(self) -> None:
         """Checks that no keys would be inaccessible on a cluster node.

@@ -83,3 +83,24 @@ def test_most_disks_are_lost(
         wait_until(lambda: back.ask("CLUSTER MYID").decode() not in ids, 20, "it has a new id")
         wait_until(lambda: back.ask("GET key:1").startswith(b"-CLUSTERDOWN"), 20, "it stops")
         assert left[0].ask("GET key:1") == b"1"
+        assert ctl(back, "form") == 0
+        wait_until(lambda: back.ask("DBSIZE") != b":0", 20, "it serves its old keys")
+
+
+def test_a_node_that_has_lost_its_id_keeps_its_keys(tmp_path: Path) -> None:
+    with cluster_of(tmp_path, 1, options=OPTIONS) as (node,):
+        # The edges of these partitions are not those of a new cluster.
+        assert node.ask("CLUSTER ADDSLOTSRANGE 0 16000") == b"+OK"
+        keys = [key for n in range(KEYS) if slot_of((key := f"key:{n}").encode()) <= 16000]
+        assert ctl(node, "form") == 0
+        node.ask("SET a flushed", "FLUSHALL", *[f"SET {key} {key}" for key in keys])
+        node.kill()
+        shutil.rmtree(node.directory / "cluster")
+        node.start()
+        assert node.ask("GET a").startswith(b"-CLUSTERDOWN")
+        assert ctl(node, "form") == 0
+        assert node.ask("GET a") == b"$-1"
+        node.kill()
+        node.start()
+        assert [node.ask(f"GET {key}").decode() for key in keys] == keys
+        wait_until(lambda: node.ask("DBSIZE") == b":%d" % len(keys), 20, "the keys are counted")

@@ -73,6 +73,7 @@ class BootstrapProcess:
                 outbox=self.outbox,
                 log=self.log,
                 has_data=lambda: has_data,
+                copies=list,
                 contact=lambda endpoints, now: self.contacted.extend(endpoints),
                 rng=Random(f"{number} {now}"),
                 now=now,

@@ -28,6 +28,7 @@ from cluster.metadata.values import ClusterMap
 from cluster.options import ControlOptions
 from cluster.reports import NodeReport
 from cluster.requests import Answer, Request, new_request_id
+from cluster.slots import SlotSet
 from cluster.transport.messages import decode_message, encode_message
 from tests.cluster.metadata.maps import group_reports
 from tests.harness.crashable_files import CrashableFileSystem
@@ -55,6 +56,9 @@ class SimulatedData:
 
     def key_count(self) -> int:
         return sum(self.keys.values())
+
+    def copies(self) -> list[SlotSet]:
+        return []
 
     def report(self) -> NodeReport:
         return self.reported

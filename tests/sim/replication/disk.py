@@ -154,7 +154,9 @@ class MemoryStore:
             if self._requested > self.disk.synced:  # requested while this one was under way
                 self.request_sync()
 
-    def create(self, states: Mapping[int, GroupState]) -> None:
+    def create(self, states: Mapping[int, GroupState], replaced: Sequence[GroupLog] = ()) -> None:
+        for log in replaced:
+            self.drop(log)
         states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
         kind = EntryKind.CREATED
         self._write([encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()])
