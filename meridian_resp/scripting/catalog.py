@@ -99,7 +99,10 @@ class Catalog:
         self._by_code = {code: known[code] for code in sources.values() if code in known}
 
     def _drop_if_exhausted(self) -> None:
-        if self._interpreter is not None and self._interpreter.is_exhausted:
+        if self._interpreter is None:
+            return
+        self._interpreter.check_kept_memory()
+        if self._interpreter.is_exhausted:
             self._interpreter = self._sources = None
             self._by_code, self._by_name = {}, {}
 

@@ -253,6 +253,12 @@ class Interpreter:
 
     # --- memory ---
 
+    def check_kept_memory(self) -> None:
+        """Sets `is_exhausted` if the local variables of libraries have taken the reserve."""
+        if self._lua.get_memory_used() > MEMORY_BYTES_MAX:
+            self._lua.gccollect()
+            self.is_exhausted |= self._lua.get_memory_used() > MEMORY_BYTES_MAX
+
     def _make_room(self, size: int) -> None:
         """Ensures that there is enough memory for values that Python passes to Lua."""
         lua = self._lua

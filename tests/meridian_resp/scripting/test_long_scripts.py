@@ -241,3 +241,15 @@ def test_an_unbounded_library_is_refused_and_the_old_one_stays(
     load = request("FUNCTION", "LOAD", "REPLACE", f"#!lua name=a\n{code}")
     assert reason in server.ask(server.author, load)
     assert server.ask(server.author, "FCALL f 0") == b"$-1\r\n"
+
+
+def test_a_function_cannot_keep_the_reserved_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 4 << 20)
+    server = SimulatedServer().open()
+    client = server.connect()
+    code = """#!lua name=a
+    local kept = {}
+    redis.register_function('f', function() kept[#kept + 1] = ('x'):rep(3e6 + #kept) return #kept
+    end)"""
+    server.ask(client, request("FUNCTION", "LOAD", code))
+    assert server.ask(client, *3 * ["FCALL f 0"]) == b":1\r\n:2\r\n:1\r\n"
