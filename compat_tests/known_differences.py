@@ -244,7 +244,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "debug-internals",
-        "subcommands and options that DEBUG HELP does not list; DEBUG OBJECT of an expired key",
+        "subcommands and options that DEBUG HELP does not list; DEBUG OBJECT of an expired "
+        "collection",
         "change or show its data structures",
         "an error",
         "Meridian has other data structures, and does not answer OK to a command without effect.",

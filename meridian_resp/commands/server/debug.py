@@ -27,6 +27,7 @@ from meridian_resp.keyspace.digests import (
     with_value,
 )
 from meridian_resp.keyspace.jobs import NotInMemory, finish
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.scanning import walk_in_slices
 from meridian_resp.keyspace.values import Live
 from meridian_resp.protocol.numbers import parse_double, parse_int64
@@ -145,7 +146,10 @@ def _log(context: Context, arguments: list[bytes]) -> Outcome:
 
 def _object(context: Context, arguments: list[bytes]) -> Outcome:
     key = arguments[2]
-    live = context.database.get(key)
+    # Tests use this command to see that an expired string is not deleted yet.
+    stored = context.database.peek(key)
+    is_string = isinstance(stored, bytes) or stored.kind == Kind.STRING
+    live = stored if is_string else context.database.get(key)
     if live is None:
         raise CommandError(NO_SUCH_KEY)
     value = context.database.value_of(key, live)

@@ -95,6 +95,15 @@ def test_object_describes_a_value(value: bytes, encoding: bytes) -> None:
     )
 
 
+def test_object_shows_an_expired_string_until_it_is_deleted() -> None:
+    runner = allowed()
+    runner.run("set k v px 1")
+    runner.pass_ms(2)
+    assert runner.run("debug object k").startswith(b"+Value")
+    assert runner.run("exists k") == b":0\r\n"
+    assert runner.run("debug object k") == b"-ERR no such key\r\n"
+
+
 def test_protocol_examples() -> None:
     runner = allowed()
     assert runner.run("debug protocol Integer") == b":12345\r\n"
