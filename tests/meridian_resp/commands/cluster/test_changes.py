@@ -55,7 +55,7 @@ def test_a_change_is_a_request(command: str, request_made: Request) -> None:
     assert runner.change(f"cluster {command}") == b"-ERR 12 keys are in the way\r\n"
     runner.cluster.answer = lambda request: RequestRefused("TRYAGAIN no leader", is_unknown=True)
     reply = runner.change(f"cluster {command}")
-    assert reply.startswith(b"-TRYAGAIN no leader; it may still be carried out")
+    assert reply.startswith(b"-TRYAGAIN no leader; it may still take effect")
 
 
 @pytest.mark.parametrize(
