@@ -1,7 +1,7 @@
 """Computes the first map of a cluster. Every founder computes the same one.
 
 Without claims, the planner spreads all slots over the members that store data. A node that has
-keys founds its cluster alone, so it is the only first voter of all partitions.
+keys founds its cluster alone, so at first it is the only voter of every partition.
 
 With claims (CLUSTER ADDSLOTS, as `redis-cli --cluster create` sends it), each claimant is the
 pinned leader of its slots. The higher config epoch wins a conflict, then the lower node id.

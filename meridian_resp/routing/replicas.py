@@ -429,7 +429,9 @@ class Replicas:
 def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
     """Returns the number of keys in a node's replicas, plus those from before its cluster."""
     logs = engine.groups.logs.values()
-    return keyspace.undivided.count + sum([max(log.counts.keys, log.may_have_keys) for log in logs])
+    return keyspace.undivided.count + sum(
+        [max(log.counts.keys, log.may_have_keys) for log in logs]
+    )
 
 
 def _need_of(group: Group, level: str, *, is_write: bool) -> int:

@@ -119,7 +119,7 @@ class BlockedClients:
         return due
 
     def has_due(self, by_ms: int) -> bool:
-        """Returns whether a timeout passes until this time."""
+        """Returns whether a command times out by this time."""
         return bool(self._deadlines) and self._deadlines[0][0] <= by_ms
 
     def serve(self, run_again: Callable[[BlockedCommand], bool]) -> None:
