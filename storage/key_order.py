@@ -47,10 +47,10 @@ class _SortedKeys:
 class KeyOrder:
     """Sorts the keys of a dictionary from which no key is ever removed."""
 
-    __slots__ = ("_elements", "_keys", "_known", "_shard")
+    __slots__ = ("_elements", "_keys", "_known", "records")
 
-    def __init__(self, shard: dict[bytes, bytes]) -> None:
-        self._shard = shard
+    def __init__(self, records: dict[bytes, bytes]) -> None:
+        self.records = records
         #: Dictionaries keep insertion order, so new keys follow the first `_known`.
         self._known = 0
         self._keys = _SortedKeys()
@@ -59,7 +59,7 @@ class KeyOrder:
 
     def take_new(self) -> None:
         """Divides the new keys among their collections, in 0.1 us each."""
-        new = list(islice(reversed(self._shard), len(self._shard) - self._known))
+        new = list(islice(reversed(self.records), len(self.records) - self._known))
         self._known += len(new)
         owner, elements, keys = b"", self._keys.unsorted, self._keys.unsorted
         for key in new:
@@ -87,8 +87,15 @@ class KeyOrder:
         keys = self._elements.get(owner) if owner else self._keys
         return keys is not None and keys.sort_step()
 
-    def between(self, start: bytes, end: bytes, *, with_elements: bool) -> Iterator[bytes]:
-        """Returns the keys of `[start, end)` in order."""
+    def scan(
+        self, start: bytes, end: bytes, *, with_elements: bool
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yields (key, record) of `[start, end)` in order."""
+        records = self.records
+        for key in self._between(start, end, with_elements):
+            yield key, records[key]
+
+    def _between(self, start: bytes, end: bytes, with_elements: bool) -> Iterator[bytes]:
         self.take_new()
         if not (with_elements and self._elements):
             return self._keys.between(start, end)

@@ -4,6 +4,9 @@ There is one dict per first key byte (64 for slots, one for system records), so 
 large that rehashing or freeing it blocks the node: with two million keys, a shard has 31,000. A
 put is one dict store (0.04 us). Keys are sorted when a scan needs them (key_order.py).
 
+All elements of a collection belong to one shard. If they fill its dict, the dict becomes a
+read-only layer, and a new one is started. A key may be in several layers; the newest counts.
+
 Memory use is estimated during writes, from the logged bytes and a constant per entry. This counts
 overwritten records as well. Before a memtable is sealed because of its size, the estimate is
 corrected with a sample of the records.
@@ -12,16 +15,17 @@ corrected with a sample of the records.
 from __future__ import annotations
 
 import weakref
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
 from storage.key_order import KeyOrder
 from storage.keys import KeyRange, owner_of
+from storage.read_view import merge_newest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
 
 SHARDS = 256
@@ -29,7 +33,9 @@ SYSTEM_SHARD = 255  # no data key begins with this byte
 # Two bytes objects, with 33 bytes of overhead each, and a dict entry at a load of 2/3.
 ENTRY_BYTES = 170
 _GROUPING_PUTS = 2048
-_FREED_RECORDS = 4000
+# A dict is rehashed at 43,690 keys in 2 ms, and at 87,381 keys in 5 ms.
+_LAYER_RECORDS = 80_000
+_FREED_RECORDS = 2000
 _STEP_RECORDS = 64
 # Approximate size of the sample: records from both ends of all shards.
 _SAMPLE_RECORDS = 256
@@ -54,7 +60,8 @@ class Memtable:
     """The records of one WAL segment, the newest one of each key.
 
     Attributes:
-        shards: dict per first key byte. The store reads and writes them directly.
+        shards: the newest layer of each shard. The store writes them directly. Use `layers` to
+            read all records.
         estimated_bytes: memory use; usually too high, more exact after `reestimate`.
         logged_bytes: size of all batches in the log, including overwritten records.
         puts: number of records stored, including overwritten ones.
@@ -62,8 +69,8 @@ class Memtable:
     """
 
     __slots__ = (
-        "__weakref__", "_orders", "estimated_bytes", "grouping_at", "logged_bytes", "puts",
-        "shards",
+        "__weakref__", "_full", "_orders", "estimated_bytes", "grouping_at", "logged_bytes",
+        "puts", "shards",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -73,6 +80,8 @@ class Memtable:
         self.puts = 0
         self.grouping_at = _GROUPING_PUTS
         self._orders: dict[int, KeyOrder] = {}
+        #: The read-only layers of each shard that has some, newest first.
+        self._full: dict[int, list[KeyOrder]] = {}
 
     def apply(self, entries: list[tuple[bytes, bytes]]) -> None:
         """Stores records in order."""
@@ -91,7 +100,24 @@ class Memtable:
         self.grouping_at = self.puts + _GROUPING_PUTS
         for key, _ in entries[:: len(entries) // 32 + 1]:
             if owner_of(key):
-                self._order(key[0]).take_new()
+                number = key[0]
+                self._order(number).take_new()
+                if len(self.shards[number]) > _LAYER_RECORDS:
+                    self._full.setdefault(number, []).insert(0, self._orders.pop(number))
+                    self.shards[number] = {}
+
+    def layers(self, numbers: Iterable[int] = range(SHARDS)) -> Iterator[dict[bytes, bytes]]:
+        """Yields the dicts with the records of some shards, for each shard the oldest first."""
+        for number in numbers:
+            if number in self._full:
+                yield from [order.records for order in reversed(self._full[number])]
+            if self.shards[number]:
+                yield self.shards[number]
+
+    def _orders_of(self, number: int) -> list[KeyOrder]:
+        """Returns the layers of a shard that have records, newest first."""
+        full = self._full.get(number, [])
+        return [self._order(number), *full] if self.shards[number] else full
 
     def _order(self, number: int) -> KeyOrder:
         if number not in self._orders:
@@ -106,14 +132,20 @@ class Memtable:
 
     def merge(self, newer: Memtable) -> None:
         """Adds the records of a newer memtable."""
-        for shard, records in zip(self.shards, newer.shards, strict=True):
-            shard.update(records)
+        for number, shard in enumerate(self.shards):
+            for layer in newer.layers([number]):
+                shard.update(layer)
         self.puts += newer.puts
         self.logged_bytes += newer.logged_bytes
         self.estimated_bytes += newer.estimated_bytes
 
     def get(self, key: bytes) -> bytes | None:
-        return self.shards[key[0]].get(key)
+        record = self.shards[key[0]].get(key)
+        if record is None and self._full:
+            for order in self._full.get(key[0], ()):
+                if key in order.records:
+                    return order.records[key]
+        return record
 
     def scan(
         self, start: bytes, end: bytes, *, with_elements: bool = True
@@ -121,39 +153,42 @@ class Memtable:
         """Yields (key, record) of `[start, end)` in order.
 
         Writes may happen during the scan. It yields all keys that exist when their shard is
-        reached, and possibly newer ones, each with its current record.
+        reached, and possibly newer ones, each with its record of that time or a newer one.
         """
         if start >= end:
             return
         first = start[0] if start else 0
         last = end[0] if end else 0
         for number in range(first, last + 1):
-            shard = self.shards[number]
-            if shard:
-                for key in self._order(number).between(start, end, with_elements=with_elements):
-                    yield key, shard[key]
+            if self.shards[number] or number in self._full:
+                scans = [
+                    order.scan(start, end, with_elements=with_elements)
+                    for order in self._orders_of(number)
+                ]
+                yield from scans[0] if len(scans) == 1 else merge_newest(scans)
 
     def has_slots(self, slots: KeyRange) -> bool:
         """Returns whether there are records in a range of slots. Sorts no elements."""
         if any(self.scan(slots.start, slots.end, with_elements=False)):
             return True
-        owners = (owner for order in self._orders.values() for owner in order.owners())
+        orders = chain(self._orders.values(), *self._full.values())
+        owners = (owner for order in orders for owner in order.owners())
         return any(slots.start <= owner < slots.end for owner in owners)
 
     def sort_step(self, number: int, owner: bytes = b"") -> bool:
         """Prepares a later scan of a shard; see `KeyOrder.sort_step`."""
-        return bool(self.shards[number]) and self._order(number).sort_step(owner)
+        return any(order.sort_step(owner) for order in self._orders_of(number))
 
     def count(self) -> int:
-        """Returns the number of records."""
-        return sum(map(len, self.shards))
+        """Returns the number of records in all layers."""
+        return sum(map(len, self.layers()))
 
     def lengths(self) -> Iterator[tuple[int, int, int]]:
         """Yields (count, total bytes, longest record) for a few records at a time.
 
         A step takes 0.02 ms, mostly cache misses. The memtable must not change in the meantime.
         """
-        for shard in filter(None, self.shards):
+        for shard in self.layers():
             keys, records = iter(shard), iter(shard.values())
             while sizes := list(map(len, islice(records, _STEP_RECORDS))):
                 key_bytes = sum(map(len, islice(keys, _STEP_RECORDS)))
@@ -166,7 +201,7 @@ class Memtable:
         Their mean length is used, or that of all puts if it is higher. The result is too low only
         if there are a few long records in between, and then by at most the size of a log segment.
         """
-        shards = [shard for shard in self.shards if shard]
+        shards = list(self.layers())
         most = max(1, _SAMPLE_RECORDS // (2 * len(shards) or 1))
         content = count = 0
         for shard in shards:
@@ -191,19 +226,20 @@ class Memtable:
 
         Drop the memtable before the first step. A scan that still reads it is not disturbed.
         """
-        return _free(weakref.ref(self), list(self.shards), dict(self._orders))
+        orders = list(chain(self._orders.values(), *self._full.values()))
+        return _free(weakref.ref(self), list(self.layers()), orders)
 
 
 def _free(
-    memtable: weakref.ref[Memtable], shards: list[dict[bytes, bytes]], orders: dict[int, KeyOrder]
+    memtable: weakref.ref[Memtable], layers: list[dict[bytes, bytes]], orders: list[KeyOrder]
 ) -> Iterator[None]:
-    while shards:
-        shard = shards.pop()
-        orders.pop(len(shards), None)
-        if shard:
-            yield
-        # All elements of a collection are in one shard.
-        while len(shard) > 4 * _FREED_RECORDS and memtable() is None:
+    while orders:
+        orders.pop()
+        yield
+    while layers:
+        layer = layers.pop()
+        yield
+        while len(layer) > 4 * _FREED_RECORDS and memtable() is None:
             for _ in range(_FREED_RECORDS):
-                shard.popitem()
+                layer.popitem()
             yield

@@ -189,7 +189,8 @@ class Snapshots:
             self._store.memtables()[0],
         ):
             for shard in shards:
-                recent.shards[shard].update(memtable.shards[shard])
+                for layer in memtable.layers([shard]):
+                    recent.shards[shard].update(layer)
         return FrozenCopy(state, recent, self._tables.pin())
 
     async def digest(self, copy: FrozenCopy) -> dict[int, bytes]:

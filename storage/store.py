@@ -141,7 +141,6 @@ class Store:
         self._memtable_bytes_max = options.memtable_bytes_max
         self._unchecked_bytes_max = min(options.wal_record_bytes_max, _UNCHECKED_BYTES_MAX)
         self._memtable = Memtable()
-        self._shards = self._memtable.shards
         self._tables: tuple[Source, ...] = ()
         self._system_records: Mapping[bytes, bytes] = {}
         self._older = ReadView(())
@@ -156,7 +155,7 @@ class Store:
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the newest record of a key, tombstones included (0.1 us from the memtable)."""
-        record = self._shards[key[0]].get(key)
+        record = self._memtable.get(key)
         if record is not None:
             return record
         if key[0] == SYSTEM_SHARD:
@@ -273,7 +272,7 @@ class Store:
 
     def apply(self, entries: Sequence[tuple[bytes, bytes]], length: int) -> None:
         """Stores (key, record) pairs in the memtable. `length` is their size in the log."""
-        shards = self._shards
+        shards = self._memtable.shards
         for key, record in entries:
             shards[key[0]][key] = record
         memtable = self._memtable
@@ -334,7 +333,6 @@ class Store:
 
     def _start_memtable(self, memtable: Memtable) -> None:
         self._memtable = memtable
-        self._shards = memtable.shards
         self._seal_wanted = False
         self.rebuild_view()
         self._notify()

@@ -92,7 +92,7 @@ def _give_up(files: FileSystem, file: File) -> None:
 
 def _pieces(memtable: Memtable) -> Iterator[bytes]:
     """Encodes the records of a sealed memtable in small pieces."""
-    for shard in memtable.shards:
+    for shard in memtable.layers():
         keys, records = iter(shard), iter(shard.values())
         while some := list(islice(keys, _PIECE_RECORDS)):
             theirs = list(islice(records, _PIECE_RECORDS))

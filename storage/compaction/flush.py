@@ -96,7 +96,7 @@ def flush_memtables(
     Raises:
         OSError: the output could not be written.
     """
-    if not any(any(memtable.shards[:SYSTEM_SHARD]) for memtable in memtables):
+    if not any(any(memtable.layers(range(SYSTEM_SHARD))) for memtable in memtables):
         return JobResult()
     name = table_name(job.output_number)
     file = files.create(name)
@@ -105,7 +105,8 @@ def flush_memtables(
         for number in range(SYSTEM_SHARD):
             shard: dict[bytes, bytes] = {}
             for memtable in memtables:
-                shard.update(memtable.shards[number])
+                for layer in memtable.layers([number]):
+                    shard.update(layer)
             keys = sorted(shard)
             for start in range(0, len(keys), _SLICE_ENTRIES):
                 part_keys = keys[start : start + _SLICE_ENTRIES]

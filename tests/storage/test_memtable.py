@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from storage import key_order
+from storage import memtable as memtable_module
 from storage.keys import KeyRange, element_key, metadata_key, slot_of, slot_range
 from storage.memtable import ENTRY_BYTES, Memtable
 from storage.records import encode_string
@@ -181,3 +182,25 @@ def test_a_slot_with_elements_only_has_records() -> None:
     memtable.apply([(element_key(metadata_key(0, b"k"), 1, 1, b"f"), b"r")])
     found = [memtable.has_slots(KeyRange(*slot_range(slot + step))) for step in (-1, 0, 1)]
     assert found == [False, True, False]
+
+
+def test_the_newest_layer_of_a_large_shard_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(memtable_module, "_LAYER_RECORDS", 10)
+    monkeypatch.setattr(memtable_module, "_GROUPING_PUTS", 0)
+    owner, rng = metadata_key(0, b"k"), random.Random(1)
+    memtable, model = Memtable(), dict[bytes, bytes]()
+    for version in range(200):
+        element = element_key(owner, 1, 1, b"%d" % rng.randrange(40))
+        entries = [(key, encode_string(version, b"")) for key in (owner, element)]
+        begun, keys_before = memtable.scan(b"", b"\xff"), sorted(model)
+        next(begun, None)
+        memtable.apply(entries)
+        model.update(entries)
+        assert {key for key, _ in begun} >= set(keys_before[1:])
+        assert {key: memtable.get(key) for key in model} == model
+        assert list(memtable.scan(b"", b"\xff")) == sorted(model.items())
+        assert list(memtable.scan(b"", b"\xff", with_elements=False)) == entries[:1]
+    assert max(map(len, memtable.layers())) == 11
+    merged = Memtable()
+    merged.merge(memtable)
+    assert dict(merged.scan(b"", b"\xff")) == model
