@@ -24,10 +24,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Elements that are encoded or compared in one slice. Even, so that pairs stay together.
+#: Replies with more elements are built in slices.
 SLICE_ITEMS: Final = 1000
+#: Elements that are encoded or compared in one slice. Even, so that pairs stay together.
+_PART_ITEMS: Final = 300
 #: Copying a reference is faster, but the garbage collector visits each copy.
-_PARTS_COPIED: Final = 5
+_PARTS_COPIED: Final = 8
 #: After this many restarts, a job runs without a pause.
 _RESTARTS_MAX: Final = 3
 
@@ -35,7 +37,7 @@ _RESTARTS_MAX: Final = 3
 def in_parts(items: Iterable[T]) -> Iterator[list[T]]:
     """Divides items into lists for one slice each."""
     remaining = iter(items)
-    while part := list(islice(remaining, SLICE_ITEMS)):
+    while part := list(islice(remaining, _PART_ITEMS)):
         yield part
 
 

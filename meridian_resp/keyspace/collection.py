@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import abc
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
 import msgspec
 
@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.kinds import Kind
 
-T = TypeVar("T")
 #: Each type defines its changes. The keyspace only passes them on.
 OwnChange: TypeAlias = Any
 #: The suffix of an element's storage key, starting at its kind, and the payload of its record.
@@ -169,11 +168,3 @@ class Unloaded:
 
     def memory_bytes(self) -> int:
         return self._memory_bytes
-
-
-def free_items(items: dict[bytes, T], count: int) -> bool:
-    """Removes up to `count` items of a dictionary; returns whether more are left."""
-    pop = items.popitem
-    for _ in range(min(count, len(items))):
-        pop()
-    return bool(items)

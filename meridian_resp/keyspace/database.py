@@ -381,6 +381,8 @@ class KeyspaceState:
         self.list_threshold_bytes = 0
         #: Number of records written since the start, for SAVE and INFO.
         self.changes = 0
+        #: Elements written since the reactor last ran the garbage collector.
+        self.new_elements = 0
         #: Size of long records in this tick. APPEND can create megabytes from a few bytes of
         #: input.
         self.long_bytes = 0
@@ -449,7 +451,9 @@ class KeyspaceState:
         else:
             if live.expire_at_ms:
                 self.expiry_index.add(live.expire_at_ms, database.keyspace_id, key)
+            before = len(batch)
             write_entry(batch, storage_key, live, self.version, self.list_threshold_bytes)
+            self.new_elements += len(batch) - before - 1
 
     def forget_changes(self, database: Database) -> None:
         """Drops the changes of a database in this tick. Its cached values are wrong then."""

@@ -93,6 +93,10 @@ class ElementAccess:
         cursor, taken = buckets.take(cursor, count)
         return cursor, [key for key in taken if key in self.keys]
 
+    def free(self, count: int) -> bool:
+        """Frees about `count` references to deleted keys; returns whether more are left."""
+        return any(one is not None and one.free(count) for one in (self._draw, self._buckets))
+
 
 class RandomDraw:
     """Returns random keys with equal probability.
@@ -127,6 +131,10 @@ class RandomDraw:
             key = self._keys[int(rng.random() * len(self._keys))]
             if key not in self._removed:
                 return key
+
+    def free(self, count: int) -> bool:
+        del self._keys[-count:]
+        return bool(self._keys)
 
 
 class ScanBuckets:
@@ -170,6 +178,12 @@ class ScanBuckets:
         bucket = self._buckets[zlib.crc32(key) >> self._shift]
         if key in bucket:
             bucket.remove(key)
+
+    def free(self, count: int) -> bool:
+        del self._buckets[-count // BUCKET_KEYS :]
+        # A command may still wait for `fill`.
+        self.is_complete = True
+        return bool(self._buckets)
 
     def take(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """The next cursor, 0 at the end, and about `count` keys.

@@ -13,10 +13,10 @@ from storage.errors import CorruptionError
 from storage.records import HEADER_BYTES, RecordType, WriteBatch
 
 #: Limits of a slice that reads or writes records.
-SLICE_ELEMENTS = 300
+SLICE_ELEMENTS = 150
 _SLICE_BYTES: Final = 128 << 10
 #: Work of up to this many slices is done at once.
-_SLICES_AT_ONCE: Final = 4
+_SLICES_AT_ONCE = 8
 _ELEMENT: Final = int(RecordType.ELEMENT)
 
 

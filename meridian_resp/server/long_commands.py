@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 #: The garbage collector counts containers, not their items. Long work can fill a few lists with a
 #: million items, which one collection would then visit at once. So a collection is forced after
 #: this many ticks.
-_COLLECTION_PERIOD_TICKS: Final = 16
+_COLLECTION_PERIOD_TICKS: Final = 4
 
 
 class TurnsPort(Protocol):

@@ -15,6 +15,7 @@ If appending to the log fails, the keyspace undoes the tick, and all its replies
 
 from __future__ import annotations
 
+import gc
 import logging
 from collections import deque
 from typing import TYPE_CHECKING, Final
@@ -52,6 +53,9 @@ logger = logging.getLogger(__name__)
 
 #: Maximum time of consecutive ticks before other Trio tasks may run.
 _YIELD_AFTER_S: Final = 0.002
+#: The garbage collector counts containers, not their items. Left alone, it would first visit a new
+#: list when that has a million elements (40 ms).
+_NEW_ELEMENTS_MAX: Final = 10_000
 #: Back-pressure above this value pauses all clients, not only heavy writers.
 _PAUSE_ALL_S: Final = 0.02
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
@@ -295,6 +299,9 @@ class Reactor:
         if output.closing:
             self._close_now()
         self._keyspace.trim()
+        if self._keyspace.state.new_elements > _NEW_ELEMENTS_MAX:
+            self._keyspace.state.new_elements = 0
+            gc.collect(1)
 
     def _commit(self) -> int | None:
         """Appends to the log; returns the offset that replies must wait for, or None."""

@@ -12,7 +12,8 @@ from typing import Any
 import hiredis
 import pytest
 
-from meridian_resp.keyspace import large_collections, slices, value_records
+from meridian_resp.keyspace import large_collections, sharded_dict, slices, value_records
+from storage import memtable
 from tests.harness.simulated_server import request
 
 #: The first letter of a key names its type. All are in one slot.
@@ -34,6 +35,10 @@ State = dict[str, Any]
 def use_small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(value_records, "PACKED_BYTES_MAX", 16)
     monkeypatch.setattr(slices, "SLICE_ELEMENTS", 2)
+    monkeypatch.setattr(slices, "_SLICES_AT_ONCE", 4)
+    monkeypatch.setattr(sharded_dict, "PLAIN_KEYS_MAX", 6)
+    monkeypatch.setattr(memtable, "_LAYER_RECORDS", 20)
+    monkeypatch.setattr(memtable, "_GROUPING_PUTS", 10)
     monkeypatch.setattr(large_collections, "_FREED_ELEMENTS", 4)
 
 

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, ClassVar
 
 import msgspec
 
-from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, free_items
+from meridian_resp.keyspace import sharded_dict
+from meridian_resp.keyspace.collection import ChangedElement, Collection, Element
 from meridian_resp.keyspace.digests import EMPTY, joined, mixed
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items, plain
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from storage.errors import CorruptionError
 
@@ -41,7 +43,7 @@ class Hash(Collection):
     element_bytes: ClassVar = 108  # two object headers and a dict slot
 
     def __init__(self) -> None:
-        self.fields: dict[bytes, bytes] = {}
+        self.fields: AnyDict[bytes] = {}
         self.count = self.content_bytes = 0
         self.changes = None
         # Redis never turns a hash table back into a listpack, so the peaks decide the encoding.
@@ -79,6 +81,8 @@ class Hash(Collection):
             self._slots = count
             if count > self._count_peak:
                 self._count_peak = count
+            if count > sharded_dict.PLAIN_KEYS_MAX and isinstance(fields, dict):
+                self.fields, self._access = ShardedDict(fields), None
         elif count < self._slots and has_holes(count, self._slots):
             self.fields, self._slots, self._access = fields.copy(), count, None
 
@@ -90,7 +94,7 @@ class Hash(Collection):
         return self._access
 
     def pack(self) -> bytes:
-        return _encode(PackedHash(self.fields))
+        return _encode(PackedHash(plain(self.fields)))
 
     @classmethod
     def unpack(cls, packed: bytes) -> Hash:
@@ -120,7 +124,8 @@ class Hash(Collection):
         ]
 
     def free(self, count: int) -> bool:
-        self._access = None
+        if self._access is not None and self._access.free(count):
+            return True
         return free_items(self.fields, count)
 
     def encoding(self, settings: Settings) -> str:

@@ -14,6 +14,7 @@ from meridian_resp.commands.declarations import integer
 from meridian_resp.commands.long_work import SLICE_ITEMS, compute, in_parts, store
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.keyspace.sharded_dict import AnyDict
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import BulkSet, Parts, Reply, joined_bulks
 from meridian_resp.protocol.replies import integer as integer_reply
@@ -40,10 +41,10 @@ ALL_MEMBERS: Final = "O(N) where N is the number of members of all sets."
 SMALLEST_TIMES_SETS: Final = (
     "O(N*M) where N is the size of the smallest set and M is the number of sets."
 )
-NO_MEMBERS: Final[dict[bytes, None]] = {}
+NO_MEMBERS: Final[AnyDict[None]] = {}
 #: The number of members to examine, and the result as one list per slice.
 Search = tuple[int, Iterator[list[bytes]]]
-Operation = Callable[[list[dict[bytes, None]]], Search]
+Operation = Callable[[list[AnyDict[None]]], Search]
 
 
 @command(
@@ -138,7 +139,7 @@ def sintercard(context: Context, arguments: list[bytes]) -> Reply:
     return integer_reply(min(found, limit) if limit else found)
 
 
-def _read_members(context: Context, keys: list[bytes]) -> list[dict[bytes, None]]:
+def _read_members(context: Context, keys: list[bytes]) -> list[AnyDict[None]]:
     """The members of the set at each key. Raises CommandError WRONGTYPE."""
     found = [read_set(context, key) for key in keys]
     return [NO_MEMBERS if current is None else current.members for current in found]
@@ -176,21 +177,21 @@ def _collect(parts: Iterator[list[bytes]], limit: int = 0) -> Steps[Set]:
     return found
 
 
-def _union(sets: list[dict[bytes, None]]) -> Search:
+def _union(sets: list[AnyDict[None]]) -> Search:
     return sum(map(len, sets)), in_parts(chain.from_iterable(sets))
 
 
-def _intersection(sets: list[dict[bytes, None]]) -> Search:
+def _intersection(sets: list[AnyDict[None]]) -> Search:
     smallest, *others = sorted(sets, key=len)
     return len(smallest), _filtered(smallest, others, is_member=True)
 
 
-def _difference(sets: list[dict[bytes, None]]) -> Search:
+def _difference(sets: list[AnyDict[None]]) -> Search:
     return len(sets[0]), _filtered(sets[0], sets[1:], is_member=False)
 
 
 def _filtered(
-    first: dict[bytes, None], others: list[dict[bytes, None]], *, is_member: bool
+    first: AnyDict[None], others: list[AnyDict[None]], *, is_member: bool
 ) -> Iterator[list[bytes]]:
     for part in in_parts(first):
         kept = part

@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, ClassVar
 
 import msgspec
 
-from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, free_items
+from meridian_resp.keyspace import sharded_dict
+from meridian_resp.keyspace.collection import ChangedElement, Collection, Element
 from meridian_resp.keyspace.digests import joined
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.protocol.numbers import parse_int64
 from storage.errors import CorruptionError
@@ -46,7 +48,7 @@ class Set(Collection):
     element_bytes: ClassVar = 75  # an object header and a dict slot
 
     def __init__(self, members: Iterable[bytes] = ()) -> None:
-        self.members: dict[bytes, None] = dict.fromkeys(members)
+        self.members: AnyDict[None] = dict.fromkeys(members)
         self.content_bytes = sum(map(len, self.members))
         self.changes = None
         # Redis never turns a hash table back into an intset, so the encoding depends on the peak
@@ -81,6 +83,8 @@ class Set(Collection):
             self._slots = count
             if count > self._count_peak:
                 self._count_peak = count
+            if count > sharded_dict.PLAIN_KEYS_MAX and isinstance(members, dict):
+                self.members, self._access = ShardedDict(members), None
         elif count < self._slots and has_holes(count, self._slots):
             self.members, self._slots, self._access = members.copy(), count, None
 
@@ -115,7 +119,8 @@ class Set(Collection):
         ]
 
     def free(self, count: int) -> bool:
-        self._access = None
+        if self._access is not None and self._access.free(count):
+            return True
         return free_items(self.members, count)
 
     def encoding(self, settings: Settings) -> str:

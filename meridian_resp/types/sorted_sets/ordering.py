@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Mapping
-from itertools import islice
+from collections.abc import Container, Iterator, Mapping
+from itertools import islice, repeat
 from typing import Final
 
 from sortedcontainers import SortedList
 
+from meridian_resp.keyspace.sharded_dict import AnyDict, parts_of
 from meridian_resp.types.sorted_sets.scores import order_key
 
 #: Members in one slice.
@@ -22,31 +23,43 @@ def in_order(scores: Mapping[bytes, float]) -> Iterator[list[bytes]]:
 
     The scores must not change until it is complete.
     """
-    items, runs = iter(scores.items()), []
-    while run := [order_key(score, member) for member, score in islice(items, SLICE_MEMBERS)]:
-        run.sort()
-        runs.append(run)
+    return _sorted(order_key(score, member) for member, score in scores.items())
+
+
+def _sorted(keys: Iterator[bytes]) -> Iterator[list[bytes]]:
+    runs = []
+    while run := sorted(islice(keys, SLICE_MEMBERS), reverse=True):
+        # A run shrinks while it is merged. Freeing all runs at the end took 20 ms per million.
+        runs.append(map(run.pop, repeat(-1, len(run))))
         yield []
     merged = heapq.merge(*runs)
     while part := list(islice(merged, _MERGED_MEMBERS)):
         yield part
 
 
+def _untouched_keys(scores: AnyDict[float], touched: Container[bytes]) -> Iterator[bytes]:
+    """Yields the order keys of the members that have not changed when they are reached."""
+    for part in parts_of(scores):
+        members = list(part)
+        while members:
+            member = members.pop()
+            if member not in touched:
+                yield order_key(part[member], member)
+
+
 class OrderDraft:
     """The order of a large sorted set while it is built, and while the scores change.
 
-    Args:
-        scores: the scores at the beginning.
+    Attributes:
+        touched: members that have changed since the beginning, with their scores at that time.
     """
 
-    __slots__ = ("_order", "_parts", "_scores", "touched")
+    __slots__ = ("_order", "_parts", "touched")
 
-    def __init__(self, scores: dict[bytes, float]) -> None:
-        self._scores = scores.copy()
-        self._parts = in_order(self._scores)
+    def __init__(self, scores: AnyDict[float]) -> None:
+        self.touched: dict[bytes, float | None] = {}
+        self._parts = _sorted(_untouched_keys(scores, self.touched))
         self._order: SortedList[bytes] = SortedList()
-        #: Members that have changed since.
-        self.touched: dict[bytes, None] = {}
 
     def advance(self, scores: Mapping[bytes, float]) -> SortedList[bytes] | None:
         """Does a slice of the work. Returns the order of the scores when it is complete."""
@@ -54,10 +67,10 @@ class OrderDraft:
         for part in self._parts:
             order.update(part)
             return None
-        for member in self.touched:
-            old, new = self._scores.get(member), scores.get(member)
+        for member, old in self.touched.items():
+            new = scores.get(member)
             if old is not None:
-                order.remove(order_key(old, member))
+                order.discard(order_key(old, member))
             if new is not None:
                 order.add(order_key(new, member))
         return order

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.arguments import bounded_integer_argument, pop_arguments
 from meridian_resp.commands.declarations import KEY, KEYS, READ_AND_DELETE, integer, word
 from meridian_resp.errors import SYNTAX, CommandError
+from meridian_resp.keyspace.changes import Elements
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import INT64_MAX, format_double
 from meridian_resp.protocol.replies import (
@@ -35,6 +36,8 @@ MEMBERS_DELETED: Final = Keys(("RW", "delete"))
 POP_COST: Final = (
     "O(M*log(N)) where N is the number of members and M the number of those returned."
 )
+#: Effects that remove the first or the last member, by rank.
+_POPS: Final = {rank: Elements(Kind.SORTED_SET, rank) for rank in (0, -1)}
 #: Members with their scores.
 Scored = list[tuple[bytes, float]]
 
@@ -72,7 +75,9 @@ def remove(context: Context, key: bytes, members: list[bytes]) -> Reply:
 )  # fmt: skip
 def zpopmin(context: Context, arguments: list[bytes]) -> Reply:
     """ZPOPMIN key [count]."""
-    return _pop_from_one(context, arguments, highest=False)
+    if len(arguments) == 2:
+        return _pop_one(context, arguments[1], 0)
+    return _pop_count(context, arguments, highest=False)
 
 
 @command(
@@ -83,24 +88,31 @@ def zpopmin(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def zpopmax(context: Context, arguments: list[bytes]) -> Reply:
     """ZPOPMAX key [count]: the member with the highest score comes first."""
-    return _pop_from_one(context, arguments, highest=True)
+    if len(arguments) == 2:
+        return _pop_one(context, arguments[1], -1)
+    return _pop_count(context, arguments, highest=True)
 
 
-def _pop_from_one(context: Context, arguments: list[bytes], *, highest: bool) -> Reply:
+def _pop_one(context: Context, key: bytes, rank: int) -> Reply:
+    current = context.database.get_collection(key, SortedSet)
+    if current is None:
+        return EMPTY_ARRAY
+    member = current.order[rank][SCORE_BYTES:]
+    context.effects.pending.append((context.database, key, _POPS[rank]))
+    score = format_double(current.scores[member])
+    if context.session.protocol >= 3:
+        return b"*2\r\n$%d\r\n%b\r\n,%b\r\n" % (len(member), member, score)
+    return b"*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(member), member, len(score), score)
+
+
+def _pop_count(context: Context, arguments: list[bytes], *, highest: bool) -> Reply:
     if len(arguments) > 3:
         raise CommandError(SYNTAX)
-    has_count = len(arguments) == 3
     refusal = "ERR value is out of range, must be positive"
-    count = bounded_integer_argument(arguments[2], 0, INT64_MAX, refusal) if has_count else 1
+    count = bounded_integer_argument(arguments[2], 0, INT64_MAX, refusal)
     current = context.database.get_collection(arguments[1], SortedSet)
     if current is None or not count:
         return EMPTY_ARRAY
-    if not has_count:
-        member = current.order[-1 if highest else 0][SCORE_BYTES:]
-        context.effects.change(context.database, arguments[1], SortedSet.kind, {member: None})
-        text = format_double(current.scores[member])
-        shown = b",%b\r\n" % text if context.session.protocol >= 3 else bulk(text)
-        return b"*2\r\n$%d\r\n%b\r\n%b" % (len(member), member, shown)
     popped = pop(context, arguments[1], current, count, highest=highest)
     if context.session.protocol >= 3:
         return scored_pairs(popped)

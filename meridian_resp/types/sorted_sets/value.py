@@ -16,11 +16,13 @@ from typing import TYPE_CHECKING, ClassVar, Final, Union, cast
 import msgspec
 from sortedcontainers import SortedList
 
-from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, free_items
+from meridian_resp.keyspace import sharded_dict
+from meridian_resp.keyspace.collection import ChangedElement, Collection, Element
 from meridian_resp.keyspace.digests import EMPTY, joined, mixed
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items, plain
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.protocol.numbers import format_double
 from meridian_resp.types.sorted_sets.ordering import OrderDraft
@@ -62,9 +64,9 @@ class SortedSet(Collection):
     element_bytes: ClassVar = 185  # three object headers, a dict slot, a place in the order
     copies: ClassVar = 2
 
-    def __init__(self, scores: dict[bytes, float] | None = None) -> None:
+    def __init__(self, scores: AnyDict[float] | None = None) -> None:
         #: Never NaN or -0.0.
-        self.scores: dict[bytes, float] = {} if scores is None else scores
+        self.scores: AnyDict[float] = {} if scores is None else scores
         self.content_bytes = sum(map(len, self.scores))
         self.changes = None
         # Redis never turns a skip list back into a listpack, so the peaks decide the encoding.
@@ -77,8 +79,27 @@ class SortedSet(Collection):
         #: Made when first needed.
         self._access: ElementAccess | None = None
 
-    def apply(self, change: Mapping[bytes, float | None]) -> None:
-        """Sets the scores of members. None removes a member."""
+    def apply(self, change: Mapping[bytes, float | None] | int) -> None:
+        """Sets the scores of members; None removes one. An integer removes that rank."""
+        if isinstance(change, int):
+            self._pop(change)
+        else:
+            self._update(change)
+
+    def _pop(self, rank: int) -> None:
+        assert self._order is not None, "the handler has read the member"
+        member = self._order.pop(rank)[SCORE_BYTES:]
+        del self.scores[member]
+        self.content_bytes -= len(member)
+        self.count -= 1
+        if self.changes is not None:
+            self.changes[member] = None
+        if self._access is not None:
+            self._access.removed(member)
+        if has_holes(self.count, self._slots):
+            self.scores, self._slots, self._access = self.scores.copy(), self.count, None
+
+    def _update(self, change: Mapping[bytes, float | None]) -> None:
         if self.changes is not None:
             self.changes.update(change)
         scores, access = self.scores, self._access
@@ -108,6 +129,8 @@ class SortedSet(Collection):
             self._slots = count
             if count > self._count_peak:
                 self._count_peak = count
+            if count > sharded_dict.PLAIN_KEYS_MAX and isinstance(scores, dict):
+                self.scores, self._access = ShardedDict(scores), None
         elif count < self._slots and has_holes(count, self._slots):
             self.scores, self._slots, self._access = scores.copy(), count, None
 
@@ -128,7 +151,8 @@ class SortedSet(Collection):
         if len(self.scores) <= _UNORDERED_MAX + 4 * len(change):
             self._order = self._draft = None
         elif self._draft is not None:
-            self._draft.touched.update(dict.fromkeys(change))
+            for member in change:
+                self._draft.touched.setdefault(member, self.scores.get(member))
         elif isinstance(self._order, list):
             self._order = SortedList(self._order)
         return self._order
@@ -177,7 +201,7 @@ class SortedSet(Collection):
         return self._access
 
     def pack(self) -> bytes:
-        return _encode(PackedSortedSet(self.scores))
+        return _encode(PackedSortedSet(plain(self.scores)))
 
     @classmethod
     def unpack(cls, packed: bytes) -> SortedSet:
@@ -207,7 +231,8 @@ class SortedSet(Collection):
         ]
 
     def free(self, count: int) -> bool:
-        self._access = None
+        if self._access is not None and self._access.free(count):
+            return True
         if self._order:
             del self._order[-count // 4 :]
             return True

@@ -133,7 +133,7 @@ def test_others_are_served_while_a_command_loads(server: Server, commands: list[
     assert len(early) < len(commands) and not cold.slow.take()
     assert early + cold.finish(cold.slow) == parsed(server.ask(server.client, *commands))
     assert cold.restarted().reply("DEBUG DIGEST") == server.reply("DEBUG DIGEST")
-    assert cold.keyspace.state.observers is None
+    assert not cold.keyspace.jobs.by_name
 
 
 def test_a_watched_key_that_changes_during_the_load_fails_exec(server: Server) -> None:

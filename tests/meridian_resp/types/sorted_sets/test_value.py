@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meridian_resp.config.settings import Settings
+from meridian_resp.keyspace import sharded_dict
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.kinds import Kind
@@ -54,16 +55,23 @@ def test_a_sorted_set_is_a_dictionary_with_an_order(
         assert made.digest(bytes(20)) == loaded.digest(bytes(20))
 
 
-def test_a_large_order_is_built_while_the_scores_change() -> None:
+@pytest.mark.parametrize("plain_keys", [100, 5000, 10_000])
+def test_a_large_order_is_built_while_the_scores_change(
+    plain_keys: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sharded_dict, "PLAIN_KEYS_MAX", plain_keys)
     rng = random.Random(1)
-    made = SortedSet({b"m%d" % number: float(number % 700) for number in range(5000)})
+    made = SortedSet()
+    for number in range(5000):
+        made.apply({b"m%d" % number: float(number % 700)})
     with pytest.raises(NotInMemory) as one:
         made.position(b"")
     with pytest.raises(NotInMemory) as other:
         made.position(b"")
     slices = 0
     for _ in zip_longest(one.value.load, other.value.load):
-        made.apply({b"m%d" % rng.randrange(6000): rng.choice([None, 5.0, -7.5])})
+        for _ in range(100):
+            made.apply({b"m%d" % rng.randrange(9000): rng.choice([None, 5.0, -7.5])})
         slices += 1
     assert slices > 5
     assert list(made.order) == sorted(order_key(score, key) for key, score in made.scores.items())
