@@ -57,13 +57,12 @@ def encode_parts(
     """Returns the parts of an encoded batch, for callers that join them with other bytes."""
     pack = _pack_effect
     parts = [_pack_header(FORMAT, 0, partition, term, sequence, len(batch))]
-    add = parts.append
     # A plain loop takes 0.145 us per put of 100 bytes, comprehensions 0.17 to 0.21 us
     # (2026-11-22).
     for key, record in batch.entries:
-        add(pack(OP_PUT, len(key), len(record)))
-        add(key)
-        add(record)
+        parts.append(pack(OP_PUT, len(key), len(record)))
+        parts.append(key)
+        parts.append(record)
     return parts
 
 

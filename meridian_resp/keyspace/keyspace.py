@@ -246,6 +246,34 @@ class Keyspace:
             self._tell(database, key, value, old)
         return True
 
+    def overwrite_all(self, database: Database, pairs: list[bytes], value_bytes_max: int) -> bool:
+        """Like `overwrite`, for all of the alternating keys and values or for none."""
+        state, hot, keyspace_id = self.state, database.hot, database.keyspace_id
+        joined = b"".join(pairs[::2])
+        length_max = min(SHORT_KEY_BYTES_MAX, self.key_bytes_max)
+        if state.observers or self.jobs.by_place or _OPEN_BRACE in joined or 0 in joined:
+            return False
+        header = plain_header(0, state.version + 1)
+        found, rest = [], iter(pairs)
+        for key in rest:
+            shard, value = hot[hash(key) & SHARD_MASK], next(rest)
+            if (
+                type(shard.get(key)) is not bytes
+                or len(key) > length_max
+                or len(value) > value_bytes_max
+            ):
+                return False
+            found.append((shard, key, value))
+        entries, growth = database.batch.entries, 0
+        for shard, key, value in found:
+            growth += len(value) - len(shard[key])  # type: ignore[arg-type] # checked above
+            shard[key] = value
+            storage_key = PACK_SHORT_KEY[len(key)](_crc16(key, 0) & 16383, keyspace_id, key)
+            entries.append((storage_key, header + value))
+        database.cache_bytes += growth
+        state.version += 1
+        return True
+
     def _check_length(self, key: bytes, change: Change) -> None:
         """Raises an error if a key that is too long is written. It may still be deleted."""
         if change is not None and not isinstance(change, Removed):

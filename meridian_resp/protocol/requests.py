@@ -60,12 +60,15 @@ __all__ = ["ProtocolError", "RequestLimits", "RequestParser"]
 
 _LINE_END: Final = b"\r\n"
 _STAR: Final = ord("*")
-# Chunks up to this size are first tried as one small command with at most 7 arguments.
+# Chunks up to this size are first tried as one small command with up to 31 arguments.
 _SMALL_CHUNK_BYTES_MAX: Final = BULK_BYTES_MAX_MIN
 _SMALL_SPLITS: Final = 16
+_MORE_SPLITS: Final = 48
 _LENGTH_LINES: Final = [b"$%d" % length for length in range(_SMALL_CHUNK_BYTES_MAX + 1)]
 # The count line, by the number of parts of the split: the count, two per argument, and the end.
-_COUNT_LINES: Final = [b"*%d" % ((parts - 2) // 2) for parts in range(_SMALL_SPLITS + 2)]
+_COUNT_LINES: Final = [
+    b"*%d" % ((parts - 2) // 2) for parts in range(_SMALL_SPLITS + _MORE_SPLITS + 2)
+]
 
 _EMPTY_ARRAY: Final = b"*0\r\n"
 # The strict parser builds longer lists as their items arrive, instead of allocating them.
@@ -144,10 +147,14 @@ class RequestParser:
                     and not rest
                 ):
                     return [[name, first, second]]
-            elif count >= 4 and parts[0] == _COUNT_LINES[count] and not (parts[-1] or count & 1):
-                arguments = parts[2::2]
-                if parts[1:-1:2] == [_LENGTH_LINES[len(argument)] for argument in arguments]:
-                    return [arguments]
+            else:
+                if len(parts[0]) == 3:  # 10 to 99 arguments, not a pipeline of short commands
+                    parts += parts.pop().split(_LINE_END, _MORE_SPLITS)
+                    count = len(parts)
+                if count >= 4 and parts[0] == _COUNT_LINES[count] and not (parts[-1] or count & 1):
+                    arguments = parts[2::2]
+                    if parts[1:-1:2] == [_LENGTH_LINES[len(argument)] for argument in arguments]:
+                        return [arguments]
         return self._feed_any(data)
 
     def _feed_any(self, data: bytes) -> list[list[bytes]]:

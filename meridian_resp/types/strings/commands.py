@@ -302,7 +302,9 @@ def mget(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def mset(context: Context, arguments: list[bytes]) -> Reply:
     """MSET key value [key value ...]; the last value wins if a key is repeated."""
-    _put_pairs(context, arguments, "mset")
+    pairs, length_max = arguments[1:], context.settings.value_size_max_bytes
+    if len(pairs) % 2 or not context.keyspace.overwrite_all(context.database, pairs, length_max):
+        _put_pairs(context, arguments, "mset")
     return OK
 
 

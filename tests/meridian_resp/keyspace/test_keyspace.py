@@ -388,6 +388,26 @@ def test_overwriting_is_what_apply_would_do() -> None:
     assert quick.numbered.batch.entries == before
 
 
+def test_several_strings_are_overwritten_all_or_none() -> None:
+    store = MemoryStore()
+    keyspace = opened(store)
+    database = keyspace.databases[0]
+    for key in (b"a", b"b", b"{tag}", b"zero\0", b"k" * 600):
+        put(keyspace, database, key, b"old")
+    put(keyspace, database, b"expires", b"old", NOW_MS + 1)
+    keyspace.commit()
+    size, version = database.cache_bytes, keyspace.state.version
+    for key in (b"{tag}", b"zero\0", b"k" * 600, b"expires", b"missing"):
+        assert not keyspace.overwrite_all(database, [b"a", b"new", key, b"new"], 5)
+    assert not keyspace.overwrite_all(database, [b"a", b"new", b"b", b"longer"], 5)
+    assert (database.get(b"a"), keyspace.has_changes) == (b"old", False)
+    assert keyspace.overwrite_all(database, [b"a", b"1", b"b", b"22", b"a", b"55555"], 5)
+    keyspace.commit()
+    assert database.get(b"a") == stored(store, b"a").payload == b"55555"
+    assert version < stored(store, b"b").version == keyspace.state.version
+    assert database.cache_bytes == size + 1
+
+
 def test_all_observers_see_all_changes() -> None:
     keyspace = opened(MemoryStore())
     database = keyspace.databases[0]
