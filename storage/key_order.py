@@ -74,10 +74,6 @@ class KeyOrder:
             else:
                 keys.append(key)
 
-    def owners(self) -> Iterator[bytes]:
-        """Returns the metadata keys of the collections that had elements at the last scan."""
-        return iter(self._elements)
-
     def sort_step(self, owner: bytes) -> bool:
         """Sorts some elements of a collection, or some other keys if `owner` is empty.
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from storage.key_order import KeyOrder
-from storage.keys import KeyRange, owner_of
+from storage.keys import owner_of
 from storage.read_view import merge_newest
 
 if TYPE_CHECKING:
@@ -166,14 +166,6 @@ class Memtable:
                     for order in self._orders_of(number)
                 ]
                 yield from scans[0] if len(scans) == 1 else merge_newest(scans)
-
-    def has_slots(self, slots: KeyRange) -> bool:
-        """Returns whether there are records in a range of slots. Sorts no elements."""
-        if any(self.scan(slots.start, slots.end, with_elements=False)):
-            return True
-        orders = chain(self._orders.values(), *self._full.values())
-        owners = (owner for order in orders for owner in order.owners())
-        return any(slots.start <= owner < slots.end for owner in owners)
 
     def sort_step(self, number: int, owner: bytes = b"") -> bool:
         """Prepares a later scan of a shard; see `KeyOrder.sort_step`."""

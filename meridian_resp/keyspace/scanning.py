@@ -231,23 +231,6 @@ def _cached_key(database: Database, rng: random.Random) -> bytes | None:
     return None
 
 
-def count_keys(
-    database: Database, first: int, last: int, *, records_max: int | None = None
-) -> int:
-    """Returns the number of keys in the slots from `first` to `last`.
-
-    Counting ends after `records_max` records, so a large number may be too small. 0 is always
-    exact: counting continues until a key is found.
-    """
-    count = 0
-    records = _records(database, _slot_bytes(first), _slot_bytes(last + 1))
-    for passed, (_, is_key) in enumerate(records, 1):
-        count += is_key
-        if count and records_max is not None and passed >= records_max:
-            break
-    return count
-
-
 def walk_slot(
     database: Database, slot: int, keys_max: int | None = None
 ) -> Generator[None, None, list[bytes]]:

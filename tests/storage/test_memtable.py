@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from storage import key_order
 from storage import memtable as memtable_module
-from storage.keys import KeyRange, element_key, metadata_key, slot_of, slot_range
+from storage.keys import element_key, metadata_key
 from storage.memtable import ENTRY_BYTES, Memtable
 from storage.records import encode_string
 
@@ -175,13 +175,6 @@ def test_a_large_shard_is_freed_in_slices_unless_a_scan_reads_it() -> None:
         del memtable
         count = len(list(steps))
         assert count > 2 if scan is None else len(list(scan)) == 25_000
-
-
-def test_a_slot_with_elements_only_has_records() -> None:
-    memtable, slot = Memtable(), slot_of(b"k")
-    memtable.apply([(element_key(metadata_key(0, b"k"), 1, 1, b"f"), b"r")])
-    found = [memtable.has_slots(KeyRange(*slot_range(slot + step))) for step in (-1, 0, 1)]
-    assert found == [False, True, False]
 
 
 def test_the_newest_layer_of_a_large_shard_counts(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from meridian_resp.config.choices import EvictionPolicy
 from meridian_resp.keyspace.keyspace import Keyspace
-from meridian_resp.keyspace.scanning import count_keys, random_key, scan, walk_in_slices
+from meridian_resp.keyspace.scanning import random_key, scan, walk_in_slices
 from meridian_resp.types import collection_classes
 from storage.entry_format import (
     EntryKind,
@@ -102,7 +102,7 @@ def test_commands_see_what_storage_does_not_have_yet(node: Node) -> None:
         assert whole.get(key) == b"second"
     assert node.all_keys() == expected | {b"new"}
     assert whole.count == 101 == sum(database.count for database in node.databases.values())
-    assert count_keys(whole, 0, 16383) == 101
+    assert len(scan(whole, 0, 1000)[1]) == 101
     found, cursor = [], 0
     while True:
         cursor, keys = scan(whole, cursor, 10)

@@ -17,7 +17,6 @@ from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.scanning import (
     EXAMINED_MAX,
     SLICE_RECORDS,
-    count_keys,
     random_key,
     scan,
     walk_expiring,
@@ -290,10 +289,7 @@ def test_only_living_keys_of_the_slot_and_database_count() -> None:
     runner.pass_ms(6)
     database = runner.keyspace.databases[0]
     assert keys_of(database, SLOT) == [b"{a}0002", b"{a}0003"]
-    assert count_keys(database, SLOT, SLOT) == 2
-    assert count_keys(database, 0, 16383) == 3
-    assert count_keys(runner.keyspace.databases[1], SLOT, SLOT) == 1
-    assert count_keys(runner.keyspace.databases[2], SLOT, SLOT) == 0
+    assert keys_of(runner.keyspace.databases[1], SLOT) == [b"{a}0009"]
     assert keys_of(runner.keyspace.databases[2], SLOT) == []
 
 
@@ -303,16 +299,6 @@ def test_a_walk_yields_and_resumes_at_its_position() -> None:
     assert len(list(walk_slot(database, SLOT))) == 2
     assert len(keys_of(database, SLOT)) == SLICE_RECORDS * 2 + 1
     assert len(keys_of(database, SLOT, SLICE_RECORDS + 1)) == SLICE_RECORDS + 1
-
-
-def test_counting_can_be_cut_short_but_never_to_nothing() -> None:
-    runner = slot_of_keys(10)
-    database = runner.keyspace.databases[0]
-    assert count_keys(database, SLOT, SLOT, records_max=3) == 3
-    assert count_keys(database, SLOT, SLOT, records_max=1000) == 10
-    for number in range(9):
-        runner.run(f"del {{a}}{number:04}")
-    assert count_keys(database, SLOT, SLOT, records_max=3) == 1
 
 
 def test_the_last_slot_ends_before_the_system_records() -> None:

@@ -251,7 +251,7 @@ def test_long_replies_show_one_moment() -> None:
 
 def test_a_long_reply_does_not_show_a_change_that_was_undone() -> None:
     server = Server()
-    server.reply("RPUSH l" + " x" * 3000)
+    server.reply("RPUSH l" + " x" * 2000)
     server.files.on_call = fail_at(server.files.calls + 1, errno.ENOSPC)
     assert isinstance(server.reply("LPUSH l undone", "LRANGE l 0 -1"), Exception)
 
