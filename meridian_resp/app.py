@@ -38,6 +38,7 @@ from meridian_resp.commands.server.persistence import redis_files
 from meridian_resp.config.component_options import cluster_options, storage_options
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.settings import Settings
+from meridian_resp.keyspace.database import Database
 from meridian_resp.routing.slot_data import SlotData
 from meridian_resp.server.cluster_history import ClusterHistory
 from meridian_resp.server.cluster_serving import ClusterParts
@@ -196,6 +197,18 @@ def _look_for_replicas(engine: Engine, directory: str) -> None:
         )
 
 
+def _look_for_own_keys(engine: Engine, own: Database, directory: str) -> None:
+    """Raises OSError if a member of a cluster has got keys while it ran as a single server."""
+    replicated = {log.counts.keyspace for log in engine.groups.logs.values()}
+    is_member = replicated and os.path.exists(os.path.join(directory, DISPLAY_NAME))
+    if is_member and own.count and own.keyspace_id not in replicated:
+        raise OSError(
+            f"{os.path.abspath(directory)} contains keys that were written without"
+            " cluster-enabled, which its former cluster would not show. Remove its subdirectory"
+            f" {DIRECTORY_NAME} to form a new cluster with these keys"
+        )
+
+
 async def _serve(
     engine: Engine,
     io: Io,
@@ -217,6 +230,7 @@ async def _serve(
         lambda: (node.rates.per_second() or (0,))[0],
     )
     data.require_one_database()
+    _look_for_own_keys(engine, keyspace.undivided, settings.dir)
     cluster = await open_node(cluster_options(settings), io, data)
     parts = ClusterParts(cluster, cluster.peers, _boot_id())
     async with trio.open_nursery() as cluster_nursery:

@@ -27,7 +27,7 @@ from storage.wakeup import Wakeup
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.fake_cluster import FakeCluster, gossip_endpoint, map_of, node_id
 from tests.harness.histories import CLOSED, Error
-from tests.harness.memory_io import MemoryIo
+from tests.harness.memory_io import START_MS, MemoryIo
 from tests.harness.simulated_server import SimulatedServer, line
 
 #: The slots of partitions 1 to 3. Each prefers the server with its number as leader.
@@ -163,6 +163,10 @@ class _PausingIo(MemoryIo):
     @property
     def is_paused(self) -> bool:
         return trio.current_time() < self.paused_until
+
+    def wall_ms(self) -> int:
+        """The same on all servers, also after a restart."""
+        return START_MS + int(trio.current_time() * 1000)
 
     async def wait(self) -> None:
         await super().wait()

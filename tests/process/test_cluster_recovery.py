@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from cluster.slots import SlotSet, slot_of
 from tests.harness.cluster_processes import ClusterProcess, agree, cluster_of, wait_until
 from tests.harness.effort import effort
+from tests.harness.server_process import running
 from tests.process.test_cluster_operations import OPTIONS, document, join, wait_settled
 from tools.ctl.__main__ import main
 
@@ -104,3 +106,18 @@ def test_a_node_that_has_lost_its_id_keeps_its_keys(tmp_path: Path) -> None:
         node.start()
         assert [node.ask(f"GET {key}").decode() for key in keys] == keys
         wait_until(lambda: node.ask("DBSIZE") == b":%d" % len(keys), 20, "the keys are counted")
+
+
+@pytest.mark.extended
+def test_keys_that_a_member_got_as_a_single_server_are_not_hidden(tmp_path: Path) -> None:
+    with cluster_of(tmp_path, 1, options=OPTIONS) as (node,):
+        assert ctl(node, "form") == 0
+        assert node.ask("GET a") == b"$-1"
+        node.stop()
+        with running(node.directory) as server, server.connect() as wire:
+            assert wire.ask("SET a 1") == b"+OK"
+        refused = subprocess.run(node.command(), capture_output=True, timeout=20, check=False)
+        assert b"written without cluster-enabled" in refused.stdout + refused.stderr
+        shutil.rmtree(node.directory / "cluster")
+        node.start()
+        wait_until(lambda: node.ask("GET a") == b"1", 20, "the key is served")
