@@ -50,7 +50,7 @@ UNKNOWN_TO_ACL: Final = b"ERR Invalid command passed to redis.acl_check_cmd()"
 
 
 class Host(Protocol):
-    """The functions of the server for the running script."""
+    """The server's callbacks for the running script."""
 
     def call(self, arguments: list[bytes]) -> bytes:
         """Executes a command; returns its reply or error in the script's protocol version."""
@@ -119,7 +119,7 @@ class Interpreter:
     def __init__(self, host: Host, seed: int) -> None:
         self._host = host
         self._seed = seed
-        #: A script exceeded the memory limit, which then had to be removed.
+        #: The memory limit was lifted to end a script that exceeded it.
         self.is_exhausted = False
         # Loaded with the first script, because many nodes run none.
         self._lupa = import_module("lupa.lua51")

@@ -40,8 +40,7 @@ def append(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SETRANGE", arity=4, flags=GROWTH, group=Group.STRING, since="2.2.0",
-    summary="Overwrites bytes of the string at a key from an offset on, after zero bytes if the"
-    " string is shorter.",
+    summary="Overwrites a part of the string at a key. A gap is filled with zero bytes.",
     complexity="O(N) where N is the length of the string that results.",
     keys=[UPDATE], categories=["@string"], arguments=[KEY, integer("offset"), VALUE],
 )  # fmt: skip
