@@ -45,6 +45,8 @@ logger = logging.getLogger(__name__)
 #: Replies to clients wait behind the pieces on the same connection.
 PIECE_BYTES: Final = 128 << 10
 _PIECES_IN_FLIGHT: Final = 4
+#: Pieces that are read or written at once, because each call needs a thread.
+_PIECES_PER_CALL: Final = 8
 #: Limit for concurrent transfers in each direction.
 TRANSFERS_MAX: Final = 2
 _POLL_S: Final = 0.25
@@ -56,6 +58,7 @@ _CATCH_UP_S: Final = 300.0
 _AFTER_ERROR_S: Final = 5.0
 #: Each pass rewrites most tables, so it waits for the end of a series of moves.
 RECLAIM_AFTER_S: Final = 10.0
+_RECLAIM_WAITS_MAX: Final = 30
 
 
 @attrs.define(eq=False)
@@ -124,6 +127,7 @@ class Transfers:
         self._bytes_per_s = bytes_per_s
         self._free_at = float("-inf")
         self._senders = trio.Semaphore(TRANSFERS_MAX)
+        self._has_transfer_failed = False
         self._retry_at: dict[int, float] = {}
         self._count_wakeup = Wakeup()
         self._reclaim_wakeup = Wakeup()
@@ -136,6 +140,7 @@ class Transfers:
             nursery.start_soon(self._reclaim)
             nursery.start_soon(self.repairs.run)
             while True:
+                self._engine.limit_snapshots(self._bytes_per_s())
                 self._read_inbox(nursery)
                 self._cancel_obsolete()
                 if state.needing and len(self.receiving) < TRANSFERS_MAX:
@@ -217,6 +222,7 @@ class Transfers:
                         await self._serve(transfer, await self._snapshots.make(group.log))
             except (StorageError, OSError) as error:
                 logger.error("Partition %d cannot be sent to %s: %s", number, peer, error)
+                self._has_transfer_failed = True
             if self.sending.get(key) is transfer:
                 del self.sending[key]
             self._post(peer, TransferEnd(transfer.number))
@@ -232,9 +238,11 @@ class Transfers:
     async def _serve(self, transfer: Transfer, snapshot: PartitionSnapshot) -> None:
         """Answer the receiver until the transfer is cancelled."""
         tables = snapshot.tables
+        pieces: dict[tuple[int, int], bytes] = {}
         try:
             transfer.measure(snapshot)
             transfer.inbox.clear()
+            self._has_transfer_failed = False
             offer = SnapshotOffer(transfer.number, snapshot.state, [*map(encode_metadata, tables)])
             self._post(transfer.peer, offer)
             while True:
@@ -242,7 +250,9 @@ class Transfers:
                     case SnapshotRequest():
                         self._post(transfer.peer, offer)
                     case FileRequest(number, file, offset) if file < len(tables):
-                        data = await self._snapshots.read(tables[file], offset, PIECE_BYTES)
+                        if (file, offset) not in pieces:
+                            pieces = await self._read_ahead(snapshot, file, offset)
+                        data = pieces.pop((file, offset), b"")
                         await self._throttle(len(data))
                         self._post(
                             transfer.peer, FileData(number, file, offset, checksum(data), data)
@@ -253,6 +263,15 @@ class Transfers:
                         self.sent_bytes += len(data)
         finally:
             await self._snapshots.remove(snapshot)
+
+    async def _read_ahead(
+        self, snapshot: PartitionSnapshot, file: int, offset: int
+    ) -> dict[tuple[int, int], bytes]:
+        """Returns the next pieces of a file, by file and offset."""
+        length = _PIECES_PER_CALL * PIECE_BYTES
+        data = await self._snapshots.read(snapshot.tables[file], offset, length)
+        starts = range(0, len(data), PIECE_BYTES)
+        return {(file, offset + start): data[start : start + PIECE_BYTES] for start in starts}
 
     # The receiver.
 
@@ -290,8 +309,9 @@ class Transfers:
                 "Partition %d cannot be copied from %s: %s", transfer.group, transfer.peer, error
             )
             self._post(transfer.peer, TransferEnd(transfer.number))
-            pause_s = _AFTER_ERROR_S
+            pause_s, self._has_transfer_failed = _AFTER_ERROR_S, True
         if is_installed:
+            self._has_transfer_failed = False
             self.installed += 1
             text = "Partition %d was copied from %s: %d keys, %d bytes"
             logger.info(text, transfer.group, transfer.peer, transfer.keys, transfer.total_bytes)
@@ -319,6 +339,7 @@ class Transfers:
             for offset in range(0, table.size, PIECE_BYTES)
         )
         asked: deque[FileRequest] = deque()
+        unwritten: list[FileData] = []
         while transfer.done_bytes < transfer.total_bytes:
             for request in islice(unasked, _PIECES_IN_FLIGHT - len(asked)):
                 asked.append(request)
@@ -335,7 +356,11 @@ class Transfers:
                 size = min(PIECE_BYTES, table.size - piece.offset)
                 if len(piece.data) != size or checksum(piece.data) != piece.checksum:
                     raise CorruptionError("", piece.offset, "a piece of the snapshot is damaged")
-                await self._snapshots.write(table, piece.offset, piece.data)
+                unwritten.append(piece)
+                if len(unwritten) == _PIECES_PER_CALL or piece.offset + size == table.size:
+                    data = b"".join([part.data for part in unwritten])
+                    await self._snapshots.write(table, unwritten[0].offset, data)
+                    unwritten.clear()
                 transfer.done_bytes += size
                 self.received_bytes += size
                 await self._throttle(size)
@@ -394,7 +419,11 @@ class Transfers:
             if not group_logs.has_dropped or offset == reclaimed or self._state.layout is None:
                 await self._reclaim_wakeup.wait()
                 continue
-            await trio.sleep(RECLAIM_AFTER_S)
+            for _ in range(_RECLAIM_WAITS_MAX):
+                offset = group_logs.reshaped_offset
+                await trio.sleep(RECLAIM_AFTER_S)
+                if self._is_space_needed or not self._state.layout.map.has_moves:
+                    break
             try:
                 while offset == group_logs.reshaped_offset and self._may_reclaim():
                     if not await self._snapshots.reclaim():
@@ -403,8 +432,13 @@ class Transfers:
             except (StorageError, OSError) as error:
                 logger.error("The space of dropped partitions cannot be freed: %s", error)
 
+    @property
+    def _is_space_needed(self) -> bool:
+        return self._has_transfer_failed or self._engine.refusal is not None
+
     def _may_reclaim(self) -> bool:
         """Transfers come first. And records without a group may be waiting to be adopted."""
         state = self._state
         alone = [g for g in state.groups.values() if g.target.reported == (state.name,)]
-        return not (self.sending or self.receiving) and all(group.has_copy for group in alone)
+        is_busy = (self.sending or self.receiving) and not self._is_space_needed
+        return not is_busy and all(group.has_copy for group in alone)

@@ -30,7 +30,7 @@ from storage.compaction.compactor import Compactor
 from storage.compaction.executor import InProcessExecutor, WorkerExecutor
 from storage.compaction.flusher import Flusher
 from storage.compaction.installer import Installer
-from storage.compaction.shares import WHOLE_PERCENT
+from storage.compaction.shares import SNAPSHOT_PERCENT, WHOLE_PERCENT
 from storage.filenames import LOCK
 from storage.group_logs import GroupLogs
 from storage.group_state import LiveKeyspaces
@@ -314,8 +314,12 @@ class Engine:
         is_hurried = self._flusher.waiters > 0 or self.refusal is not None
         compaction = pressure.compaction_percent(self._level0_tables(), self.store.options)
         if self.snapshots.waiters:
-            compaction = max(compaction, pressure.SNAPSHOT_PERCENT)
+            compaction = max(compaction, SNAPSHOT_PERCENT)
         self._executor.shares.set(WHOLE_PERCENT if is_hurried else flush, compaction)
+
+    def limit_snapshots(self, bytes_per_s: int) -> None:
+        """Sets how fast partition snapshots are made, also the running one; 0 means no limit."""
+        self._executor.shares.set_throughput(bytes_per_s, is_snapshot=True)
 
     def reconfigure(self, options: StorageOptions) -> None:
         """Applies the options that can change at run time, and ignores the others.
@@ -420,7 +424,8 @@ class Engine:
     def _make_executor(self) -> Executor:
         if self.store.options.workers == 0:
             return InProcessExecutor(self.store.files)
-        return WorkerExecutor(self.store.files, self.store.options.workers + 1)
+        # Flushes and snapshots never wait for a compaction.
+        return WorkerExecutor(self.store.files, self.store.options.workers + 2)
 
     def _note_seals(self) -> None:
         self._flusher.count()

@@ -16,6 +16,7 @@ import trio
 from attrs import evolve, frozen
 from msgspec.structs import replace
 
+from storage.codec import checksum
 from storage.compaction.job import CompactionJob, InputTable, JobResult
 from storage.compaction.merge import KeyRanges
 from storage.compaction.picker import clear
@@ -40,6 +41,7 @@ from storage.manifest.version import Version
 from storage.manifest.version_set import Pin
 from storage.memtable import Memtable
 from storage.records import HAS_EXPIRY, TOMBSTONE
+from storage.sstable.builder import CHECKED_BYTES
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 
@@ -99,7 +101,7 @@ class Snapshots:
     All methods that wait may raise `StorageError` and `OSError`.
 
     Attributes:
-        waiters: number of snapshots that wait for the compaction worker or use it.
+        waiters: number of installations and digests that wait for the compactor or use it.
     """
 
     def __init__(
@@ -124,11 +126,25 @@ class Snapshots:
         self._flush_log = flush
         self._sync = sync
         self._on_waiters = on_waiters
+        #: Snapshots have one worker of their own, because a compaction may take minutes.
+        self._making = trio.Lock()
+        #: Of the files that `make` has written, by number.
+        self._checksums: dict[int, tuple[int, ...]] = {}
+        self._sizes: tuple[Version, dict[Slots, int]] = tables.version, {}
         #: The unreadable slots of damaged tables, by file number.
         self._lost: dict[int, Slots] = {}
 
     def size_bytes(self, slots: Slots) -> int:
         """Estimates the size of these slots in the tables. Memtables are left out."""
+        version = self._tables.version
+        if self._sizes[0] is not version:
+            self._sizes = version, {}
+        sizes = self._sizes[1]
+        if slots not in sizes:
+            sizes[slots] = self._measure(slots)
+        return sizes[slots]
+
+    def _measure(self, slots: Slots) -> int:
         size = 0
         for part in key_ranges(slots):
             for metadata in self._tables.version.tables():
@@ -244,8 +260,11 @@ class Snapshots:
         async with self.checkpoint(log, log.applied if is_tail_long else 0) as checkpoint:
             if not checkpoint.inputs:
                 return PartitionSnapshot(checkpoint.state, ())
-            async with self._worker():
-                result = await self._compactor.merge(self._job(checkpoint))
+            async with self._making:
+                job = evolve(self._job(checkpoint), is_snapshot=True)
+                result = await self._compactor.merge(job)
+        for table, checksums in zip(result.tables, result.checksums, strict=True):
+            self._checksums[table.number] = checksums
         return PartitionSnapshot(checkpoint.state, result.tables)
 
     def _job(self, checkpoint: Checkpoint) -> CompactionJob:
@@ -266,12 +285,22 @@ class Snapshots:
         )
 
     async def read(self, table: TableMetadata, offset: int, length: int) -> bytes:
-        """Returns a piece of a snapshot's file."""
+        """Returns a piece of a file that `make` has written, after verifying it."""
         name = table_name(table.number)
-        return await self._run_blocking(self._store.files.read, name, offset, length)
+        first, skipped = divmod(min(offset, table.size), CHECKED_BYTES)
+        expected = self._checksums[table.number][first : -(-(offset + length) // CHECKED_BYTES)]
+        data = await self._run_blocking(
+            self._store.files.read, name, first * CHECKED_BYTES, len(expected) * CHECKED_BYTES
+        )
+        view, starts = memoryview(data), range(0, len(data), CHECKED_BYTES)
+        if tuple([checksum(view[start : start + CHECKED_BYTES]) for start in starts]) != expected:
+            raise CorruptionError(name, offset, "the file of a snapshot is damaged")
+        return data[skipped : skipped + length]
 
     async def remove(self, snapshot: PartitionSnapshot) -> None:
         """Removes the files of a snapshot that was not installed. Cannot be cancelled."""
+        for table in snapshot.tables:
+            self._checksums.pop(table.number, None)
         with trio.CancelScope(shield=True):
             await self._installer.unlink([table_name(table.number) for table in snapshot.tables])
 
@@ -300,15 +329,18 @@ class Snapshots:
         return evolve(snapshot, tables=tables)
 
     async def write(self, table: TableMetadata, offset: int, data: bytes) -> None:
-        """Writes the next piece of a received file. The last one makes the file durable."""
+        """Writes and syncs the next part of a received file.
+
+        Parts should have about a megabyte. A long sync delays all other users of the disk.
+        """
         files, name = self._store.files, table_name(table.number)
 
         def write() -> None:
             file = files.open_append(name) if offset else files.create(name)
             try:
                 file.append(data)
+                file.sync()
                 if offset + len(data) == table.size:
-                    file.sync()
                     files.sync_dir()
             finally:
                 file.close()
@@ -364,6 +396,7 @@ class Snapshots:
             with trio.CancelScope(shield=True):
                 await self._installer.unlink([table_name(part.table.number) for part in added])
             raise
+        rewritten = [table_name(part.table.number) for part in added]
         added += [AddedTable(deepest, table) for table in snapshot.tables]
         name = value_name(number)
         edit = VersionEdit(tuple(added), tuple(removed), values={name: encode_state(log.state())})
@@ -374,7 +407,12 @@ class Snapshots:
             store.group_logs.install(log)
             self._groups.backlog.note_restarted(log)
 
-        await self._installer.install(lambda: edit, finish)
+        try:
+            await self._installer.install(lambda: edit, finish)
+        except (CorruptionError, OSError):
+            if store.group_logs.logs.get(number) is not log:
+                await self._installer.unlink(rewritten)
+            raise
 
     async def reclaim(self) -> bool:
         """Removes records of dropped groups from some tables; returns whether there were any."""

@@ -190,7 +190,10 @@ class MapPartition(Value, frozen=True):
 
     def nodes(self) -> frozenset[NodeId]:
         """Return all nodes that have a replica, or are going to get one."""
-        return frozenset((*self.voters, *nodes_in(self.placements), *nodes_in(self.planned)))
+        nodes = self.voters
+        for _, replicas in self.placements + self.planned:
+            nodes += replicas
+        return frozenset(nodes)
 
 
 class CommandResult(Value, frozen=True):
@@ -258,6 +261,16 @@ class ClusterMap(Value, frozen=True):
         """The ids of the commands whose results are remembered, oldest first."""
         return tuple(remembered.command_id for remembered in self.results)
 
+    def has_layout_of(self, other: ClusterMap | None) -> bool:
+        """Whether the maps differ only in epoch, results and wanted owners.
+
+        `redis-cli --cluster reshard` makes such a map for each slot. Replication and routing
+        ignore them.
+        """
+        return other is not None and other == replace(
+            self, epoch=other.epoch, results=other.results, wanted_owners=other.wanted_owners
+        )
+
     def leader_of(self, partition_number: int) -> NodeId | None:
         """Return the preferred leader of a partition; None if there is no such partition."""
         partition = self.partitions.get(partition_number)
@@ -281,16 +294,20 @@ class ClusterMap(Value, frozen=True):
         """Return the members that have the data; during a split, the voters of the parent."""
         if not partition.voters and partition.parent is not None:
             partition = self.partitions.get(partition.parent, partition)
-        return tuple(node for node in partition.voters if node in self.members)
+        return tuple(filter(self.members.__contains__, partition.voters))
 
     def is_moving(self, partition: MapPartition) -> bool:
         """Whether the partition's group is changing its voters."""
         wanted = voters_wanted(partition.placements, self.home_datacenter)
-        return set(self.voters_of(partition)) != set(wanted)
+        return wanted != partition.voters and set(self.voters_of(partition)) != set(wanted)
 
     def moves(self) -> list[MapPartition]:
         """Returns the partitions whose move is queued or running."""
         return [p for p in self.partitions.values() if p.planned or self.is_moving(p)]
+
+    @property
+    def has_moves(self) -> bool:
+        return any(p.planned or self.is_moving(p) for p in self.partitions.values())
 
     def splitting(self) -> set[int]:
         """Returns the parents and children of splits that have not been reported yet."""

@@ -27,8 +27,8 @@ from storage.errors import CorruptionError
 from storage.group_state import decode_split
 
 #: Half the size of one read from the write-ahead log.
-_GROWTH_PER_READ = 64 << 10
-_READS_MAX = 16
+_GROWTH_PER_READ = 16 << 10
+_READS_MAX = 64
 
 # The leader's side.
 

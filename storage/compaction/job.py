@@ -102,6 +102,7 @@ class CompactionJob:
         keys: only these key ranges are written, and no output spans two of them. They are sorted
             and disjoint. Empty for all keys.
         is_digest: the records are hashed instead of written.
+        is_snapshot: the outputs are only sent to another node, so they are not made durable.
     """
 
     directory: str
@@ -121,6 +122,7 @@ class CompactionJob:
     now_ms: int = 0
     keys: tuple[KeyRange, ...] = ()
     is_digest: bool = False
+    is_snapshot: bool = False
 
     def started(self, first_output_number: int, now_ms: int) -> CompactionJob:
         """Returns the job with the values that are known when it starts.
@@ -191,6 +193,7 @@ class JobResult:
         duration_s: elapsed time, including throttling.
         cpu_s: CPU time.
         digest: (slot, hash) of each slot that has records, if the job asks for that.
+        checksums: for each table of a snapshot; see `TableBuilder`.
     """
 
     tables: tuple[TableMetadata, ...] = ()
@@ -202,6 +205,7 @@ class JobResult:
     duration_s: float = 0.0
     cpu_s: float = 0.0
     digest: tuple[tuple[int, bytes], ...] = ()
+    checksums: tuple[tuple[int, ...], ...] = ()
 
 
 def encode_job(job: Job) -> bytes:

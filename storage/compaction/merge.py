@@ -10,7 +10,7 @@ age, so no versions are compared. Of the remaining records, these are dropped:
 Expired metadata records are kept and reported. The serving process then deletes the keys through
 the log, so that key counts stay exact and all replicas agree. The same holds for draft markers.
 
-The merge processes batches of some thousand entries. A batch of plain strings needs three calls
+The merge processes batches of a few hundred entries. A batch of plain strings needs three calls
 into C. Records are checked one by one only in batches that need it.
 """
 
@@ -44,8 +44,9 @@ from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 from storage.sstable.run import SortedRun
 
-_BATCH_ENTRIES = 2000
-_BATCH_BYTES = 1 << 20
+# A batch takes about 0.5 ms. Clients of a server on the same core may wait that long.
+_BATCH_ENTRIES = 256
+_BATCH_BYTES = 1 << 16
 # Flags of records that are always kept: live strings without expiry,
 # with or without a causal vector.
 _PLAIN_FLAGS = bytes((0x00, 0x80))
@@ -88,21 +89,24 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
         OSError: an output could not be written.
     """
     assert not job.is_move, "a move needs no merge"
-    sources = _open_inputs(files, job.inputs)
+    sources = yield from _open_inputs(files, job.inputs)
     spans: list[tuple[bytes, bytes | None]] = [(part.start, part.end) for part in job.keys]
     records = _RecordFilter(job, _Generations(files, job))
     outputs = _Outputs(files, job)
     digest = _Digest()
     write = digest.write if job.is_digest else outputs.write
-    entries_read = 0
+    entries_read, batch_bytes = 0, min(_BATCH_BYTES, job.table_bytes // 8)
     try:
         for start, end in spans or [(b"", None)]:
-            chunks = merge_chunks([source.chunks(start, end, keep=False) for source in sources])
-            for keys, values in _batches(chunks, min(_BATCH_BYTES, job.table_bytes // 8)):
+            # Each step of a merge looks at all sources, so single blocks would be slow.
+            blocks = [source.chunks(start, end, keep=False) for source in sources]
+            chunks = merge_chunks([_batches(chunks, batch_bytes // 2) for chunks in blocks])
+            for keys, values in _batches(chunks, batch_bytes):
                 entries_read += len(keys)
                 yield from write(*records.apply(keys, values))
             yield from outputs.finish()
-        files.sync_dir()
+        if not job.is_snapshot:
+            files.sync_dir()
     except BaseException:
         outputs.abandon()
         raise
@@ -110,6 +114,7 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
         tables=tuple(outputs.finished),
         expired=tuple(records.expired),
         digest=digest.result(),
+        checksums=tuple(outputs.checksums),
         entries_read=entries_read,
         entries_written=sum(table.entries for table in outputs.finished),
         bytes_read=job.input_bytes,
@@ -117,12 +122,15 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
     )
 
 
-def _open_inputs(files: FileSystem, inputs: Sequence[InputTable]) -> list[Table | SortedRun]:
+def _open_inputs(
+    files: FileSystem, inputs: Sequence[InputTable]
+) -> Generator[int, None, list[Table | SortedRun]]:
     """Returns the sources, newest first."""
     sources: list[Table | SortedRun] = []
     runs: dict[int, list[Table]] = {}
     for source in inputs:
         table = Table(files, table_name(source.table.number), source.table, None)
+        yield 0
         if source.level == 0:
             sources.append(table)
         else:
@@ -278,6 +286,7 @@ class _Outputs:
         self._created = 0
         self._builder: TableBuilder | None = None
         self.finished: list[TableMetadata] = []
+        self.checksums: list[tuple[int, ...]] = []
 
     def write(self, keys: list[bytes], records: list[bytes]) -> Generator[int, None, None]:
         if not keys:
@@ -297,6 +306,7 @@ class _Outputs:
         """Finishes the table that is being written, if there is one."""
         if self._builder is not None:
             self.finished.append((yield from self._builder.finish_slices()))
+            self.checksums.append(tuple(self._builder.checksums))
             self._builder = None
 
     def abandon(self) -> None:
@@ -317,5 +327,7 @@ class _Outputs:
         number = job.first_output_number + self._created
         file = self._files.create(table_name(number))
         self._created += 1
-        self._builder = TableBuilder(file, job.options, number=number, created_ms=job.now_ms)
+        self._builder = TableBuilder(
+            file, job.options, number=number, created_ms=job.now_ms, is_temporary=job.is_snapshot
+        )
         return self._builder

@@ -16,8 +16,6 @@ from storage.options import StorageOptions
 #: CPU share of a compaction in percent while little work is pending. A flush gets at most this.
 GENTLE_PERCENT = 10
 GENTLE_FLUSH_PERCENT = 20
-#: CPU share of a compaction that builds or delays a partition snapshot.
-SNAPSHOT_PERCENT = 50
 #: Minimum CPU share of a flush. A lower share would keep the memtable in memory for longer.
 LEAST_FLUSH_PERCENT = 2
 #: A flush should end within this fraction of the time that the next memtable takes to fill.

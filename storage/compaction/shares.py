@@ -14,12 +14,15 @@ import struct
 from storage.compaction.job import FlushJob, Job
 
 WHOLE_PERCENT = 100
+#: CPU share of a job that builds or delays a partition snapshot.
+SNAPSHOT_PERCENT = 50
 #: Maximum length of a single wait, so that a new rate takes effect soon.
 WAIT_S_MAX = 0.2
 #: Shorter waits are accumulated until they reach this length.
 _WAIT_S_MIN = 0.001
 
-_LAYOUT = struct.Struct("BBQ")  # percent for flushes, for compactions; bytes per second
+#: Percent for flushes and compactions; bytes per second for compactions and snapshots.
+_LAYOUT = struct.Struct("BBQQ")
 
 
 class Shares:
@@ -33,7 +36,7 @@ class Shares:
         self._page: bytearray | mmap.mmap = bytearray(_LAYOUT.size)
         #: File descriptor that workers inherit; -1 if not open.
         self.descriptor = -1
-        _LAYOUT.pack_into(self._page, 0, WHOLE_PERCENT, WHOLE_PERCENT, 0)
+        _LAYOUT.pack_into(self._page, 0, WHOLE_PERCENT, WHOLE_PERCENT, 0, 0)
 
     @classmethod
     def attach(cls, descriptor: int) -> Shares:
@@ -68,19 +71,24 @@ class Shares:
         assert 1 <= compaction <= WHOLE_PERCENT, compaction
         self._page[:2] = bytes((flush, compaction))
 
-    def set_throughput(self, bytes_per_second: int) -> None:
-        """Sets how many bytes per second a compaction may write; 0 means no limit."""
-        _LAYOUT.pack_into(self._page, 0, self._page[0], self._page[1], bytes_per_second)
+    def set_throughput(self, bytes_per_second: int, *, is_snapshot: bool = False) -> None:
+        """Sets how many bytes per second a compaction or a snapshot may write; 0 is no limit."""
+        numbers = list(_LAYOUT.unpack_from(self._page))
+        numbers[2 + is_snapshot] = bytes_per_second
+        # `pack_into` would clear the page first, and a worker could read a share of 0.
+        self._page[: _LAYOUT.size] = _LAYOUT.pack(*numbers)
 
     def percent(self, job: Job) -> int:
         """Returns the CPU share of a job in percent."""
-        return self._page[0 if isinstance(job, FlushJob) else 1]
+        if isinstance(job, FlushJob):
+            return self._page[0]
+        return SNAPSHOT_PERCENT if job.is_snapshot else self._page[1]
 
     def throughput(self, job: Job) -> int:
         """Returns how many bytes per second a job may write; 0 means no limit."""
         if isinstance(job, FlushJob):
             return 0
-        throughput: int = _LAYOUT.unpack_from(self._page)[2]
+        throughput: int = _LAYOUT.unpack_from(self._page)[2 + job.is_snapshot]
         return throughput
 
 

@@ -95,6 +95,13 @@ class Block:
             return self._payload[bounds[index] : bounds[index + 1]]
         return None
 
+    def numbers(self) -> Sequence[int]:
+        """Returns the records of an index, each a u32. Raises `CorruptionError` for others."""
+        try:
+            return struct.unpack(f">{self._count}I", self._payload[self._bounds[self._count] :])
+        except struct.error:
+            raise CorruptionError("", None, "an index has lengths of the wrong size") from None
+
     def records(self) -> tuple[bytes, ...]:
         records = self._records
         if records is None:

@@ -29,6 +29,8 @@ from storage.sstable.metadata import TableMetadata, encode_metadata
 WRITE_BYTES = 1 << 17
 # Sync in steps. A single sync of the whole table would be a system call of tens of milliseconds.
 SYNC_BYTES = 1 << 20
+#: A temporary table has one checksum for each part of this size.
+CHECKED_BYTES = 1 << 17
 _ENTRIES_PENDING_MAX = 4096
 
 _flags = itemgetter(0)
@@ -38,10 +40,20 @@ _TOMBSTONE_TABLE = bytes(1 if flags & TOMBSTONE else 0 for flags in range(256))
 
 
 class TableBuilder:
-    """Builds one table file. The caller must close it with `finish` or `abandon`."""
+    """Builds one table file. The caller must close it with `finish` or `abandon`.
+
+    Attributes:
+        checksums: of each `CHECKED_BYTES` of a temporary file.
+    """
 
     def __init__(
-        self, file: File, options: TableOptions, *, number: int = 0, created_ms: int = 0
+        self,
+        file: File,
+        options: TableOptions,
+        *,
+        number: int = 0,
+        created_ms: int = 0,
+        is_temporary: bool = False,
     ) -> None:
         """Starts a table in an empty file.
 
@@ -50,7 +62,10 @@ class TableBuilder:
             options: block size, Bloom filter bits, compression.
             number: file number for the metadata.
             created_ms: wall clock for the metadata.
+            is_temporary: the file is not synced, so its reader must verify `checksums`.
         """
+        self.checksums: list[int] = []
+        self._is_temporary = is_temporary
         self._file = file
         self._options = options
         self._number = number
@@ -130,7 +145,8 @@ class TableBuilder:
             metadata = self._metadata()
             self._write_sections(bloom, metadata)
             self._flush()
-            self._file.sync()
+            if not self._is_temporary:
+                self._file.sync()
             yield self._offset - before
         finally:
             self._file.close()
@@ -228,13 +244,23 @@ class TableBuilder:
 
     def _flush(self) -> None:
         if self._output:
-            self._file.append(b"".join(self._output))
+            data = b"".join(self._output)
+            self._file.append(data)
             self._output.clear()
             self._unsynced_bytes += self._output_bytes
             self._output_bytes = 0
-            if self._unsynced_bytes >= SYNC_BYTES:
+            if self._is_temporary:
+                self._add_checksums(memoryview(data))
+            elif self._unsynced_bytes >= SYNC_BYTES:
                 self._file.sync()
                 self._unsynced_bytes = 0
+
+    def _add_checksums(self, data: memoryview) -> None:
+        missing = (len(data) - self._offset) % CHECKED_BYTES
+        if missing:
+            self.checksums[-1] = checksum(data[:missing], self.checksums[-1])
+        for start in range(missing, len(data), CHECKED_BYTES):
+            self.checksums.append(checksum(data[start : start + CHECKED_BYTES]))
 
 
 def separator(before: bytes, key: bytes) -> bytes:

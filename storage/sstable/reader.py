@@ -391,9 +391,8 @@ class Table:
         raw = self._section(section)
         if raw:
             index = Block(raw)
-            lengths = (int.from_bytes(stored, "big") for stored in index.records())
             self._separators = list(index.keys)
-            self._offsets = array("Q", accumulate(lengths, initial=0))
+            self._offsets = array("Q", accumulate(index.numbers(), initial=0))
         self._require(
             self._offsets[-1] == blocks_end, section.offset, "the index does not cover all blocks"
         )

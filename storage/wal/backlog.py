@@ -41,10 +41,10 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 MARK_BYTES: Final = 1 << 20
-#: Takes about 2 ms with entries of 200 bytes.
-_PART_BYTES: Final = 1 << 17
+#: Takes about 0.5 ms with entries of 200 bytes.
+_PART_BYTES: Final = 1 << 15
 #: Maximum number of parts to read in one call, while no wanted entry is found.
-_PARTS_MAX: Final = 4
+_PARTS_MAX: Final = 2
 #: A slow transfer must not fill the disk.
 _HELD_BYTES_MAX: Final = 4 << 30
 

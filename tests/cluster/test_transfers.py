@@ -28,9 +28,11 @@ from storage import WriteBatch
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import KeyCounts, next_keyspace
+from storage.filenames import table_name
 from storage.keys import PACK_SHORT_KEY, keyspace_id_of
 from storage.options import StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
+from storage.sstable.metadata import decode_metadata
 from storage.wakeup import Wakeup
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.replication.maps import Maps, first_slot
@@ -164,7 +166,8 @@ async def test_partitions_move_at_the_allowed_speed_and_leave_no_files(
         await pair.run_to_end("B")
         assert pair.b.records() == expected
         assert {n: group.log.counts.keys for n, group in pair.b.core.groups.items()} == KEYS
-        assert 0 < trio.current_time() - pair.b.transfers.received_bytes / BYTES_PER_S < 1.5
+        # The largest partition is first written and then sent, both at this speed.
+        assert 1.5 < trio.current_time() / (pair.b.transfers.received_bytes / BYTES_PER_S) < 2.7
         size = pair.b.engine.snapshots.size_bytes(pair.b.core.groups[1].log.slots)
         assert size == pytest.approx(KEYS[1] * 230, rel=0.2)
         assert pair.a.tables()
@@ -241,3 +244,19 @@ async def test_a_damaged_snapshot_is_fetched_again(
         await pair.run_to_end()
         assert pair.b.records() == pair.a.records()
         assert all(g.slots == pair.a.core.groups[n].slots for n, g in pair.b.core.groups.items())
+
+
+async def test_a_snapshot_that_is_damaged_on_the_senders_disk_is_made_again(
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    def damage(message: Message) -> Message:
+        if isinstance(message, SnapshotOffer) and message.tables and not caplog.text:
+            table = decode_metadata(message.tables[0])
+            pair.a.files.open_append(table_name(table.number)).write_at(100, bytes(100))
+        return message
+
+    async with running() as pair:
+        pair.change = damage
+        await pair.run_to_end()
+        assert pair.b.records() == pair.a.records()
+        assert "the file of a snapshot is damaged" in caplog.text

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 import trio
 import trio.testing
+from attrs import evolve
 
 from storage.blocking import run_inline
 from storage.engine import Engine
@@ -200,3 +201,24 @@ async def test_other_partitions_stay_unreadable_when_a_lost_table_is_replaced_fo
         assert await engine.snapshots.find_lost_slots() == ((0, 2), (4, 4), (7, 7))
         with pytest.raises(CorruptionError):
             live(engine, 1)
+
+
+async def test_a_snapshot_does_not_wait_for_a_slow_compaction(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    rng = Random(1)
+    async with running(CrashableFileSystem()) as engine:
+        engine.reconfigure(evolve(engine.store.options, compaction_throughput_mb=1))
+        await write(engine, rng, [2], 1)
+        key, record = next(iter(live(engine, 2))), encode_string(2, rng.randbytes(300_000))
+        log = engine.groups.logs[2]
+        for _ in range(2):
+            engine.groups.append([log], [encode_effects(2, 1, log.last + 1, 2, [(key, record)])])
+            engine.groups.apply(log, log.last)
+            await engine.flush()
+        await trio.testing.wait_all_tasks_blocked()
+        with trio.fail_after(0.01):
+            table = (await engine.snapshots.make(log)).tables[0]
+        whole = engine.store.files.read(table_name(table.number))
+        for offset in (0, 1, 131_072, 200_000, table.size - 1, table.size + 1):
+            assert await engine.snapshots.read(table, offset, 140_000) == whole[offset:][:140_000]
