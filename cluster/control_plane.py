@@ -372,6 +372,8 @@ class ControlPlane:
             state.outbox.log(
                 logging.INFO, f"The cluster now uses protocol version {newer.protocol}"
             )
+        self._have_members_changed |= not newer.has_layout_of(state.map)
+        self._rebalancing.check_soon()
         state.map, state.is_detached = newer, False
         swim.set_cluster(newer.cluster, now)
         swim.advertise_epoch(newer.epoch)
@@ -380,7 +382,6 @@ class ControlPlane:
             if node not in removed:
                 swim.remove(node, now, quarantine_s=state.options.removal_quarantine_s)
         self._old_copies.map_changed(newer)
-        self._have_members_changed = True
         state.publish_map()
 
     def _on_members_changed(self) -> None:
@@ -391,8 +392,9 @@ class ControlPlane:
         state.log.set_members(members, state.now)
         self._rebalancing.check_soon()
         peers: set[NodeId] = set()
-        for partition in () if state.map is None else state.map.partitions_with(state.own_id):
-            peers |= partition.nodes()
+        for partition in () if state.map is None else state.map.partitions.values():
+            if state.own_id in (nodes := partition.nodes()):
+                peers |= nodes
         self.heartbeats.set_members(members, peers - {state.own_id}, state.now)
 
     def _on_membership_output(self, output: swim_events.Output) -> None:

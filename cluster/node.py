@@ -262,9 +262,11 @@ class ClusterNode:
         current = self.map()
         if current is None:
             return None
-        if self._view is None or self._view.epoch != current.epoch:
-            self._view = SlotView(current, self._leaders)
-        return self._view
+        view = self._view
+        if view is None or not (view.map is current or current.has_layout_of(view.map)):
+            view = self._view = SlotView(current, self._leaders)
+        view.map = current
+        return view
 
     def show_leaders(self, leaders: Mapping[int, NodeId]) -> None:
         self._leaders, self._view = leaders, None

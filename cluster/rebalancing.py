@@ -115,7 +115,7 @@ class Rebalancing:
         if len(set(endpoints)) < len(endpoints):
             return None  # a member is about to be declared dead, and will be replaced
         # Each finished move makes a new map, and planning for all of them would be wasted.
-        if current.moves() and self._planned_for == self._members.since:
+        if current.has_moves and self._planned_for == self._members.since:
             return None
         self._planned_for = self._members.since
         plan = make_cluster_plan(current, live)

@@ -42,6 +42,8 @@ _SLOTS_PER_PARTITION = SLOT_COUNT // PARTITIONS_MIN
 
 def with_partitions(current: ClusterMap, *changed: MapPartition) -> ClusterMap:
     """Add or replace partitions. Those that differ from the map get the next epoch."""
+    if not changed:
+        return current
     partitions = dict(current.partitions)
     for partition in changed:
         if partitions.get(partition.number) != partition:

@@ -1,4 +1,4 @@
-"""The cluster map indexed by slot. A view is immutable and takes about 1 ms to build."""
+"""The cluster map indexed by slot. A view takes about 1 ms to build."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class SlotView:
     """The leader and the partition of each slot.
 
     Attributes:
-        epoch: of the map.
+        map: the view was made of this map, or of one with the same layout.
         leaders: by slot; None if it is unassigned.
         partition_of: by slot; None if it is unassigned.
         ranges: in the order of slots; neighbours with the same nodes are merged.
@@ -38,7 +38,7 @@ class SlotView:
         Args:
             actual: the known leaders by partition.
         """
-        self.epoch = current.epoch
+        self.map = current
         self.leaders: list[NodeId | None] = [None] * SLOT_COUNT
         self.partition_of: list[int | None] = [None] * SLOT_COUNT
         spans: list[RangeEntry] = []

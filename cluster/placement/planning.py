@@ -98,7 +98,10 @@ def moves_to_start(
     At most `moves_max` partitions are copied at a time. Moves that copy nothing do not count, nor
     do moves that wait for a node that is down.
     """
-    partitions, splitting = current.partitions.values(), current.splitting()
+    partitions = current.partitions.values()
+    if not any(p.planned for p in partitions):
+        return ()
+    splitting = current.splitting()
     running = [p for p in partitions if current.is_moving(p)]
     room = moves_max - sum(not awaited_nodes(current, p, live) for p in running)
     if 4 * room < moves_max:

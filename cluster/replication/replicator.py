@@ -171,8 +171,12 @@ class Replicator:
         state = self.state
         layout = Layout(cluster_map, state.name)
         assert state.layout is None or state.layout.cluster == layout.cluster
+        is_comparable = state.layout is not None and state.layout.removed == layout.removed
+        before = state.layout.partitions if state.layout and is_comparable else {}
         state.now, state.layout, self._adopted = now, layout, adopted
         for number, group in state.groups.items():
+            if number in before and before[number] is layout.partitions.get(number):
+                continue
             target = layout.target(number)
             if target != group.target:
                 group.target = target

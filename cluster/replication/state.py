@@ -33,8 +33,8 @@ from storage.entry_format import KeyCounts
 from storage.errors import StorageError
 from storage.group_log import GroupLog
 
-#: Pause between reviews, per group. A group takes about 5 us, so reviews use at most 5 % CPU.
-_REVIEW_PAUSE_S = 100e-6
+#: Pause between reviews, per group. A group takes about 15 us, so reviews use at most 5 % CPU.
+_REVIEW_PAUSE_S = 300e-6
 
 
 @attrs.frozen

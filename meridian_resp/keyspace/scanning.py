@@ -162,6 +162,7 @@ def walk_expiring(database: Database) -> Generator[None, None, None]:
         scanned = (
             (key, record, part.keyspace_id)
             for part, first, end in database.parts(start, SYSTEM_PREFIX)
+            if part.log is None or part.expiring or part.log.is_estimate
             for key, record in part.scan(first, end)
         )
         for passed, (key, record, keyspace_id) in enumerate(scanned, 1):

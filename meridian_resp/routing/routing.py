@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cluster.identity import NodeId
-from cluster.slots import SLOT_COUNT, slot_of
+from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.errors import CommandError
 from meridian_resp.routing.messages import ANY_TERM
 
@@ -65,7 +65,9 @@ class Routing:
         self._connections = connections
         self._settings = settings
         self.by_slot: list[Route | None] = [None] * SLOT_COUNT
-        self._partitions: list[MapPartition | None] = [None] * SLOT_COUNT
+        #: The slots of each partition, and the partition of each slot.
+        self._slots: dict[int, SlotSet] = {}
+        self._numbers: list[int | None] = [None] * SLOT_COUNT
         self.leaders: dict[int, NodeId] = {}
         self.leaderless: dict[int, float] = {}
         self.wanted: set[NodeId] = set()
@@ -74,17 +76,18 @@ class Routing:
     def change_map(self) -> None:
         """Reads the map again. Call `update` afterwards."""
         cluster_map = self._replicas.map
-        self.by_slot[:] = [None] * SLOT_COUNT
-        self._partitions = [None] * SLOT_COUNT
+        partitions = {} if cluster_map is None else cluster_map.partitions
+        slots = {number: partition.slots for number, partition in partitions.items()}
+        if slots != self._slots:
+            self._slots, self._numbers = slots, [None] * SLOT_COUNT
+            self.by_slot[:] = [None] * SLOT_COUNT
+            for number, own in slots.items():
+                for first, last in own.ranges:
+                    self._numbers[first : last + 1] = [number] * (last - first + 1)
         if cluster_map is None:
             self.leaders, self.leaderless, self.wanted = {}, {}, set()
             return
-        covered = 0
-        for partition in cluster_map.partitions.values():
-            for first, last in partition.slots.ranges:
-                self._partitions[first : last + 1] = [partition] * (last - first + 1)
-                covered += last - first + 1
-        self.is_down = self._settings.cluster_require_full_coverage and covered < SLOT_COUNT
+        self.is_down = self._settings.cluster_require_full_coverage and None in self._numbers
         self.wanted.intersection_update(cluster_map.members)
         if len(cluster_map.members) <= FULL_MESH_MEMBERS_MAX:
             self.wanted.update(cluster_map.members)
@@ -102,6 +105,8 @@ class Routing:
                 group = partition.parent  # it has the slots until the split is in its log
             term, leader = known[group]
             peer = self._connections.find(leader)
+            if self.by_slot[partition.slots.ranges[0][0]] == (peer, group, term):
+                continue
             route = None if peer is None else Route(peer, group, term)
             if peer is not None:
                 self.leaders[number] = peer.node
@@ -126,12 +131,12 @@ class Routing:
 
     def partition_of(self, slot: int) -> MapPartition:
         """Returns the partition of a slot. Raises CommandError if the map does not serve it."""
-        partition = self._partitions[slot]
-        if partition is None:
+        number, cluster_map = self._numbers[slot], self._replicas.map
+        if number is None or cluster_map is None:
             raise CommandError(NOT_SERVED)
         if self.is_down:
             raise CommandError(CLUSTER_DOWN)
-        return partition
+        return cluster_map.partitions[number]
 
     def find_covered(self) -> list[MapPartition]:
         """Returns the partitions that a command such as KEYS covers.

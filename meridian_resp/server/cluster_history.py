@@ -40,6 +40,7 @@ class ClusterHistory:
         self._now_ms = now_ms
         self._map: ClusterMap | None = None
         self._view: SlotView | None = None
+        self._has_moves = False
         self._down: set[NodeId] = set()
 
     async def run(self, directory: Path) -> None:
@@ -54,13 +55,19 @@ class ClusterHistory:
                 await trio.to_thread.run_sync(_save, path, data)
 
     def _changes(self) -> Iterator[str]:
-        current, view = self._port.map(), self._port.slot_view()
-        if current is None or view is None:
+        current = self._port.map()
+        if current is None:
             return
         if self._map is None or self._map.cluster != current.cluster:
             yield f"this node is up in cluster {current.cluster}, members: {len(current.members)}"
-        if self._map is not None and self._map is not current:
-            yield from _map_changes(self._map, current)
+        if not current.has_layout_of(self._map):
+            had_moves, self._has_moves = self._has_moves, current.has_moves
+            if self._map is not None:
+                yield from _map_changes(self._map, current)
+                if self._has_moves and not had_moves:
+                    yield f"{len(current.moves())} partitions began to move"
+                elif had_moves and not self._has_moves:
+                    yield "all moves have ended"
         down = set(self._down)
         for seen in self._port.members():
             if seen.node in current.members and seen.status.is_live == (seen.node in self._down):
@@ -69,7 +76,8 @@ class ClusterHistory:
                 yield f"{current.members[seen.node].label} {verbs.get(seen.status, 'is back')}"
         self._map = current
         # During moves, leader changes are merged into one event until a node fails or returns.
-        if self._view is not view and (down != self._down or not current.moves()):
+        view = self._port.slot_view() if down != self._down or not self._has_moves else None
+        if view is not None and view is not self._view:
             yield from _takeovers(current, self._view or view, view)
             self._view = view
 
@@ -87,8 +95,6 @@ def _map_changes(old: ClusterMap, new: ClusterMap) -> Iterator[str]:
         yield f"{len(lost)} partitions were given up with their keys"
     if len(new.partitions) > len(old.partitions):
         yield f"there are now {len(new.partitions)} partitions"
-    if bool(moves := new.moves()) != bool(old.moves()):
-        yield f"{len(moves)} partitions began to move" if moves else "all moves have ended"
 
 
 def _takeovers(current: ClusterMap, old: SlotView, new: SlotView) -> Iterator[str]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-import msgspec
 import trio
 from attrs import evolve, frozen
 
@@ -76,7 +75,7 @@ def report_of(
             "nodes": nodes,
             "phi": phi_documents(port),
             "statistics": plain(counters),
-            "partition_states": msgspec.to_builtins(partitions, enc_hook=str),
+            "partition_states": plain(partitions),
             "events": plain(events[-EVENTS_SHOWN_MAX:]),
             "forwarding": plain(forwarding),
         }

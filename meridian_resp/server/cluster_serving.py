@@ -349,6 +349,9 @@ class ClusterServing:
             return
         cluster_map, connections, now = self._port.map(), self.connections, self._monotonic()
         before = self.replicas.map
+        if cluster_map is not None and cluster_map.has_layout_of(before):
+            self.replicas.map = cluster_map
+            return
         if before is not None and (cluster_map is None or cluster_map.cluster != before.cluster):
             for connection in list(connections.by_node.values()):
                 connections.drop(connection, "this node has left its cluster", now)

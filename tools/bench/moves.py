@@ -215,11 +215,11 @@ class _Run:
         self._wait_for_compactions()
 
     def _wait_for_compactions(self) -> None:
-        """Waits for at most a minute. They would make the quiet run look worse than it is."""
-        for _ in range(30):
+        """Waits for at most ten minutes. They would make the quiet run look worse than it is."""
+        for _ in range(300):
             before = self._cpu_seconds()
             time.sleep(2)
-            if self._cpu_seconds() - before < 0.1 * len(self._nodes):
+            if self._cpu_seconds() - before < 0.1 + 0.03 * len(self._nodes):
                 return
 
     def _value(self, number: int) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from cluster.redis_ids import from_redis_id
@@ -18,6 +19,7 @@ from meridian_resp.session.outcomes import Later
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from cluster.identity import NodeId
     from cluster.requests import Done, Request
     from meridian_resp.commands.cluster.picture import ClusterPicture, PicturedNode
     from meridian_resp.session.cluster_port import ClusterPort
@@ -78,6 +80,18 @@ def node_argument(
     if found is None:
         raise CommandError(refusal(shown(text)))
     return found
+
+
+def node_id_argument(
+    context: Context, text: bytes, refusal: Callable[[str], str] = "ERR Unknown node {}".format
+) -> NodeId:
+    """Like `node_argument`, but needs no picture of the whole cluster for a member."""
+    cluster_map = cluster_of(context).map()
+    with suppress(ValueError):
+        node = from_redis_id(shown(text))
+        if cluster_map is not None and node in cluster_map.members:
+            return node
+    return node_argument(context, text, refusal).node
 
 
 def wanted_slots(

@@ -30,10 +30,12 @@ from meridian_resp.commands.cluster.arguments import (
     ask,
     cluster_of,
     node_argument,
+    node_id_argument,
     picture_of,
     slot_argument,
     wanted_slots,
 )
+from meridian_resp.commands.cluster.picture import chosen_owner, owner_of
 from meridian_resp.commands.declarations import integer, word
 from meridian_resp.commands.help_lines import refuse_call
 from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
@@ -273,8 +275,8 @@ def cluster_flushslots(context: Context, arguments: list[bytes]) -> Outcome:
 )  # fmt: skip
 def cluster_setslot(context: Context, arguments: list[bytes]) -> Outcome:
     """CLUSTER SETSLOT slot IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE."""
-    own = picture_of(context).own
-    if own.master is not None:
+    port = cluster_of(context)
+    if _is_replica(context, port.own_id):
         raise CommandError("ERR You can use SETSLOT only with masters.")
     slot = slot_argument(arguments[2])
     action = arguments[3].upper()
@@ -285,8 +287,8 @@ def cluster_setslot(context: Context, arguments: list[bytes]) -> Outcome:
     if len(arguments) != 5:
         raise CommandError(NO_ACTION)
     if action == b"NODE":
-        return _give_slot(context, slot, node_argument(context, arguments[4]).node)
-    is_own = slot in own.slots
+        return _give_slot(context, slot, node_id_argument(context, arguments[4]))
+    is_own = owner_of(port, slot, marks.arriving) == port.own_id
     if action == b"MIGRATING":
         if not is_own:
             raise CommandError(f"ERR I'm not the owner of hash slot {slot}")
@@ -301,18 +303,26 @@ def cluster_setslot(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 def _marked_node(context: Context, text: bytes) -> NodeId:
-    node = node_argument(context, text, "ERR I don't know about node {}".format)
-    if node.master is not None:
+    node = node_id_argument(context, text, "ERR I don't know about node {}".format)
+    if _is_replica(context, node):
         raise CommandError("ERR Target node is not a master")
-    return node.node
+    return node
+
+
+def _is_replica(context: Context, node: NodeId) -> bool:
+    cluster_map = cluster_of(context).map()
+    member = None if cluster_map is None else cluster_map.members.get(node)
+    if member is None or member.replicates is None:
+        return False
+    return any(one.node == node and one.master for one in picture_of(context).nodes)
 
 
 def _give_slot(context: Context, slot: int, node: NodeId) -> Outcome:
     """Records the wanted owner of a slot. The keys follow in the background."""
     port, marks = cluster_of(context), context.server.slot_marks
-    cluster_map, is_own = port.map(), node == port.own_id
+    is_own = node == port.own_id
     # redis-cli sends this to the new owner first, and then to all other nodes.
-    if not is_own and cluster_map and slot in cluster_map.chosen_owners().get(node, ()):
+    if not is_own and chosen_owner(port, slot) == node:
         marks.clear([slot])
         return OK
     request = ask(context, MoveSlots(SlotSet.of([slot]), node))

@@ -11,13 +11,14 @@ import enum
 import json
 import math
 from collections.abc import Mapping, Sequence, Set
-from typing import Union
+from typing import Union, cast
 
 import attrs
 import msgspec
 
 from cluster.identity import Endpoint
 from cluster.membership.node_metadata import Role
+from cluster.overview import Moves, PartitionState
 from cluster.slots import SlotSet
 
 JsonValue = Union[str, int, float, bool, None, Sequence["JsonValue"], Mapping[str, "JsonValue"]]
@@ -32,6 +33,8 @@ def plain(value: object) -> JsonValue:
     """
     if value is None or isinstance(value, bool | str):
         return value
+    if isinstance(value, Moves | PartitionState):  # large, and made of JSON's own types
+        return cast("JsonValue", msgspec.to_builtins(value, enc_hook=str))
     if isinstance(value, Endpoint | SlotSet):
         return str(value)
     if isinstance(value, Role):

@@ -16,12 +16,13 @@ from attrs import evolve, frozen
 
 from cluster.membership.messages import MemberStatus
 from cluster.membership.phi import Level
+from cluster.metadata.values import leader_in
 from cluster.metadata.views import RangeEntry, SlotView
 from cluster.redis_ids import to_redis_id
 from cluster.slots import SLOT_COUNT, SlotSet
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
 
     from cluster.identity import NodeId
     from cluster.membership.events import MemberView
@@ -128,6 +129,28 @@ def picture(port: ClusterPort, now_ms: int, arriving: Iterable[int] = ()) -> Clu
     nodes = _with_owners(_with_owners(nodes, reachable), {port.own_id: SlotSet.of(arriving)})
     nodes = [evolve(node, master=None) if node.slots else node for node in nodes]
     return ClusterPicture(tuple(nodes), True, view.ranges)
+
+
+def owner_of(port: ClusterPort, slot: int, arriving: Collection[int]) -> NodeId | None:
+    """Returns the node that has a slot in the picture, usually without making the picture."""
+    view = port.slot_view()
+    if view and slot not in arriving and chosen_owner(port, slot) in (None, view.leaders[slot]):
+        return view.leaders[slot]
+    return next((it.node for it in picture(port, 0, arriving).nodes if slot in it.slots), None)
+
+
+def chosen_owner(port: ClusterPort, slot: int) -> NodeId | None:
+    """Returns the member that has a slot in `ClusterMap.chosen_owners`."""
+    cluster_map, view = port.map(), port.slot_view()
+    if cluster_map is None or view is None:
+        return None
+    for node, slots in cluster_map.wanted_owners.items():
+        if slot in slots:
+            return node
+    number = view.partition_of[slot]
+    if number is None or not cluster_map.partitions[number].is_pinned:
+        return None
+    return leader_in(cluster_map.partitions[number].target, cluster_map.home_datacenter)
 
 
 def _with_owners(nodes: list[PicturedNode], owners: dict[NodeId, SlotSet]) -> list[PicturedNode]:

@@ -49,7 +49,7 @@ def test_adjacent_ranges_on_the_same_nodes_are_merged() -> None:
     assert len(current.partitions) == 128
     view = SlotView(current)
     assert (RangeEntry(0, 8191, A, (B,)), RangeEntry(8192, 16383, B, (A,))) == view.ranges
-    assert (current.epoch, True) == (view.epoch, view.is_covered)
+    assert view.is_covered
 
 
 def test_unassigned_slots_have_no_leader() -> None:
