@@ -7,8 +7,9 @@ The driver passes an input to `handle`, or calls `on_deadline`, and then empties
     Bootstrap    which cluster to join  -> membership, metadata log
     MetadataLog  the cluster map        -> bootstrap, membership, rebalancing, the server
 
-A process outside the cluster may only introduce itself and ask questions. A message counts as a
-member's only if it comes from the process that the map or gossip has for that id.
+A process outside the cluster may only introduce itself and ask questions. A message counts as
+coming from a member only if the sender's nonce matches the one that the map or gossip records for
+that node id.
 """
 
 from __future__ import annotations
@@ -306,7 +307,7 @@ class ControlPlane:
         state.swim.receive(packet, source, state.now, is_stream=is_stream)
 
     def _is_trusted(self, node: NodeId, start: int, current: ClusterMap) -> bool:
-        """Returns whether a sender's gossip about members counts.
+        """Returns whether to accept this sender's gossip about members of the cluster.
 
         If all known members are gone, any sender is trusted. Otherwise a node that was down while
         all members were replaced could not find its cluster again.
@@ -447,7 +448,7 @@ def _status_change(member: swim_events.MemberView) -> str:
 
 
 def _without_claims_about_members(packet: gossip.Packet, current: ClusterMap) -> gossip.Packet:
-    """Filters the packet of an untrusted sender. Its own Alive stays.
+    """Drops an untrusted sender's claims about members, except its `Alive` about itself.
 
     A sender with a member's id may also announce a newer map. That map is requested at the
     member's known address, so a node that was down can catch up safely.

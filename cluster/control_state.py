@@ -31,7 +31,7 @@ class ControlState:
     Attributes:
         now: time of the current event.
         map: the newest map; None until the node has joined a cluster.
-        callbacks: for the answers to the control plane's own proposals, by request id.
+        callbacks: receive the answers to the control plane's own proposals, by request id.
         resets: ids of `Reset` requests in progress. No key may be written meanwhile.
         is_detached: the node was removed or reset, and ignores others until a CLUSTER MEET.
         is_unverified: the data directory may be an old copy, see `old_copies`.
@@ -112,9 +112,10 @@ class ControlState:
         self.propose(request_id, command)
 
     def is_known(self, node: NodeId, start: int) -> bool:
-        """Returns whether this is the process that the map or gossip has for a node id.
+        """Returns whether `start` is the nonce that the map or gossip records for this node.
 
-        A restarted node is unknown until its gossip arrives; it repeats what was dropped.
+        Also true if neither records a nonce. A restarted node is unknown until its gossip arrives,
+        and resends the messages that were dropped meanwhile.
         """
         member = None if self.map is None else self.map.members.get(node)
         if member is not None and member.start:

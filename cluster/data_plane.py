@@ -42,7 +42,7 @@ class PeerLink(Protocol):
         """Bytes that have not been sent yet."""
 
     def send(self, message: PeerMessage) -> bool:
-        """Queues a message for the next flush; False: nothing was queued."""
+        """Queues a message for the next flush. Returns False if it could not be queued."""
 
 
 class DataHandler(Protocol):
@@ -55,7 +55,7 @@ class DataHandler(Protocol):
         """Messages that were sent on the link may or may not have arrived."""
 
     def on_map_changed(self) -> None:
-        """Called between two ticks, also when the node stops serving by its map."""
+        """Called between two ticks when the map changes, or the node stops or resumes serving."""
 
 
 class DataPort(Protocol):

@@ -2,7 +2,7 @@
 
 Gossip cannot tell a copy from a node that has moved to a new address. So the new process connects
 to the old address, and serves nothing meanwhile. If a process with the same id answers there, the
-new one stops. It serves again if the connection fails, or after `dispute_s`.
+new one stops. The new process resumes serving if the connection fails, or after `dispute_s`.
 
 A copy that can reach no other node is not detected.
 """

@@ -1,8 +1,8 @@
 """Encodes the structs of messages, the cluster map and the journal.
 
-A struct is a msgpack array of its fields, a quarter of the size of a map with names. Ids are 16
-bytes, or text where they are keys of a mapping. The decoder checks types and bounds, and rejects
-unknown fields.
+A struct is a msgpack array of its fields, a quarter of the size of a msgpack map with field names.
+Ids are 16 bytes, or text where they are keys of a mapping. The decoder checks types and bounds,
+and rejects unknown fields.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The boundary between the control plane and I/O: its inputs, and the outputs of its cores.
 
 `ClusterNode` connects this boundary to sockets and the disk, the simulator to virtual ones. An
-output may be acted on at once: cores hold it back until the state that it reveals is durable.
+output may be acted on at once: a core emits an output only after the state that the output depends
+on is durable.
 """
 
 from __future__ import annotations

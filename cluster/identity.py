@@ -2,7 +2,8 @@
 
 A node id is a random UUID, stored in the data directory. A `Generation` counts the node's starts,
 and has a random nonce that distinguishes copies of one directory. Within a generation, the
-incarnation counts refutations. `Precedence` orders claims by these two numbers, without clocks.
+incarnation counts refutations. `Precedence` orders gossip about a node by generation and then by
+incarnation, without clocks.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class ClusterId(str):
 
 
 ID_BYTES = 16
-#: A counter that can still be incremented.
+#: Limit for generations and incarnations, low enough that an increment cannot overflow.
 COUNTER_MAX = 1 << 48
 Counter = Annotated[int, msgspec.Meta(ge=0, lt=COUNTER_MAX)]
 Nonce = Annotated[int, msgspec.Meta(ge=0)]

@@ -196,7 +196,7 @@ class ClusterNode:
         self._inbox_bytes = 0
         #: By request id, oldest first.
         self._requests: dict[int, _PendingRequest] = {}
-        #: Changes at run time, which a new control plane needs too.
+        #: Requests that changed a setting. They are replayed when the control plane restarts.
         self._settings: dict[type, Request] = {}
         self._counts: Counter[str] = Counter()
         self._restart: events.Restart | None = None

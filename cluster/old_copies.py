@@ -1,7 +1,7 @@
 """Detects a data directory that was restored from an older copy.
 
 Each start of a node draws a nonce, and the leader of the metadata log records it in the map. The
-journal keeps the nonces of earlier starts. If the map has one that the journal lacks, this
+journal keeps the nonces of earlier starts. If the map records a nonce that the journal lacks, this
 directory has lost writes and votes. The process then stops, until an operator decides.
 
 Only other nodes can reveal this, so a restarted node waits:
@@ -14,7 +14,8 @@ Only other nodes can reveal this, so a restarted node waits:
 * It serves when the map has its new nonce. It also serves if no member answers for `confirm_s`, or
   if the log has no leader for `leaderless_s` although this node votes.
 
-A copy is not detected if no start was recorded in the map after the copy was made.
+An old copy is detected only if a start of the node was recorded in the map after the copy was
+made.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _OLD_COPY = (
     "data directory"
 )
 _NONCE_BYTES = 8
-#: Timeouts count steps instead of time, so a pause of this process does not use them up.
+#: Timeouts count timer steps of this length, so they do not expire while the process is paused.
 _STEP_S = 0.25
 
 
@@ -79,7 +80,7 @@ class OldCopies:
             if start:
                 del self._earlier[: self._earlier.index(start)]
             if state.metadata.follows != start and not self._former_address():
-                # The leader records a new nonce only if it follows the one in the map.
+                # The leader records a new nonce only if `follows` names the nonce in the map.
                 state.metadata = replace(state.metadata, follows=start)
                 state.swim.set_metadata(state.metadata, state.now)
         elif not state.is_unverified:
@@ -149,8 +150,9 @@ class OldCopies:
         state = self._state
         self._is_confirmed = True
         self._remaining_s = state.options.leaderless_s
-        # Skip the election timeout. Not if another log is longer: its entries may show that this
-        # directory is an old copy, and this node's election could discard them.
+        # Campaign without waiting for the election timeout, unless another member has a longer
+        # log. The extra entries may show that this directory is an old copy, and this node's
+        # election could discard them.
         if self.may_vote and state.log.status.last_index >= max(self._answered.values()):
             state.log.campaign(state.now)
 

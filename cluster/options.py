@@ -83,12 +83,12 @@ class NodeLimits:
     """Limits of the queues of `ClusterNode`.
 
     Attributes:
-        inbox_count_max, inbox_bytes_max: further control messages are dropped.
+        inbox_count_max, inbox_bytes_max: control messages beyond these limits are dropped.
         turn_inputs_max: inputs that are handled before other tasks may run.
-        requests_max: further requests are refused.
+        requests_max: limit for pending requests; further ones are refused.
         request_timeout_s: after this long the outcome of a request is reported as unknown.
         leave_timeout_s: time for announcing a shutdown.
-        unsaved_bytes_max: the process exits if more than this waits for a failing disk.
+        unsaved_bytes_max: the process exits if more journal bytes than this wait to be written.
     """
 
     inbox_count_max: int = 8192

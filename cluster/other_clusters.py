@@ -1,6 +1,6 @@
 """Keeps clusters apart. They never merge, because each may have its own value for the same key.
 
-CLUSTER MEET first asks the other node for its cluster, and fails if that is another one. Gossip
+CLUSTER MEET first asks the other node for its cluster id, and fails if the ids differ. Gossip
 from another cluster is dropped with a warning.
 """
 

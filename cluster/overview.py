@@ -61,7 +61,7 @@ class Move(Struct, frozen=True, kw_only=True):
 
 
 class Moves(Struct, frozen=True, kw_only=True):
-    """All unfinished moves. `keys` counts those of the partitions that must be copied."""
+    """All unfinished moves. `keys` is the number of keys in the partitions that must be copied."""
 
     running: int = 0
     queued: int = 0
@@ -145,7 +145,7 @@ class Overview:
         )
 
     def _divide_parents(self) -> None:
-        """Estimates the figures of a pending split's parts from their numbers of slots."""
+        """Estimates keys and size of each part of a pending split from its share of the slots."""
         families: dict[int, list[MapPartition]] = {}
         for number, child in self._map.partitions.items():
             if not child.voters and number not in self._led and child.parent in self._led:

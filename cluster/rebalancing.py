@@ -1,8 +1,9 @@
 """Proposes the changes of placement that need no operator.
 
-The leader of the metadata log starts queued moves, applies wanted owners and removes
-decommissioned members. With `auto-rebalance` it also commits plans, after the members have been
-stable for a while. Every node proposes to split the oversized partitions that it leads.
+The leader of the metadata log starts queued moves, applies the slot owners requested with CLUSTER
+SETSLOT, and removes decommissioned members. With `auto-rebalance` it also commits plans, after the
+members have been stable for a while. Every node proposes to split the oversized partitions that it
+leads.
 """
 
 from __future__ import annotations
@@ -127,8 +128,8 @@ class Rebalancing:
     def _removal(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
         """Finds a decommissioned member without replicas, and without a vote in the metadata log.
 
-        A live one must confirm that. After a cancelled move it may be a voter that its group has
-        not reported yet.
+        A live member must confirm both in its report: after a cancelled move, it may be a voter of
+        a partition although the map does not show this yet.
         """
         for node, member in current.members.items():
             if member.state is not MemberState.LEAVING or current.partitions_with(node):

@@ -1,7 +1,7 @@
 """Removes nodes that are permanently lost, even if most voters are among them.
 
 With a majority of voters, `AcceptLoss` is an ordinary command. Without one, the node that gets the
-request continues its map as a *new cluster*, of which it is the only voter:
+request creates a *new cluster* from its current map, with itself as the only voter:
 
 1. All other remaining members must answer, have no newer map, and have known no leader for
    `leaderless_s`.
@@ -57,7 +57,8 @@ class Recovery:
         self._state = state
         self._old_copies = old_copies
         self._surveys: dict[int, _Survey] = {}
-        #: The map of a successor cluster, until its sender answers the request with this token.
+        #: A received map of a successor cluster. It is kept until its sender confirms it by
+        #: answering the `NodeStateRequest` that carries `_token`.
         self._successor: ClusterMap | None = None
         self._token = 0
 
@@ -272,8 +273,9 @@ def _describe(lost: tuple[NodeId, ...], current: ClusterMap, *, has_leader: bool
 def _is_superseded(current: ClusterMap, successor: ClusterMap, own: NodeId) -> bool:
     """Returns whether `successor` replaces this node's cluster.
 
-    It also does if this node began to recover the same cluster, and crashed before any other
-    member had followed it.
+    It does if it was recovered from this node's cluster. It also does if both were recovered from
+    the same cluster and all other members joined `successor`. This happens when this node began a
+    recovery and crashed before any member had followed.
     """
     continued = {each.cluster for each in successor.continues}
     if current.cluster in continued:

@@ -1,9 +1,9 @@
 """Finds copies of partitions that are damaged or differ from the others.
 
 The leader and its followers hash their records at the same index of the log. A copy that differs
-from the majority is marked as damaged. The replication core then transfers its leadership, and
-transfers.py replaces it by a snapshot. Damage that a read or a compaction has found needs no
-comparison.
+from the majority is marked as damaged. The replication core then moves the leadership away from
+that copy, and transfers.py replaces the copy with a snapshot. Damage that a read or a compaction
+has found needs no comparison.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ class Repairs:
             self._post(link, Digest(message.number, None))
 
     def _apply(self, group: Group, index: int) -> bool:
-        """Applies a group up to exactly this index; returns whether that was possible."""
+        """Applies a group's log up to exactly this index; returns whether that was possible."""
         state = self._state
         later, state.commits = state.commits, {group: index}
         apply_commits(state)

@@ -18,7 +18,7 @@ class Reporting:
 
     Attributes:
         reports: the result of the last round, without the members that did not reply.
-        epoch: of the map at the end of that round.
+        epoch: the epoch of the map at the end of that round.
     """
 
     def __init__(self, state: ControlState) -> None:

@@ -12,7 +12,7 @@ class PartitionReport(Value, frozen=True):
     Attributes:
         size_bytes: approximate size of one copy.
         in_sync: the voters that have all entries, including the leader.
-        sent_bytes: of the snapshots that are being sent.
+        sent_bytes: bytes sent so far in the running snapshot transfers.
     """
 
     number: Number

@@ -1,8 +1,8 @@
-"""The consistent-hash ring, which proposes nodes for replicas. The cluster map decides.
+"""The consistent-hash ring, which proposes nodes for replicas. Routing uses the cluster map.
 
 A node has virtual nodes in proportion to its capacity weight, 128 at weight 1. Their positions are
 the first 64 bits of the SHA-256 of `{node}:vn{i}`. A lookup walks the ring from the hash of its
-key. So a new node takes keys from all others, and no keys move between those.
+key. So a new node takes keys from all others, and no keys move between the existing nodes.
 
 Preference lists are cached per length and arc (the range between two virtual nodes).
 """
@@ -91,8 +91,8 @@ class Ring:
     def preference_list(self, key: str, count: int) -> tuple[NodeId, ...]:
         """Returns up to `count` distinct nodes for the replicas of a key, the best first.
 
-        The first pass takes nodes of new datacenters, the second of new racks, the third of new
-        machines, and the last any node.
+        The first pass takes nodes from datacenters that have no replica yet. The next passes do
+        the same for racks and for machines, and the last pass takes any node.
         """
         assert count >= 0, count
         if not self._owners:

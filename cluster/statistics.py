@@ -17,7 +17,7 @@ class ControlStatistics:
     """Figures of the control plane.
 
     Attributes:
-        stage: of the bootstrap: unformed, proposing, prepared, committed or formed.
+        stage: the bootstrap stage: unformed, proposing, prepared, committed or formed.
         map_epoch, protocol: 0 without a map.
         reports: by member, as of the last `CollectReports`.
         counts: dropped packets and messages by reason.

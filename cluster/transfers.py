@@ -42,7 +42,8 @@ from storage.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
-#: Replies to clients wait behind the pieces on the same connection.
+#: Snapshots are sent in pieces of this size. Larger pieces would delay the client traffic that
+#: shares the link.
 PIECE_BYTES: Final = 128 << 10
 _PIECES_IN_FLIGHT: Final = 4
 #: Pieces that are read or written at once, because each call needs a thread.
@@ -56,7 +57,8 @@ _SILENCE_S: Final = 15.0
 #: How long the sender keeps its log after the last piece, at most.
 _CATCH_UP_S: Final = 300.0
 _AFTER_ERROR_S: Final = 5.0
-#: Each pass rewrites most tables, so it waits for the end of a series of moves.
+#: Delay before the space of dropped copies is freed. Freeing rewrites most tables, so the delay is
+#: repeated while partitions are still moving.
 RECLAIM_AFTER_S: Final = 10.0
 _RECLAIM_WAITS_MAX: Final = 30
 
@@ -146,7 +148,7 @@ class Transfers:
                 if state.needing and len(self.receiving) < TRANSFERS_MAX:
                     self._start_receiving(nursery)
                 for number in state.installing:
-                    self.receiving[number].wakeup.ring()  # its save may be finished
+                    self.receiving[number].wakeup.ring()  # its journal record may be durable now
                 self._count_wakeup.ring()
                 self._reclaim_wakeup.ring()
                 is_busy = self.sending or self.receiving or state.needing
@@ -437,7 +439,12 @@ class Transfers:
         return self._has_transfer_failed or self._engine.refusal is not None
 
     def _may_reclaim(self) -> bool:
-        """Transfers come first. And records without a group may be waiting to be adopted."""
+        """Returns whether the space of dropped copies may be freed now.
+
+        Running transfers have priority, unless space is short. Also, every group whose only voter
+        is this node must have its copy, because such a group may still adopt records that belong
+        to no group.
+        """
         state = self._state
         alone = [g for g in state.groups.values() if g.target.reported == (state.name,)]
         is_busy = (self.sending or self.receiving) and not self._is_space_needed

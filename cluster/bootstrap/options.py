@@ -15,7 +15,7 @@ class BootstrapOptions:
         claims_timeout_s: nodes that have not sent their claims by then are left out.
         prepare_timeout_s: the proposer aborts unless all members have prepared by then.
         resend_s: interval between repeated messages of the proposer.
-        incomplete_s: how long a participant refuses proposals that overlook a node.
+        incomplete_s: how long a participant refuses proposals that omit a node it knows.
         query_s: interval between queries about an open proposal.
         abort_s: a participant aborts when the proposer has been dead for this long.
         form_timeout_s: timeout of a `Form` request.

@@ -164,7 +164,7 @@ class Participant:
         return ""
 
     def _is_incomplete(self, message: BootstrapPrepare) -> bool:
-        """Returns whether to refuse a proposal that overlooks nodes.
+        """Returns whether to refuse a proposal that omits unformed nodes known to this node.
 
         These nodes could form a second cluster. Refusals are limited in time, because the proposer
         may be unable to reach them.

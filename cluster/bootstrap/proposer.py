@@ -1,6 +1,6 @@
 """The coordinator of the two-phase commit: collects claims, then sends prepare and commit.
 
-The proposer saves nothing before its commit record, so a crash before it aborts the proposal
+The proposer saves nothing before its commit record, so an earlier crash aborts the proposal
 (presumed abort). If two nodes propose at the same time, the one with the higher id withdraws.
 """
 

@@ -116,7 +116,7 @@ class BootstrapState:
 
     Attributes:
         has_data: returns whether this node has keys.
-        copies: see `DataPort.copies`. On an unformed node, they are of a former cluster.
+        copies: see `DataPort.copies`. On an unformed node, they are left from a former cluster.
         contact: starts an exchange of membership tables with another node.
         now: time of the current event.
         live: nodes that are alive or suspected, including this one.

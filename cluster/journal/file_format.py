@@ -1,10 +1,11 @@
 """The bytes of the journal; see docs/formats/cluster-journal.md.
 
-The header has a mark with the durable length of the file. An invalid record after the mark is a
-torn write and is dropped. Before the mark it is corruption, and an error: a node that loses its
-vote could vote twice.
+The header has a mark with the durable length of the file. An invalid record beyond that length is
+a torn write and is dropped. An invalid record within that length is reported as corruption: a node
+that loses its vote could vote twice.
 
-The checksum of a record is seeded with that of the header, so it is invalid in any other file.
+The checksum of a record is seeded with that of the header, so the record is invalid in any other
+file.
 """
 
 from __future__ import annotations

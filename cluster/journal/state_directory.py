@@ -92,7 +92,7 @@ def renew_state(
 
 
 def _started(former: Identity) -> Record:
-    """Returns the record of a nonce; it must be durable before the identity file changes."""
+    """Returns a record with the previous nonce. Save it before replacing the identity file."""
     return Record(RecordKind.STARTED, former.generation.nonce.to_bytes(8, "big"))
 
 

@@ -1,7 +1,7 @@
 """Writes the journal in a thread, with growing pauses after failures.
 
-The cores hold back every promise until it is durable. So a node whose disk fails stops voting and
-acknowledging without any further mechanism.
+The cores send a vote or an acknowledgement only after its record is durable. So a node whose disk
+fails stops voting and acknowledging without any further mechanism.
 """
 
 from __future__ import annotations

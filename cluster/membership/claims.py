@@ -52,7 +52,7 @@ from cluster.membership.table import Member
 SEQUENCE_BITS = 28  # four bytes as a varint
 UNTRACKED_SEQUENCE = 1 << SEQUENCE_BITS  # for pings that only ask for newer claims
 #: How far an accusation may be ahead of the known incarnation. Without a limit, a forged one could
-#: use the last incarnation and could not be refuted.
+#: use the highest possible incarnation, and the accused node could never refute it.
 INCARNATION_STEP_MAX = 1 << 20
 _SELF_REMOVED_INTERVAL_S = 1.0
 _NOTIFY_COPY_INTERVAL_S = 1.0
@@ -88,8 +88,8 @@ class Claims:
     def merge(self, entry: SyncEntry, sender: NodeId, now: float) -> None:
         """Merges a row of another node's table.
 
-        A dead node is only suspected, so that it can refute. After a network partition, each side
-        considers the other dead.
+        A node that the row lists as dead is only marked as suspected here, so that it can refute.
+        This matters after a network partition, when each side considers the other dead.
         """
         claim = entry.alive
         is_known = claim.node in self._local.table or claim.node == self._local.node
@@ -135,8 +135,9 @@ class Claims:
             self._notice_conflict(member, claim, now)
             is_copy = claim.generation.number == member.generation.number
             if is_copy and now >= self._notify_copy_at.get(node, now):
-                # A copied data directory. Send it the owner's claim, so that it stops. The rate
-                # limit keeps two such processes from replying to each other forever.
+                # The claim comes from a process with a copied data directory. Send that process
+                # the original's Alive, so that it stops. The rate limit keeps two such processes
+                # from replying to each other forever.
                 self._notify_copy_at[node] = now + _NOTIFY_COPY_INTERVAL_S
                 local.send_packet(claim.endpoint, (member.claim,))
             return
@@ -293,7 +294,7 @@ class Claims:
         local.timers.at(now + _GREETING_S, again)
 
     def _is_in_map(self, node: NodeId) -> bool:
-        """Returns whether the map contains a node. Without a map, every node counts."""
+        """Returns whether the map contains a node. Always true while there is no map."""
         return not self._local.starts or node in self._local.starts
 
     def _is_crowded(self) -> bool:
@@ -358,8 +359,8 @@ class Claims:
         if local.is_leaving:
             return
         if precedence < member.precedence:
-            # The previous generation is being declared dead. Nodes that rejected this one because
-            # of its new address will accept it now.
+            # If the claim is against this node's previous generation, gossip the current Alive
+            # again. Nodes that rejected its new address accept it once the old process is dead.
             is_earlier_generation = precedence.generation < member.generation.number
             if is_earlier_generation and member.node not in local.broadcasts:
                 local.broadcast(member.claim)
@@ -367,7 +368,7 @@ class Claims:
         if precedence.generation > member.generation.number:
             return  # the process with that generation must refute it
         if precedence.incarnation > member.incarnation + INCARNATION_STEP_MAX:
-            return  # no node accepts that
+            return  # all nodes ignore an accusation that is this far ahead
         member.incarnation = precedence.incarnation
         local.awareness.apply(1)
         local.count("refutations")
@@ -394,8 +395,8 @@ class Claims:
         """Returns whether the map prefers the claimed generation to the known one."""
         known = self._local.starts.get(claim.node)
         if known == 0 and claim.generation != held.generation:
-            # The operator has accepted an older copy of the directory. It replaces the former
-            # process.
+            # The operator has accepted an older copy of the directory. The process that runs on
+            # that copy replaces the former process.
             return not held.status.is_live or claim.endpoint == held.endpoint
         return known == claim.generation.nonce != held.generation.nonce
 

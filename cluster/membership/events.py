@@ -79,7 +79,7 @@ class SelfRemoved:
 class IdentityConflict:
     """Two processes claim the same id: the known one, and the one that was rejected.
 
-    If the id is this node's own, it must stop, or wait until the other process is dead.
+    If the id is its own, this node must stop, or wait until the other process is dead.
     """
 
     node: NodeId

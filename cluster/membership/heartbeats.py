@@ -19,7 +19,7 @@ from cluster.membership.phi import Level, PhiDetector, PhiOptions
 
 @frozen
 class PhiReading:
-    """`age_s` is the time since the peer's last heartbeat, or since it is monitored."""
+    """`age_s` is the time since the peer's last heartbeat, or since monitoring began."""
 
     phi: float
     level: Level
@@ -60,7 +60,7 @@ class Heartbeats:
     def start_round(self, now: float) -> tuple[Endpoint, ...]:
         """Returns the receivers of the heartbeat that is due, and schedules the next one."""
         self._detector.look(now)
-        # Multiples of the interval share a wake-up with the server's periodic work.
+        # Send at multiples of the interval, when the server wakes up for periodic work anyway.
         interval_s = self._options.heartbeat_interval_s
         self.send_at = (round(now / interval_s) + 1) * interval_s
         return tuple(self._endpoints[node] for node in self._targets)

@@ -106,7 +106,7 @@ class LocalNode:
         self.counts[what] = self.counts.get(what, 0) + 1
 
     def is_foreign(self, cluster: ClusterId | None) -> bool:
-        """Returns whether both clusters are formed and differ."""
+        """Returns whether `cluster` differs from this node's cluster. False if either is None."""
         own = self.member.cluster
         return cluster is not None and own is not None and cluster != own
 

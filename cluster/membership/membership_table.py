@@ -1,7 +1,7 @@
 """Exports this node's view of the members to SQLite, for operators and monitoring.
 
-The node never reads the file, so SQLite errors do not affect it. A damaged file is renamed and
-rebuilt. The database uses WAL mode, so this works while the node runs:
+The node never reads the file, so SQLite errors do not affect the node. A damaged file is renamed
+and rebuilt. The database uses WAL mode, so this query works while the node runs:
 
 `sqlite3 DIR/cluster/membership.sqlite3 'SELECT * FROM active_nodes'`
 
@@ -145,7 +145,7 @@ def _metadata(view: MemberView, phi: float | None) -> str:
 
 
 class MembershipTable:
-    """Writes the table. The methods block, and any one thread at a time may call them."""
+    """Writes the table. The methods block. Call them from one thread at a time."""
 
     def __init__(self, directory: str) -> None:
         """The first `write` opens the file."""

@@ -106,7 +106,10 @@ class Removed(Value, frozen=True, tag=9):
 
 
 class SyncDigest(Value, frozen=True, tag=10):
-    """A checksum per bucket, then one of the removed ids. Empty asks for the whole table."""
+    """A checksum per bucket, followed by a checksum of the removed ids.
+
+    An empty `digests` asks for the whole table.
+    """
 
     digests: tuple[Number, ...]
 

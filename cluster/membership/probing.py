@@ -99,7 +99,7 @@ class Prober:
         local.timers.at(now + options.probe_interval_s, end)
 
     def ack(self, ack: Ack, sender: NodeId) -> None:
-        """Handles the ack of an own or a relayed probe. Both kinds share one sequence counter."""
+        """Handles the ack of this node's probe or of a relayed one. They share a counter."""
         greeted = self._local.greetings.get(ack.sequence)
         if greeted is not None:
             if greeted == sender:

@@ -133,7 +133,7 @@ class Swim:
         self._arm_gossip(now)
 
     def remove(self, node: NodeId, now: float, quarantine_s: float | None = None) -> None:
-        """Forgets a node and rejects its id for a while, by default as the options say."""
+        """Forgets a node and rejects its id for `quarantine_s` (default: from the options)."""
         now = self._advance(now)
         if quarantine_s is None:
             quarantine_s = self._local.options.quarantine_s
@@ -255,7 +255,7 @@ class Swim:
         if packet.sender == local.node:
             local.count("packets_own")  # from a clone, or from this node itself
             return
-        # Never reply to a verdict with a verdict: two nodes could do so forever.
+        # Never answer Dead or Removed with Dead or Removed: two nodes could do so forever.
         is_verdict = all(isinstance(message, Removed | Dead) for message in packet.messages)
         if local.table.is_quarantined(packet.sender, now):
             local.count("packets_quarantined")

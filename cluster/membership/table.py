@@ -3,9 +3,9 @@
 Members are probed in a random order that is reshuffled after each pass. This bounds the time until
 a failed member is probed (SWIM, section 4.3).
 
-For table exchanges, the first byte of its id assigns each member to a bucket with a checksum. A
-suspected member counts as alive there, because short-lived suspicions would make equal tables look
-different.
+For table exchanges, the first byte of its id assigns each member to a bucket with a checksum. The
+checksum treats a suspected member as alive, because short-lived suspicions would make equal tables
+look different.
 """
 
 from __future__ import annotations
@@ -186,7 +186,7 @@ class MemberTable:
         return tuple(Removed(n, max(1, round(self._removed[n] - now))) for n in nodes)
 
     def digests(self, now: float) -> tuple[int, ...]:
-        """Returns a checksum per bucket, and one of the removed ids at the end."""
+        """Returns a checksum per bucket, followed by a checksum of the removed ids."""
         sums = [0] * (BUCKETS + 1)
         for member in self._members.values():
             sums[bucket_of(member.node)] += member.digest()

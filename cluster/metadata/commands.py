@@ -1,7 +1,8 @@
 """The commands that change the cluster map.
 
 The metadata log orders them, and `state_machine` applies each to the map of that moment, or
-rejects it. A command that depends on what its proposer saw names that map with `at_epoch`.
+rejects it. If a command is valid only for the map that its proposer saw, `at_epoch` is the epoch
+of that map.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class SetMemberState(Value, frozen=True, tag=3):
 
 
 class SetWeight(Value, frozen=True, tag=4):
-    """Overrides the weight of a member; 0 restores its own."""
+    """Overrides the weight of a member; 0 restores the weight that the member announces."""
 
     node: NodeId
     weight: Annotated[float, Meta(ge=0.0, le=WEIGHT_MAX)]
@@ -115,7 +116,7 @@ class SetConfigEpoch(Value, frozen=True, tag=11):
 
 
 class BumpEpoch(Value, frozen=True, tag=12):
-    """Gives a member the greatest config epoch; the text is `BUMPED n`, or `STILL n`."""
+    """Gives a member the greatest config epoch. The result text is `BUMPED n` or `STILL n`."""
 
     node: NodeId
 

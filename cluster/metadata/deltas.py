@@ -41,10 +41,13 @@ class Delta(Value, frozen=True):
 
 
 def follow(held: ClusterMap, delta: Delta) -> ClusterMap:
-    """Applies a delta and returns the new map, without results. An outdated delta is ignored.
+    """Applies a delta and returns the new map, without cached command results.
+
+    An outdated delta is ignored.
 
     Raises:
-        DeltaMismatch: it begins after the held map, or the result does not match it.
+        DeltaMismatch: the delta begins after the epoch of `held`, or does not produce the expected
+            map.
     """
     current = held.published()
     if delta.to_epoch <= current.epoch:
@@ -91,7 +94,7 @@ class DeltaLog:
     def delta_since(self, known_epoch: int, current: ClusterMap) -> Delta | None:
         """Returns the delta from an epoch to the map; None if its commands were dropped.
 
-        Costs a digest of the map.
+        Building a delta hashes the whole map.
         """
         missing = current.epoch - known_epoch
         if self._epoch != current.epoch or not 0 < missing <= len(self._commands):

@@ -163,7 +163,8 @@ def _updated(
 def _is_next_start(member: MapMember, view: MemberView, status: RaftStatus) -> bool:
     """Returns whether a process directly succeeds the one in the map.
 
-    An accepted old copy has lost votes, so it must first cease to be a voter.
+    A member that was restored from an old copy has forgotten its votes, so its new process is
+    accepted only after the member has been removed from the voters.
     """
     if member.is_set_back and status.configuration.is_voter(member.node):
         return False

@@ -1,7 +1,8 @@
 """The newest map of a node, and how maps spread outside the Raft group.
 
 Gossip carries the epoch of each node's map. A node that sees a newer epoch requests the changes
-from that node, one request at a time. Members of the Raft group first wait for their log.
+from that node, one request at a time. Members of the Raft group wait a moment first, because the
+Raft log usually delivers the change.
 
 A map is used only when it is durable, so the epoch of a node never decreases, even by a restart.
 """

@@ -4,7 +4,8 @@ Committed commands are applied at once, but the new map is published only when t
 durable. So a restarted node has the same map again, even if it reaches no other node.
 
 The initial map is a snapshot at index 1. A new member therefore always gets a snapshot before any
-entry. A node's own snapshots need no record, since they follow from its entries.
+entry. Snapshots that a node takes itself need no journal record, because it can rebuild them from
+the saved entries.
 """
 
 from __future__ import annotations
@@ -156,7 +157,7 @@ class MetadataGroup:
         return outcomes
 
     def durable(self) -> DurableGroup:
-        """Returns what will be durable when all queued saves are."""
+        """Returns what will be durable when all queued saves have completed."""
         snapshot = self.stable.snapshot()
         entries = tuple(
             self.stable.entries(snapshot.index + 1, self.stable.last_index + 1, 1 << 62)

@@ -7,7 +7,8 @@ With claims (CLUSTER ADDSLOTS, as `redis-cli --cluster create` sends it), each c
 pinned leader of its slots. The higher config epoch wins a conflict, then the lower node id.
 Unclaimed slots stay unassigned.
 
-A founder with copies from a former cluster has a claim for each, which becomes one partition.
+A founder that still has partitions of a former cluster makes one claim for each of them. Each of
+these claims becomes one partition of the new cluster.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def initial_map(initial: InitialCluster) -> ClusterMap:
 
 
 def home_datacenter(members: tuple[MapMember, ...]) -> str:
-    """Returns the datacenter with the most members that store data, then the first by name."""
+    """Returns the datacenter with the most members that store data. Ties are broken by name."""
     counts = Counter({member.datacenter: 0 for member in members})
     counts.update(member.datacenter for member in members if member.is_storage)
     return min(counts, key=lambda name: (-counts[name], name))

@@ -1,7 +1,8 @@
 """The code of function libraries in the cluster map.
 
 A library is an entry of `ClusterMap.settings`, so that a map without libraries has the same bytes
-as in protocol version 1. Its name has a space, which `SetSetting` does not accept.
+as in protocol version 1. The key of the entry contains a space. `SetSetting` rejects such keys, so
+a setting cannot overwrite a library.
 """
 
 from __future__ import annotations

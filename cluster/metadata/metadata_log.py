@@ -72,7 +72,10 @@ class MetadataStatus:
 
 @frozen
 class _Result:
-    """A result that waits for its map. `proposers` may include this node."""
+    """A result that is held back until this node has the map with the change.
+
+    `proposers` are the nodes that wait for the result, and may include this node.
+    """
 
     identifier: int
     result: CommandResult
@@ -199,7 +202,7 @@ class MetadataLog:
             self.campaign(now)
 
     def abort(self, now: float) -> None:
-        """Drops the log and map of a cluster that this node has not joined. The vote stays."""
+        """Drops the log and map of a cluster that this node has not joined. Keeps its vote."""
         self._follower.clear()
         if (group := self.group) is not None:
             self._past_votes = dict(self.past_votes())
@@ -418,7 +421,7 @@ class MetadataLog:
         return flaw
 
     def _track_leadership(self, group: MetadataGroup, now: float) -> bool:
-        """Reacts to a new term, leader or configuration. Returns whether there is one."""
+        """Reacts to a new term, leader or configuration. Returns whether any of them changed."""
         raft, before = group.raft, self._leadership
         self._leadership = (raft.term, raft.leader, raft.configuration)
         if self._leadership == before:

@@ -30,7 +30,7 @@ class MetadataOptions:
         proposal_retry_s: an unanswered proposal goes to the next node after this long.
         proposal_pause_s: pause after all possible leaders have declined a proposal.
         result_wait_s: how long an answer waits for the map that contains the change.
-        map_request_timeout_s: the map is then requested from another node.
+        map_request_timeout_s: after this long, the map is requested from another node.
         map_sources_max: how many nodes with a newer map are remembered.
         log_wait_s: how long a voter or learner waits for its log before it fetches a map.
         duties_interval_s: interval between the leader's checks of members and voters.

@@ -3,8 +3,8 @@
 Slots never move between existing partitions, because each partition has its own log. To give slots
 to another node, the map splits them off and moves the new partition.
 
-A split and a move of the same partition exclude each other. So the nodes that have the data of an
-unreported child are always the voters of its parent.
+A split and a move of the same partition exclude each other. So until a new child partition reports
+its own voters, its data is always on the voters of its parent.
 """
 
 from __future__ import annotations
@@ -229,7 +229,10 @@ def move_slots(current: ClusterMap, command: commands.MoveSlots) -> ClusterMap:
 
 
 def apply_wanted_owners(current: ClusterMap, command: commands.ApplyWantedOwners) -> ClusterMap:
-    """Slots of partitions that cannot be split now keep their wanted owner for a later attempt."""
+    """Splits off the slots that have a wanted owner, and queues their moves.
+
+    Slots of partitions that cannot be split now keep their wanted owner for a later attempt.
+    """
     wanted = {
         node: slots
         for node, slots in current.wanted_owners.items()
@@ -282,7 +285,10 @@ def _with_assigned(current: ClusterMap, slots: SlotSet, owner: NodeId) -> Cluste
 
 
 def _led_by(current: ClusterMap, partition: MapPartition, owner: MapMember) -> MapPartition:
-    """Queue a move to a new preferred leader. If it has no replica, it replaces the old leader."""
+    """Queues a move that makes `owner` the preferred leader.
+
+    If `owner` has no replica and the partition has enough, `owner` takes the old leader's replica.
+    """
     replicas = dict(partition.target).get(owner.datacenter, ())
     others = [node for node in replicas if node != owner.node]
     if len(others) >= current.replicas:

@@ -54,7 +54,7 @@ class Proposer:
         return self.pending.pop(identifier, None) is not None
 
     def retry_elsewhere(self, node: NodeId, identifier: int, now: float) -> None:
-        """Tries the next node, because this one is not the leader or is unreachable."""
+        """Tries the next node, because `node` is not the leader or is unreachable."""
         pending = self.pending.get(identifier)
         if pending is None or pending.sent_to != node:
             return

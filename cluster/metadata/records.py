@@ -20,7 +20,7 @@ from cluster.metadata.values import ClusterMap
 from cluster.raft import Entry, HardState, Snapshot, StableLog
 from cluster.raft.admission import flaw_of_entries
 
-#: Clusters that this node has left and whose last vote it remembers.
+#: A node remembers its last vote for this many former clusters.
 PAST_VOTES_MAX = 8
 _T = TypeVar("_T")
 

@@ -57,7 +57,10 @@ def _apply(current: ClusterMap, command: MapCommand) -> tuple[ClusterMap, Comman
 
 
 def _with_protocol(changed: ClusterMap) -> ClusterMap:
-    """Raises the protocol version if all members allow it. Rejects a member that lacks it."""
+    """Raises the protocol version to the newest one that all members support.
+
+    Rejects the command if a member does not support the version in use.
+    """
     in_use = changed.protocol
     common = min((member.protocol_max for member in changed.members.values()), default=in_use)
     require(common >= in_use, f"the node does not support protocol version {in_use}")

@@ -64,8 +64,8 @@ class MapMember(Value, frozen=True):
             other, but is not a preferred leader.
         chosen_weight: set by an operator; overrides `capacity_weight`.
         start: the nonce of its newest known generation; 0 for none.
-        is_set_back: an operator accepted an older copy of its data directory. It has lost votes,
-            so it must leave the metadata log before it is accepted again.
+        is_set_back: an operator accepted an older copy of its data directory. The member has
+            forgotten its votes, so it must leave the metadata log before its start is recorded.
         set_backs: how often an older copy was accepted. Its replicas then count as recovering.
     """
 
@@ -154,11 +154,11 @@ class MapPartition(Value, frozen=True):
     """A set of slots that replicates together, as one Raft group.
 
     Attributes:
-        number: also that of the group; never used twice in a cluster.
+        number: also identifies the Raft group; never used twice in a cluster.
         placements: where replicas should be.
         voters: members of the group, as its leader last reported them. May name removed nodes.
         configuration: rises with each change of the voters; 0 for the first ones.
-        epoch: of the map in which the partition last changed.
+        epoch: the epoch of the map in which the partition last changed.
         is_pinned: an operator chose the preferred leader, and plans keep it.
         planned: the next `placements`, while the move waits for its turn.
         parent: the partition that this one was split from. `voters` is empty until the leader
@@ -229,7 +229,8 @@ class ClusterMap(Value, frozen=True):
         settings: cluster-wide settings by name, and function libraries (libraries.py).
         removed: former members; their ids are never accepted again.
         continues: clusters that this one was recovered from, oldest first.
-        results: of the newest commands, oldest first. Only members of the metadata log have them.
+        results: cached results of the newest commands, oldest first. Only members of the metadata
+            log have them.
         wanted_owners: slots that were given to a member by hand, until partitions have been
             split or created for them.
         protocol: the newest protocol version that all members support.
@@ -265,7 +266,7 @@ class ClusterMap(Value, frozen=True):
         """Whether the maps differ only in epoch, results and wanted owners.
 
         `redis-cli --cluster reshard` makes such a map for each slot. Replication and routing
-        ignore them.
+        ignore these fields.
         """
         return other is not None and other == replace(
             self, epoch=other.epoch, results=other.results, wanted_owners=other.wanted_owners
@@ -336,7 +337,7 @@ class ClusterMap(Value, frozen=True):
         return ALL_SLOTS - SlotSet.union(p.slots for p in self.partitions.values())
 
     def published(self) -> ClusterMap:
-        """Returns the map as followers hold it, without remembered results."""
+        """Returns the map without cached results, as nodes outside the Raft group have it."""
         return replace(self, results=()) if self.results else self
 
     def digest(self) -> bytes:

@@ -1,9 +1,9 @@
 """Computes the caps on replicas per rack and machine, and each node's fair share.
 
 The caps are as low as possible: one per machine as soon as there are as many
-machines as replicas, else two, and so on; the same for racks. They nest (nodes in machines in
-racks), so any partial placement within the caps can be completed (a laminar matroid). Therefore a
-greedy choice never runs into a dead end.
+machines as replicas, else two, and so on; the same for racks. The failure domains nest (nodes in
+machines in racks), so any partial placement within the caps can be completed (a laminar matroid).
+Therefore a greedy choice never runs into a dead end.
 
 Shares are proportional to weight, within the caps. A rack with a cap of 1 holds at most one
 replica per partition, whatever its weight. The excess goes to the other racks (water filling, from

@@ -51,7 +51,7 @@ class Holdings(Protocol):
 
 
 def level(holdings: Holdings, bounds: Mapping[NodeId, Bounds]) -> None:
-    """Moves items until every node is within its bounds, or no path leads there."""
+    """Moves items until every node is within its bounds, or no chain of moves helps."""
     for node in sorted(bounds):
         while holdings.count(node) > bounds[node].most and _shift(
             holdings, bounds, node, is_giver=True
