@@ -1,7 +1,7 @@
 """Storage: a log-structured merge tree of records under storage keys.
 
 This package handles bytes, records and files, and depends neither on Redis nor on other nodes. The
-layers above import from this module only. `Engine` is loaded on first use, because worker
+most used names are exported here. `Engine` is loaded on first use, because worker
 processes import parts of this package and must start quickly, without Trio.
 """
 

@@ -114,7 +114,8 @@ def take_effects(
 ) -> int:
     """Decodes `count` effects from `offset` on into `shards`; returns the next offset.
 
-    A put goes to the dict of its first key byte. This is 0.35 us faster than `iterate_effects`.
+    The first byte of a key selects its dict in `shards`. Per effect, this is 0.35 us faster than
+    `iterate_effects`.
 
     Raises:
         CorruptionError: an effect is incomplete.

@@ -5,10 +5,10 @@ Reads and writes are synchronous calls from the reactor's task. Slow work is don
 
     groups     writes the committed positions of replicated partitions
     syncer     fsyncs the log by policy, calls `on_synced`; rewrites after a failed sync
-    keeper     reserves log segments, seals, clears refusals
+    keeper     preallocates log segments, seals memtables, allows writes again after errors
     flusher    turns sealed segments into level-0 tables
     compactor  merges tables
-    executor   worker processes that do the work of the last two
+    executor   worker processes that run the jobs of the flusher and the compactor
 
 All files go through `storage.files`, all blocking calls through `run_blocking`, so that the same
 engine runs on a simulated disk.
@@ -274,7 +274,7 @@ class Engine:
         self.store.flush_wakeup.ring()
         self._share_out()
         try:
-            # More than once only if a failed sync moves records to another segment meanwhile.
+            # The loop repeats only if a failed sync has moved records to another segment.
             while self.store.log_state(self.store.seals).base_offset < target:
                 await trio.lowlevel.checkpoint()
                 await self._seal_up_to(target)
@@ -286,7 +286,7 @@ class Engine:
             self._share_out()
 
     async def _seal_up_to(self, target: int) -> None:
-        """Seals the open segment if it holds something from before an offset of the log."""
+        """Seals the open segment if it has records before the log offset `target`."""
         writer = self.store.log.writer
         if self.store.log.is_empty() or (
             writer is not None and writer.header.base_offset >= target
@@ -318,13 +318,13 @@ class Engine:
         self._executor.shares.set(WHOLE_PERCENT if is_hurried else flush, compaction)
 
     def limit_snapshots(self, bytes_per_s: int) -> None:
-        """Sets how fast partition snapshots are made, also the running one; 0 means no limit."""
+        """Limits the write rate of running and future snapshot jobs; 0 means no limit."""
         self._executor.shares.set_throughput(bytes_per_s, is_snapshot=True)
 
     def reconfigure(self, options: StorageOptions) -> None:
         """Applies the options that can change at run time, and ignores the others.
 
-        Those are `fsync`, `compaction_throughput_mb` and `data_bytes_max`.
+        The options that can change are `fsync`, `compaction_throughput_mb` and `data_bytes_max`.
 
         Raises:
             OptionError: an option is out of bounds; nothing is changed.

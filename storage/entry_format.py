@@ -50,7 +50,7 @@ class EntryKind(enum.IntEnum):
     EFFECTS = 0
     """The changes that one tick made to a partition."""
     EMPTY = 1
-    """Nothing: the first entry of each leader."""
+    """No body. This is the no-op entry that each leader appends first."""
     CONFIGURATION = 2
     """Which nodes have replicas, as `cluster/replication` encodes it."""
     RECOUNT = 3
@@ -58,9 +58,9 @@ class EntryKind(enum.IntEnum):
     SPLIT = 4
     """Slots go to new groups (`group_state.encode_split`)."""
     COMMITTED = 5
-    """Up to which index groups are committed. In the WAL only, not in the log of a group."""
+    """The commit indexes of several groups. In the WAL only, not in the log of a group."""
     CREATED = 6
-    """This node begins a copy of a group with a `GroupState`. In the WAL only."""
+    """This node has created a replica. The body is its initial `GroupState`. In the WAL only."""
     DROPPED = 7
     """This node has dropped its copy of a group. In the WAL only."""
 
@@ -88,8 +88,8 @@ class KeyCounts(NamedTuple):
 def next_keyspace(keyspace: int) -> int:
     """Returns the keyspace id of a partition after FLUSHALL.
 
-    The highest bit is set, because the engine may have records of the small ids that the node used
-    before it was in a cluster.
+    The highest bit is set to avoid small ids. The node may have used those before it joined a
+    cluster, and the engine may still have their records.
     """
     return (keyspace + 1) & 0xFFFFFFFF | 0x80000000
 
@@ -106,7 +106,7 @@ def encode_effects(
 
     Args:
         version: the highest record version in the group's log so far.
-        counts: those of the partition if they have changed, otherwise empty.
+        counts: the key counts of the partition if they have changed, otherwise empty.
     """
     parts = [b"", bytes((len(counts),))]
     for count in counts:

@@ -40,7 +40,7 @@ class GroupLog:
         slots: the partition's slots as of `applied`.
         is_estimate: `counts` is not exact, because the keys were not counted since a split.
         children: groups that were split off by `take`. The caller removes them from the list.
-        start: the entries after this index can be read; the term of this one is known.
+        start: the entries after this index can be read. Of entry `start`, only the term is kept.
         applied: the last entry whose effects the storage engine has.
         last: the last entry appended to the write-ahead log.
         last_term: its term, 0 if there was no entry yet.
@@ -107,7 +107,7 @@ class GroupLog:
 
     @property
     def counts(self) -> KeyCounts:
-        """The partition's keys after `applied`. Records of other keyspace ids are obsolete."""
+        """The key counts as of `applied`. Records with another keyspace id are obsolete."""
         return KeyCounts(*COUNTS.unpack(self._counts))
 
     @property
@@ -165,14 +165,14 @@ class GroupLog:
         return entries
 
     def last_counts(self) -> KeyCounts:
-        """Returns the counts after `last`, ignoring waiting splits and recounts."""
+        """Returns the key counts as of `last`, ignoring waiting splits and recounts."""
         for entry in reversed(self.waiting):
             if entry[4] == _EFFECTS and entry[HEADER_BYTES]:
                 return KeyCounts(*COUNTS.unpack_from(entry, _COUNTS_AT))
         return self.counts
 
     def _split(self, entry: bytes) -> None:
-        """The logs of the new groups begin at this entry, with the same voters and records."""
+        """Applies a split. The new groups' logs begin at this entry, with this group's voters."""
         _, _, _, term, index, version = _unpack(entry)
         parts = decode_split(self.group, entry[HEADER_BYTES:])
         shares = share_counts(self.counts, [part.slots for part in parts])
@@ -221,7 +221,7 @@ class GroupLog:
         return self._terms[bisect_right(self._indexes, index) - 1]
 
     def terms(self, count_max: int) -> list[tuple[int, int]]:
-        """Returns (index, term) where each term begins, of the newest terms."""
+        """Returns (first index, term) for each of the newest `count_max` terms."""
         return list(zip(self._indexes[-count_max:], self._terms[-count_max:], strict=True))
 
     def find_match(self, terms: Sequence[tuple[int, int]], last: int) -> int | None:

@@ -1,8 +1,9 @@
 """The logs of all groups of a node, and their records in the write-ahead log.
 
 Entries are appended when they are created or received, and applied when they are committed. So an
-entry can be in one segment, but in the memtable of a later one. Three rules ensure that each entry
-is in a table or in a segment that is replayed at a start:
+entry can be in one segment, but in the memtable of a later one. The *position* of a group is the
+index up to which its entries are committed and applied. Three rules ensure that each entry is in a
+table or in a segment that is replayed at a start:
 
 * A segment begins with the committed positions of all groups, and the entries not applied yet.
 * A flush also writes each group's state (`GroupState`) to the manifest, as of the seal.
@@ -74,12 +75,12 @@ class GroupLogs:
             again.
         is_used: this node has or had a group, so segments may contain log entries.
         has_dropped: tables may have records of slots that no group here has any more.
-        reshaped_offset: a group was created, split or dropped before this offset in the
-            write-ahead log.
+        reshaped_offset: offset in the write-ahead log just after the latest creation, split or
+            removal of a group.
     """
 
     def __init__(self, values: Mapping[str, bytes] | None = None) -> None:
-        """Begins with the values in the manifest.
+        """Loads the state of each group from the named values of the manifest.
 
         Raises:
             CorruptionError: the state of a group is malformed.
@@ -130,8 +131,8 @@ class GroupLogs:
         """Returns the first record of a new segment; empty without groups.
 
         Args:
-            payloads: records that are rewritten after it because of a failed sync. The first
-                record describes the state before them.
+            payloads: after a failed sync, the records that will be written again to the new
+                segment. The returned record describes the state before these records.
         """
         if not self.is_used:
             return b""
@@ -172,7 +173,8 @@ class GroupLogs:
         """Returns the keyspace ids whose records are needed, now or after a power loss.
 
         Args:
-            values: those in the manifest. They are as new as the tables; the log may not be.
+            values: the named values of the manifest. A power loss may take a group back to its
+                state in the manifest, so the keyspace id of that state is needed, too.
         """
         states: list[GroupLog | GroupState] = list(self.logs.values())
         for name, value in values.items():
@@ -184,7 +186,7 @@ class GroupLogs:
         return {keyspace: other_slots([other_slots(parts)]) for keyspace, parts in found.items()}
 
     def return_states(self, states: Iterable[str]) -> None:
-        """Must be called if the values could not be stored in the manifest."""
+        """Undoes `take_states` for values that will not be stored in the manifest."""
         for name in states:
             self._changed[int(name.removeprefix(_VALUE_NAME))] = None
 

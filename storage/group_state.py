@@ -1,8 +1,7 @@
 """Encodes split entries, and the state of a Raft group as of its applied index.
 
-A state is stored in the manifest, begins a new group in the write-ahead log, and travels with a
-partition snapshot. States and splits are MessagePack arrays, described in
-docs/formats/log-entries.md.
+A state is stored in the manifest, logged when a group is created, and sent with each partition
+snapshot. States and splits are MessagePack arrays, described in docs/formats/log-entries.md.
 """
 
 from __future__ import annotations

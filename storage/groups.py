@@ -36,7 +36,7 @@ _EFFECTS: Final = int(EntryKind.EFFECTS)
 
 
 class Groups:
-    """All groups of one engine. Use it when the engine is open."""
+    """All groups of one engine. The engine must be open before any method is called."""
 
     def __init__(self, store: Store, request_sync: Callable[[], None]) -> None:
         """Args:
@@ -69,7 +69,7 @@ class Groups:
         The same record drops the `replaced` groups, so their data always belongs to a group.
 
         Raises:
-            StorageError: nothing was written, and there are no such groups.
+            StorageError: nothing was written, and no group was created or dropped.
         """
         assert not states.keys() & self.logs.keys() - {log.group for log in replaced}
         states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
@@ -102,7 +102,8 @@ class Groups:
             StorageError: nothing was written, and the logs have not changed.
         """
         if self._is_split_unwritten:
-            # Otherwise, a start would find entries of groups that do not exist yet.
+            # Log first that the split is committed. Otherwise, recovery would find entries of
+            # groups that do not exist yet.
             end_offset = self._append_with_positions(entries)
         else:
             end_offset = self._store.append(encode_payload(entries))
@@ -133,8 +134,8 @@ class Groups:
     def read_tail(self, positions: Mapping[GroupLog, int], bytes_max: int) -> list[bytes]:
         """Returns entries of several groups, in the order of each group's log.
 
-        Replaced and repeated entries are left out. The result is empty while the store still
-        loads the entries from disk.
+        Replaced and repeated entries are left out. Each call reads only a small part of the log,
+        so the result may be empty. The next call continues the search.
 
         Args:
             positions: the first index wanted of each group; it is after `log.start`.

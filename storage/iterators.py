@@ -1,10 +1,10 @@
 """Merges sorted sources into one sorted sequence with the newest record of each key.
 
 Sources are merged in chunks, because a heap costs 0.6 us per entry and source in Python. The
-current chunks are complete up to the smallest of their last keys. These parts are put into one
-dict, oldest source first, and its keys are sorted. As they are a few concatenated sorted runs,
-`list.sort` merges them in C (0.2 us per entry in total). When only one source is left, its chunks
-are passed on unchanged.
+smallest last key of the current chunks is a bound: no later chunk has a key up to it. All entries
+up to this bound are put into one dict, oldest source first, and its keys are sorted. As they are a
+few concatenated sorted runs, `list.sort` merges them in C (0.2 us per entry in total). When only
+one source is left, its chunks are passed on unchanged.
 
 Sources must be strictly ascending. The order of the sources determines which record of a key is
 the newest; versions are not compared.

@@ -38,7 +38,7 @@ class _SortedKeys:
         if self.unsorted:
             self._sorted.update(self.unsorted)
             self.unsorted.clear()
-        # In parts, because other scans may add keys in the meantime.
+        # Read the keys in parts, because other scans may add keys in the meantime.
         while part := list(islice(self._sorted.irange(start, end, (True, False)), _SCAN_KEYS)):
             yield from part
             start = part[-1] + b"\0"
@@ -54,7 +54,7 @@ class KeyOrder:
         #: Dictionaries keep insertion order, so new keys follow the first `_known`.
         self._known = 0
         self._keys = _SortedKeys()
-        #: By metadata key.
+        #: The element keys of each collection, by the collection's metadata key.
         self._elements: dict[bytes, _SortedKeys] = {}
 
     def take_new(self) -> None:
@@ -77,7 +77,7 @@ class KeyOrder:
     def sort_step(self, owner: bytes) -> bool:
         """Sorts some elements of a collection, or some other keys if `owner` is empty.
 
-        Returns False if few are unsorted.
+        Returns False, without sorting, if so few keys are unsorted that a scan can sort them.
         """
         self.take_new()
         keys = self._elements.get(owner) if owner else self._keys

@@ -43,7 +43,7 @@ _SAMPLE_RECORDS = 256
 
 @frozen
 class Contents:
-    """The remaining contents of a sealed memtable.
+    """The sizes of the records in a sealed memtable. Overwritten records are not counted.
 
     Attributes:
         log_bytes: size of its records in the log, without batch headers.
@@ -216,7 +216,8 @@ class Memtable:
     def free_slices(self) -> Iterator[None]:
         """Returns steps that free the records. Freeing a million at once takes 54 ms.
 
-        Drop the memtable before the first step. A scan that still reads it is not disturbed.
+        The caller must drop its reference to the memtable before the first step. If a scan still
+        refers to the memtable, the records are left intact.
         """
         orders = list(chain(self._orders.values(), *self._full.values()))
         return _free(weakref.ref(self), list(self.layers()), orders)

@@ -77,8 +77,8 @@ class StorageOptions:
         cache_size_mb: maximum size of the block cache.
         compaction: leveled or tiered.
         compaction_throughput_mb: maximum that compaction writes per second; 0 means no limit.
-        workers: number of worker processes for compaction; one more is used for flushes. With 0,
-            the serving process does both in slices.
+        workers: number of worker processes for compaction; two more are used for flushes and
+            snapshots. With 0, the serving process runs all jobs in slices.
         background_delay_s_max: maximum pause of the reactor per tick for back-pressure.
         expired_reports_max: maximum number of expired keys that one compaction reports.
         data_bytes_max: the caller's limit on its data (`maxmemory`), or 0 if it has no such

@@ -88,7 +88,7 @@ def _catch_bus_errors() -> None:
 
 
 def request_pages(data: Mapped, start: int, end: int) -> None:
-    """Reads just these bytes into the page cache. A page fault would also read all around them."""
+    """Reads just these bytes into the page cache. A page fault would also read nearby pages."""
     if isinstance(data, mmap.mmap):
         first = start - start % mmap.PAGESIZE
         try:
@@ -98,7 +98,7 @@ def request_pages(data: Mapped, start: int, end: int) -> None:
 
 
 def release_pages(data: Mapped, start: int, end: int) -> None:
-    """Removes a part of a map that was read from this process's page table.
+    """Removes the pages of `[start, end)` from this process's page table, after they were read.
 
     Unmapping a file of 64 MB in one system call takes 6 ms (2026-11-25). Code that reads a large
     file once therefore calls this from time to time. The bytes remain readable. Only pages that

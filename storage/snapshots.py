@@ -56,9 +56,10 @@ if TYPE_CHECKING:
     from storage.store import Store
     from storage.table_set import TableSet
 
-#: Above this much unflushed log, a flush is cheaper than reading a log tail from it.
+#: If more of the log is unflushed, `make` flushes first. That is cheaper than sending a long log
+#: tail after the snapshot.
 _TAIL_BYTES_MAX: Final = 4 << 20
-#: Other partitions may add keys as fast as they are sorted.
+#: Limits the sorting in `_is_in_memory`, which might never end while other partitions add keys.
 _SORT_STEPS_MAX: Final = 100
 
 
@@ -128,7 +129,7 @@ class Snapshots:
         self._on_waiters = on_waiters
         #: Snapshots have one worker of their own, because a compaction may take minutes.
         self._making = trio.Lock()
-        #: Of the files that `make` has written, by number.
+        #: The checksums of the files that `make` has written, by file number.
         self._checksums: dict[int, tuple[int, ...]] = {}
         self._sizes: tuple[Version, dict[Slots, int]] = tables.version, {}
         #: The unreadable slots of damaged tables, by file number.
@@ -197,7 +198,7 @@ class Snapshots:
         return KeyCounts(keyspace, -keys, -expiring)
 
     def freeze(self, log: GroupLog) -> FrozenCopy:
-        """Keeps the records of a group as they are now. Pass the result to `digest`."""
+        """Takes a point-in-time copy of a group's records. Pass the result to `digest`."""
         state, recent = log.state(), Memtable()
         shards = {n for first, last in state.slots for n in range(first >> 8, (last >> 8) + 1)}
         for memtable in (
@@ -212,7 +213,8 @@ class Snapshots:
     async def digest(self, copy: FrozenCopy) -> dict[int, bytes]:
         """Returns a hash for each slot that has records.
 
-        It covers what a snapshot would contain, so it does not depend on compactions.
+        The hashes cover the records that a snapshot would contain, so they do not depend on which
+        compactions have run.
         """
         state, recent, pin = copy.state, copy.recent, copy.pin
         written = PartitionSnapshot(state, ())
@@ -356,7 +358,8 @@ class Snapshots:
         """
         group_logs = self._store.group_logs
         keys = key_ranges(snapshot.state.slots)
-        # A start skips the group's earlier records in the log, so no split may be among them.
+        # After the installation, recovery skips the group's earlier records in the log. A split
+        # among them would be lost, so it must be flushed first.
         if group_logs.reshaped_offset > self._flushed_offset or await self._is_in_memory(keys):
             await self._flush()
         async with self._worker():
@@ -485,7 +488,10 @@ class Snapshots:
             self._on_waiters()
 
     async def _is_in_memory(self, keys: Sequence[KeyRange]) -> bool:
-        """Returns whether a memtable has records in these ranges. No writes may go to them."""
+        """Returns whether a memtable has records in these ranges.
+
+        The caller must ensure that nothing is written to the ranges during the call.
+        """
         for part in keys:
             for _ in range(_SORT_STEPS_MAX):
                 if not self._store.prepare_scan(part.start):

@@ -1,8 +1,7 @@
 """The store: log, memtables and tables as one sorted map, without tasks.
 
 `engine.py` adds the tasks that sync, flush and compact. Only the reactor's task uses the store.
-Background jobs read immutable files, and `install_*` methods replace references to them with the
-results.
+Background jobs only read immutable files. Their results are put to use by the `install_*` methods.
 
 Life of a write: `commit` encodes the batch, appends it to the log as one record, then stores its
 entries in the memtable. If the append fails, nothing has changed. When the segment is full or the
@@ -13,11 +12,11 @@ With replication, `append` and `apply` are two steps, and the log also has entri
 be applied (group_logs.py). Without replication, a segment and its memtable always have the same
 effects.
 
-`refusal` is the reason why writes should not be tried. There are two kinds:
+`refusal` is the reason why writes should not be tried. It is cleared when its cause has gone.
+There are two kinds:
 * hard (commit raises without trying): no usable segment, an append failed, a sync failed;
 * soft (commit still works while possible, so that expiry can use the remaining space): no next
-  segment could be reserved and the current one is nearly used up, or flushes are far behind. Each
-  is cleared by the keeper task when the cause has gone.
+  segment could be reserved and the current one is nearly used up, or flushes are far behind.
 """
 
 from __future__ import annotations
@@ -56,9 +55,9 @@ if TYPE_CHECKING:
     from storage.wal.writer import SegmentWriter
 
 
-#: Above this size, effects that are superseded within their batch are removed.
+#: In a batch above this size, only the last effect of each key is kept (`_coalesce`).
 _COALESCE_BYTES = 1 << 18
-#: If a batch begins with a longer record, they are removed before encoding, to save memory.
+#: A batch whose first record is longer than this is coalesced before encoding, to save memory.
 _LONG_RECORD_BYTES = 1 << 13
 #: Shorter records always fit: a segment can grow to 4 GB, but counts as full at 2 GB or less.
 _UNCHECKED_BYTES_MAX = 1 << 30
@@ -214,7 +213,7 @@ class Store:
         return [self._memtable, *[seal.memtable for seal in self.seals]]
 
     def view(self) -> ReadView:
-        """Returns a pinned view of all sources."""
+        """Returns a view of the current sources, which stays readable after they are replaced."""
         older = self._older
         return ReadView((self._memtable, *older.sources))
 
@@ -247,7 +246,7 @@ class Store:
 
         Raises:
             WriteRefusedError, DiskFullError: nothing was appended.
-            UncertainWriteError: the same, but recovery may find the record.
+            UncertainWriteError: the append failed, but recovery may find the record.
             ClosedError: the store is not open.
         """
         if self._blocked is not None:
@@ -257,7 +256,7 @@ class Store:
             self._notify()
             if self.log.writer is not None and self.log.writer.broken:
                 raise self._refused()
-        # Any other record fits: the segment is not full.
+        # A short record always fits into a segment that is not full, so it needs no check.
         if self._seal_wanted or len(payload) > self._unchecked_bytes_max:
             self._check_size(len(payload))
         try:
@@ -374,8 +373,9 @@ class Store:
         try:
             self.seal()
         except OSError as error:
-            # The new header may be in its file, and would hide further records of the open
-            # segment. So appends wait for the next spare, which replaces that file.
+            # The header of the new segment may have been written. Recovery would then ignore any
+            # further records in the open segment. So appends are refused until the next spare
+            # segment has replaced that file.
             writer = self.log.writer
             assert writer is not None
             if not writer.broken:
@@ -442,7 +442,7 @@ class Store:
         self.assess()
         self.log.close()
 
-    # Trouble
+    # Errors and refused writes
 
     def _append_failed(self, error: OSError) -> StorageError:
         self._append_error = error
@@ -461,7 +461,7 @@ class Store:
         return WriteRefusedError(self._blocked)
 
     def assess(self) -> None:
-        """Updates `refusal` after an error or its end."""
+        """Recomputes `refusal`. Call it when an error occurs or is resolved."""
         log = self.log
         blocked: str | None = None
         if not self._is_open:
@@ -519,7 +519,8 @@ class Store:
             self._reserve_error = error
             return
         if self._memtable.puts:
-            # Committed entries of the segment before, which were applied after the start.
+            # Entries of the previous segment were applied while no segment was open. Their effects
+            # belong to that segment's memtable.
             last = self.seals[-1]
             last.memtable.merge(self._memtable)
             last.groups = {**last.groups, **self.group_logs.take_states()}
@@ -591,7 +592,7 @@ def _text(error: OSError | None) -> str:
 def _coalesce(entries: list[tuple[bytes, bytes]]) -> bool:
     """Keeps the last effect of each key; returns whether others were removed.
 
-    APPENDs to one long value in a pipeline would log it at every length.
+    Without this, pipelined APPENDs to one long value would log the whole value once per command.
     """
     newest = dict(entries)
     if len(newest) == len(entries):

@@ -136,7 +136,7 @@ class Compactor:
         return True
 
     async def survey(self, number: int) -> tuple[Loss, int] | None:
-        """Returns what is lost of a table, and the number of older records that may be outdated.
+        """Returns the unreadable part of a table, and the number of doubtful records (salvage.py).
 
         None if the table is not in use. Must not be called while `run` is running. Raises the same
         errors as `accept_loss`.
@@ -151,8 +151,9 @@ class Compactor:
         return loss, sum(1 for part in loss.ranges for _ in doubtful(table, part, older))
 
     async def accept_loss(self, number: int, *, keep_doubtful: bool) -> None:
-        """Replaces a damaged table by its readable part. Must not be called while `run` is
-        running.
+        """Replaces a damaged table by its readable part.
+
+        Must not be called while `run` is running.
 
         Args:
             number: file number of the table.
@@ -220,7 +221,10 @@ class Compactor:
             raise
 
     async def flush_memtable(self, memtable: Memtable) -> tuple[TableMetadata, ...]:
-        """Writes a small memtable to a table that the caller removes; none if it is empty."""
+        """Writes a small memtable to a temporary table, which the caller must remove.
+
+        Returns no table if the memtable is empty.
+        """
         job = FlushJob(
             directory=self.options.directory,
             segments=(),

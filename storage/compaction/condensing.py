@@ -4,8 +4,8 @@ A worker that flushes a segment decodes every effect in it. That is wasteful if 
 written many times: flushing 550,000 SETs of 100,000 keys took 0.9 s of CPU time, and takes 0.2 s
 with a condensed copy (2026-11-29). The sealed memtable contains each key once. Its records are
 written to a temporary file, which the worker reads instead of the segment (condensed.py). If few
-effects were overwritten, the worker reads the segment itself, unless it contains log entries of
-replicated partitions.
+effects were overwritten, no copy is made. A segment with log entries of replicated partitions is
+always condensed, because some of its entries may be uncommitted.
 
 The file is used for one flush attempt and is never synced, since the log still has the data. If
 writing it fails, the worker reads the segment, or this process writes the table. Recovery removes

@@ -1,8 +1,8 @@
 """Executors run flushes and compactions in worker processes, or in this process in slices.
 
 A job is a generator of slices of a few milliseconds. In this process, other tasks run after every
-slice. Simulations run all jobs this way. `WorkerExecutor` does so for a job whose worker failed
-twice: clients notice the load, but the job completes.
+slice. Simulations run all jobs this way. `WorkerExecutor` runs a job in this process after two
+attempts in workers have failed: clients notice the load, but the job completes.
 """
 
 from __future__ import annotations

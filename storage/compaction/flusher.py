@@ -10,8 +10,8 @@ A failed flush is retried forever with growing pauses: the log has the data, and
 slows writers. If a segment can no longer be read, its memtable is written instead, which has the
 same effects.
 
-Segments with log entries of replicated partitions are never read: they contain entries that are
-not committed, and entries that were replaced. The worker gets a copy of the memtable
+A flush never reads a segment with log entries of replicated partitions: it may contain entries
+that are not committed, and entries that were replaced. The worker gets a copy of the memtable
 (condensing.py).
 """
 
@@ -46,9 +46,10 @@ logger = logging.getLogger(__name__)
 
 RETRY_FIRST_S = 0.1
 RETRY_MAX_S = 10.0
-#: Steps of measuring a memtable per turn of the event loop, if a flush is urgent.
+#: If a flush is urgent, this many steps of `seal_groups.measured` run before other tasks get a
+#: turn.
 _URGENT_STEPS = 8
-#: CPU time of a flush per byte read, until it has been measured.
+#: Initial estimate of a flush's CPU time per byte read. `_learn` replaces it with measurements.
 _CPU_S_PER_BYTE = 15e-9
 _CPU_S_PER_BYTE_BOUNDS = (3e-9, 60e-9)
 _LEARN_BYTES_MIN = 4 << 20
@@ -130,7 +131,10 @@ class Flusher:
         return max(0, len(self._store.seals) - self._merged)
 
     def count(self) -> None:
-        """Updates `waiting` after a change of the seals. Each tick reads it."""
+        """Updates the result of `waiting` after the seals have changed.
+
+        The result is precomputed because `waiting` is called in every tick.
+        """
         seals = self._store.seals
         behind = [seal for seal in seals if seal not in self._under_way]
         resting_max = min(seal_groups.RESTING_MAX, self._store.options.sealed_memtables_max) - 1
@@ -219,7 +223,8 @@ class Flusher:
     async def _covered(self) -> Sequence[Seal]:
         """Returns the seals whose segments can be removed once their memtables are in tables.
 
-        The next segment repeats the entries that are not applied yet, so it must be durable first.
+        With replication, a segment may contain entries that are not applied yet. The next segment
+        repeats them, so the log is synced first.
         """
         store = self._store
         if not store.group_logs.is_used:

@@ -35,7 +35,7 @@ class Installer:
     """The only writer of the manifest.
 
     Attributes:
-        wakeup: rung when log segments could not be listed in time.
+        wakeup: rung when `list_segments_soon` has failed or timed out, so that `run` tries again.
         failures: number of failed appends to the manifest.
     """
 
@@ -55,7 +55,7 @@ class Installer:
             is_listed = await self.list_segments()
 
     async def list_segments_soon(self) -> None:
-        """Lists new log segments, or leaves it to `run` if that takes too long.
+        """Lists new log segments in the manifest. After a failure or timeout, `run` retries.
 
         Recovery notices a missing segment only if it is listed. So this is called before the first
         records of a segment are acknowledged as durable.
@@ -91,7 +91,7 @@ class Installer:
             return self._tables.take_numbers(count)
 
     async def pin(self) -> tuple[Pin, ManifestState]:
-        """Holds the tables in use; returns them and the state that belongs to them."""
+        """Pins the current tables; returns the pin and the matching state of the manifest."""
         async with self._lock:
             return self._tables.pin(), self._tables.state
 

@@ -173,7 +173,10 @@ Job = FlushJob | CompactionJob
 
 @frozen
 class ExpiredKey:
-    """A key whose metadata record has expired. It is deleted if it still has this version."""
+    """A key whose metadata record has expired.
+
+    The server deletes the key unless it has been written since this version.
+    """
 
     key: bytes
     version: int
@@ -192,8 +195,8 @@ class JobResult:
         bytes_written: size of the outputs.
         duration_s: elapsed time, including throttling.
         cpu_s: CPU time.
-        digest: (slot, hash) of each slot that has records, if the job asks for that.
-        checksums: for each table of a snapshot; see `TableBuilder`.
+        digest: (slot, hash) of each slot that has records, if the job has `is_digest` set.
+        checksums: the `TableBuilder.checksums` of each table, if the job has `is_snapshot` set.
     """
 
     tables: tuple[TableMetadata, ...] = ()

@@ -8,7 +8,8 @@ age, so no versions are compared. Of the remaining records, these are dropped:
 * tombstones that are old enough, if no deeper table can contain the key.
 
 Expired metadata records are kept and reported. The serving process then deletes the keys through
-the log, so that key counts stay exact and all replicas agree. The same holds for draft markers.
+the log, so that key counts stay exact and all replicas agree. Expired draft markers
+(`keys.DRAFT_MARKER`) are handled in the same way.
 
 The merge processes batches of a few hundred entries. A batch of plain strings needs three calls
 into C. Records are checked one by one only in batches that need it.
@@ -185,7 +186,7 @@ class _Generations:
             try:
                 self._is_used = self._look_up(owner)
             except CorruptionError:
-                self._is_used = True  # the damaged record may name it
+                self._is_used = True  # the damaged record may refer to this generation
         return self._is_used
 
     def _look_up(self, owner: bytes) -> bool:
@@ -225,7 +226,7 @@ class _RecordFilter:
         return [key for key, _ in kept], [record for _, record in kept]
 
     def _find_dead(self, keys: list[bytes]) -> set[bytes]:
-        """Returns the keyspace ids in a batch that none of its slots uses."""
+        """Returns the keyspace ids among these keys that are deleted in all their slots."""
         live = self._job.live_keyspaces
         if live is None:
             return set()

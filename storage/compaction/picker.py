@@ -9,10 +9,11 @@ pointer, so that all take turns. Moving a table down thus costs at most rewritin
 `level_ratio` others. A table that overlaps no table below only changes its level, unless it has
 tombstones that could be dropped there.
 
-If no level is due and the tables exceed `data_bytes_max`, upper levels are merged downwards until
-they replace or delete at most a quarter of the deepest level. So evicted values leave the disk.
-The same is done, without level 0, when the last level is in use. Partition snapshots are put
-there, and no other rule would ever bring tombstones down to them.
+Two more rules free disk space when no level is due. First, if the tables exceed `data_bytes_max`,
+upper levels are merged downwards, so that evicted values leave the disk. This continues until the
+upper levels can replace or delete at most a quarter of the deepest level. Second, if the last
+level has tables, all upper levels except level 0 are merged downwards in the same way. Partition
+snapshots are installed in the last level, and tombstones would otherwise never reach them.
 
 *Tiered.* The level-0 tables and each deeper level are runs, from newest to oldest. When level 0 is
 due, all its tables are merged, and each following run is included if it is at most as large as all
@@ -53,7 +54,7 @@ _GARBAGE_SHARE_MAX = 0.25
 
 @frozen
 class LevelScore:
-    """The urgency of a level. A compaction is due from 1 on."""
+    """The urgency of a level. A compaction is due when the score is at least 1."""
 
     level: int
     score: float

@@ -64,7 +64,7 @@ class _Request:
     error: StorageError | OSError | None = None
 
     def settle(self) -> None:
-        """Wakes the caller. There is no outcome after a stop or a cancellation."""
+        """Wakes the caller. A request without a result or an error fails with `ClosedError`."""
         if self.result is None and self.error is None:
             self.error = ClosedError()
         self.done.set()
@@ -96,7 +96,7 @@ class WorkerPool:
 
     @property
     def pids(self) -> frozenset[int]:
-        """Processes ids of the live workers."""
+        """Process ids of the live workers."""
         return frozenset(self._pids)
 
     def statistics(self) -> WorkerPoolStatistics:

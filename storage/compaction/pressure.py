@@ -13,14 +13,15 @@ import math
 from storage.compaction.shares import WHOLE_PERCENT
 from storage.options import StorageOptions
 
-#: CPU share of a compaction in percent while little work is pending. A flush gets at most this.
+#: The "gentle" CPU shares in percent, which apply while little work is pending: the share of a
+#: compaction, and the maximum share of a flush.
 GENTLE_PERCENT = 10
 GENTLE_FLUSH_PERCENT = 20
 #: Minimum CPU share of a flush. A lower share would keep the memtable in memory for longer.
 LEAST_FLUSH_PERCENT = 2
 #: A flush should end within this fraction of the time that the next memtable takes to fill.
 _FLUSH_WITHIN = 0.6
-#: Number of sealed memtables at which a flush gets more CPU; with one more it gets all.
+#: Number of sealed memtables at which a flush gets more CPU; with one more it gets 100 %.
 _FLUSH_HURRIES_AT = 2
 _HURRY_PERCENT = 40
 _HURRY_LEAST_PERCENT = 15
@@ -53,8 +54,8 @@ def gentle_flush_percent(cpu_s: float, filling_s: float) -> int:
 def flush_percent(sealed: int, gentle_percent: int, options: StorageOptions) -> int:
     """Returns the CPU share of a flush. It reaches 100 % before writers are slowed.
 
-    One sealed memtable is the one being flushed, with its gentle share. A second one shows that
-    this share was too small.
+    With one sealed memtable, the flush gets `gentle_percent`. If a second memtable is sealed
+    before that flush ends, the share was too small and is raised.
     """
     if sealed >= _DELAY_FROM * options.sealed_memtables_max or sealed > _FLUSH_HURRIES_AT:
         return WHOLE_PERCENT

@@ -1,9 +1,10 @@
 """Writes the readable part of a damaged table to a new table.
 
-The unreadable records may have replaced records in deeper levels. Without them, old values and
-deleted keys would reappear. This can affect any key in the lost ranges that the Bloom filter of
-the damaged table does not exclude. The operator decides about these *doubtful* records: either the
-new table contains a tombstone for each, or they become visible again.
+The unreadable records may have replaced records in deeper levels. If the unreadable records were
+simply dropped, old values and deleted keys would reappear. This can affect any key in the lost
+ranges that the Bloom filter of the damaged table does not exclude. The operator decides about
+these *doubtful* records: either the new table contains a tombstone for each, or they become
+visible again.
 """
 
 from __future__ import annotations

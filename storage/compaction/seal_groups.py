@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from storage.store import Seal
 
-#: Number of sealed memtables that are always flushed, however small they are.
+#: Once this many memtables are sealed, their flush is not delayed, however small they are.
 RESTING_MAX: Final = 3
 #: Maximum delay in seconds, since the segment takes disk space and must be replayed at a start.
 REST_S_MAX: Final = 60.0
@@ -37,7 +37,7 @@ NOTHING: Final = Contents(0, 0, 0)
 
 
 def measured(memtable: Memtable) -> Iterator[Contents]:
-    """Yields partial results after every few records; the last one is complete."""
+    """Measures a memtable in steps. Yields running totals; the last one covers all records."""
     left = NOTHING
     yield left
     for count, content, longest in memtable.lengths():

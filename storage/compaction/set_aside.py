@@ -1,4 +1,4 @@
-"""Moves a damaged table out of the way of compaction and preserves the order of age.
+"""Moves a damaged table out of the way of compaction and keeps newer records above older ones.
 
 A damaged table cannot be merged. Newer records cannot be merged with older ones across it either:
 newer records must stay above it, and the records that it may hide must stay below. So the table

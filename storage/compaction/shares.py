@@ -14,7 +14,8 @@ import struct
 from storage.compaction.job import FlushJob, Job
 
 WHOLE_PERCENT = 100
-#: CPU share of a job that builds or delays a partition snapshot.
+#: CPU share of a job that builds a partition snapshot. A compaction gets at least this share while
+#: a digest or the installation of a snapshot waits for it.
 SNAPSHOT_PERCENT = 50
 #: Maximum length of a single wait, so that a new rate takes effect soon.
 WAIT_S_MAX = 0.2
@@ -28,7 +29,7 @@ _LAYOUT = struct.Struct("BBQQ")
 class Shares:
     """The limits, in private memory until `open` or `attach` is called.
 
-    A compaction may write `throughput_bytes` per second; 0 means no limit. Flushes have no such
+    `set_throughput` limits the bytes per second of compactions and snapshots. Flushes have no such
     limit, because writers wait for them.
     """
 

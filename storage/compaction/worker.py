@@ -61,7 +61,7 @@ SHARED_CORES_MAX = 2
 _NAP_S_MAX = 0.2
 #: Minimum sleep, which leaves the core to the server even if the job is behind schedule.
 _NAP_S_MIN = 0.0005
-#: Maximum time spent waiting for the core that is subtracted from later sleeps.
+#: Time spent waiting for the core is subtracted from later sleeps, up to this limit.
 _ARREARS_S_MAX = 0.05
 
 

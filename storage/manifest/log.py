@@ -63,7 +63,7 @@ class ManifestState:
 
     Attributes:
         version: the layout of tables.
-        next_file_number: tables may have any number below it, and none from it on.
+        next_file_number: all file numbers in use are below this one.
         values: named values of the engine.
         pointers: compaction pointer of each level.
     """

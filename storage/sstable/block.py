@@ -96,7 +96,7 @@ class Block:
         return None
 
     def numbers(self) -> Sequence[int]:
-        """Returns the records of an index, each a u32. Raises `CorruptionError` for others."""
+        """Decodes each record of an index block as a u32, or raises `CorruptionError`."""
         try:
             return struct.unpack(f">{self._count}I", self._payload[self._bounds[self._count] :])
         except struct.error:

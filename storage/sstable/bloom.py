@@ -147,8 +147,8 @@ class _Planes:
         self._size = size
         self._steps = steps
         self._hashes = hashes
-        # A progression may run past the end. The planes are longer by that much; `pack` folds
-        # them.
+        # The positions of a key may lie beyond the end of the filter. The planes are long enough
+        # for these positions, and `pack` wraps them around.
         self._turns = -(-(size + steps * hashes) // size)
         self._planes: list[bytearray] = []
 

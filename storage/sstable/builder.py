@@ -43,7 +43,7 @@ class TableBuilder:
     """Builds one table file. The caller must close it with `finish` or `abandon`.
 
     Attributes:
-        checksums: of each `CHECKED_BYTES` of a temporary file.
+        checksums: with `is_temporary`, one checksum for every `CHECKED_BYTES` of the file.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class TableBuilder:
 
     def extend(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         """Adds entries in strictly ascending key order, 0.3 us faster each than `add`."""
-        # In portions that stay in the CPU cache between the passes over them.
+        # Add the entries in portions that stay in the CPU cache between the passes over them.
         for start in range(0, len(keys), _ENTRIES_PENDING_MAX):
             self._keys.extend(keys[start : start + _ENTRIES_PENDING_MAX])
             self._records.extend(records[start : start + _ENTRIES_PENDING_MAX])

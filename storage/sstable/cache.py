@@ -23,7 +23,7 @@ _BLOCK_INDEX_BITS = 32
 
 @frozen
 class BlockCacheStatistics:
-    """Counters since the start, and the current size. Hits are `lookups - misses`."""
+    """Counters since the start, and the current size. Hits are not counted."""
 
     bytes: int
     bytes_max: int

@@ -127,7 +127,7 @@ class FlushedSegments:
         return [name for _, name in found]
 
     def _trim(self, name: str, end: int | None) -> int:
-        """Returns the size of a segment, after its unused end was removed."""
+        """Truncates a segment at `end` if that frees a megabyte or more; returns its size."""
         size = self._files.size(name)
         if end is None or size - end < MEGABYTE:
             return size

@@ -45,7 +45,7 @@ MARK_BYTES: Final = 1 << 20
 _PART_BYTES: Final = 1 << 15
 #: Maximum number of parts to read in one call, while no wanted entry is found.
 _PARTS_MAX: Final = 2
-#: A slow transfer must not fill the disk.
+#: Limit on the log that `hold` keeps, so that a slow snapshot transfer cannot fill the disk.
 _HELD_BYTES_MAX: Final = 4 << 30
 
 _unpack = HEADER.unpack_from
@@ -58,7 +58,7 @@ class Mark:
     Attributes:
         header: header of the segment.
         position: position in the file.
-        lasts: for each group, the newest entry before this position. Later entries come after it.
+        lasts: for each group, the index of its last entry before this position.
     """
 
     header: SegmentHeader
@@ -125,7 +125,7 @@ class Backlog:
         self.forget_segments(first)
 
     def begin(self) -> None:
-        """Leaves out the sealed segments of a node that gets its first group."""
+        """Starts the backlog at the open segment. Called when the node gets its first group."""
         self._last_number = max(0, self._store.log.last_number - 1)
 
     def segment_ends(self) -> dict[int, int]:
@@ -151,14 +151,17 @@ class Backlog:
         self._marks.append(Mark(writer.header, writer.position, lasts))
 
     def note_replaced(self, group: int, index: int) -> None:
-        """Updates the marks after the entries of a group from an index on were given up."""
+        """Updates the marks after the entries of a group from `index` on were discarded."""
         for mark in reversed(self._marks):
             if mark.lasts.get(group, 0) < index:
                 return
             mark.lasts[group] = index - 1
 
     def note_restarted(self, log: GroupLog) -> None:
-        """Must be called after a log was restarted after `log.last`."""
+        """Updates the marks for a new log, whose entries will begin after `log.last`.
+
+        A group gets a new log when it is created, split off, or replaced by a snapshot.
+        """
         for mark in self._marks:
             mark.lasts[log.group] = log.last
 
@@ -170,7 +173,7 @@ class Backlog:
         self._forget(count)
 
     def _forget(self, count: int) -> None:
-        """Forgets everything before a mark."""
+        """Drops the first `count` marks, and advances the `start` of each log accordingly."""
         del self._marks[:count]
         lasts = self._marks[0].lasts if self._marks else {}
         for number, log in self._store.group_logs.logs.items():

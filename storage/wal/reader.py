@@ -34,7 +34,7 @@ class SegmentReader:
         durable_offset: the durable mark in the header.
         end_position: file position after the last valid record. Set by the iteration.
         end_offset: the same position as an offset in the whole log.
-        damage: why reading stopped before zeros or the limit; None if it did not.
+        damage: why reading stopped early; None if it reached the limit or the trailing zeros.
     """
 
     def __init__(self, data: Mapped, name: str, limit_offset: int | None = None) -> None:
@@ -58,7 +58,7 @@ class SegmentReader:
         self.damage: str | None = None
         self._data = data
         self._seed = self.header.seed()
-        # May be before the first record.
+        # The limit may lie before the first record. Then no record is read.
         total = len(data)
         if limit_offset is not None:
             total = min(total, self._position_of(limit_offset))

@@ -101,7 +101,7 @@ class _Found:
     limit_offset: int | None = None
 
     def counts(self, end_offset: int) -> bool:
-        """Returns whether it continues a log with this end and is not completely superseded."""
+        """Returns whether the segment continues the log at `end_offset` and is not superseded."""
         if self.header is None or self.header.base_offset > end_offset:
             return False
         return self.limit_offset is None or self.limit_offset > self.header.base_offset
@@ -163,7 +163,8 @@ class LogReader:
     def _what_is_dropped(self, segment: _Found) -> str:
         """Describes the records that are lost with an unused segment, if there are any."""
         if segment.header is None:
-            # Or an interrupted rewrite of the log, which is not valid before it is complete.
+            # Records without a header may also be left by an interrupted rewrite of the log, which
+            # writes the header last.
             is_used = _holds_bytes(self._files, segment.name)
             return f"{segment.name}, whose header never reached the disk" if is_used else ""
         if segment.header.base_offset > self.end_offset:
@@ -239,7 +240,7 @@ def reopen_last(
 ) -> SegmentWriter | None:
     """Reopens the last segment after its valid records; None if it is nearly full.
 
-    So a restart needs no new segment and creates no tiny table.
+    Because the segment is reused, a restart needs no new segment and creates no tiny table.
 
     Raises:
         OSError: the segment could not be opened or preallocated.

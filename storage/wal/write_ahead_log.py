@@ -2,7 +2,7 @@
 
 Offsets count the bytes of all records ever appended. A segment's base offset is that of its first
 record. `synced_offset` is the offset up to which the log is known to be durable. The log itself
-never blocks and starts no threads. The blocking steps (`reserve`, `SyncTarget.sync`,
+never waits for an fsync and starts no threads. The blocking steps (`reserve`, `SyncTarget.sync`,
 `Rewrite.run`) are separate calls that do not touch the state of the log and may run in a thread.
 Afterwards, the task that owns the log passes their results to `adopt_spare`, `synced` and
 `adopt_rewrite`.
@@ -275,7 +275,8 @@ class WriteAheadLog:
     def sync_target(self) -> SyncTarget | None:
         """Returns the next sync to do; None if all is durable, or if a sync has failed.
 
-        Possibly only the durable mark must be synced, or sealed segments must be closed.
+        A sync may be due even without new records: to make the durable mark itself durable, or to
+        close sealed segments.
         """
         is_marked = self.marked_offset == self.synced_offset
         if self.sync_failed or (is_marked and not self.has_unsynced()):
