@@ -52,7 +52,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _end_at_once(number: int, frame: FrameType | None) -> None:
-    """Ends a process that does not serve clients yet, or gets a second signal while stopping.
+    """Ends the process on a signal during startup, or on a second signal while it is stopping.
 
     Acknowledged writes are already in the log, and a start can be interrupted at any time.
     """

@@ -56,8 +56,8 @@ from storage.filenames import CURRENT
 
 logger = logging.getLogger("meridian")
 
-#: Collect only the young generation: the data is in objects that the collector does not visit, and
-#: a full collection of a large heap would block all clients. The threshold is 1000 objects,
+#: Collect only the young generations: the data is in objects that the collector does not visit,
+#: and a full collection of a large heap would block all clients. The threshold is 1000 objects,
 #: because each may be a block of forty keys: collections of 5000 took 7 to 11 ms during KEYS
 #: (2026-11-25).
 _GC_THRESHOLDS = (1000, 4, 1_000_000_000)
@@ -162,7 +162,7 @@ def _engine(settings: Settings) -> Engine:
 
 
 def _look_for_redis_files(directory: str) -> None:
-    """Raises OSError in a directory with the data of Redis, which would look empty."""
+    """Raises OSError if the directory has only data of Redis: the server would start empty."""
     names = redis_files(directory)
     if not names:
         return
@@ -198,7 +198,7 @@ def _look_for_replicas(engine: Engine, directory: str) -> None:
 
 
 def _look_for_own_keys(engine: Engine, own: Database, directory: str) -> None:
-    """Raises OSError if a member of a cluster has got keys while it ran as a single server."""
+    """Raises OSError if keys were written while this cluster member ran as a single server."""
     replicated = {log.counts.keyspace for log in engine.groups.logs.values()}
     is_member = replicated and os.path.exists(os.path.join(directory, DISPLAY_NAME))
     if is_member and own.count and own.keyspace_id not in replicated:
@@ -246,7 +246,10 @@ async def _serve(
 
 
 def _boot_id() -> str:
-    """Returns the id of this boot of the machine. Without one, each crash counts as a reboot."""
+    """Returns the kernel's boot id.
+
+    If it cannot be read, a random id is returned, so that each crash is treated as a reboot.
+    """
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
@@ -318,7 +321,7 @@ def _listen(node: Node, settings: Settings) -> None:
         """Listens on other ports or addresses. If that fails, the old ones are kept."""
         nonlocal served
         wanted = settings.port, settings.bind
-        # The old listeners may use an address of the new ones.
+        # Close the old listeners first, because the new ones may need the same address.
         while opened:
             listeners.remove(opened.pop())
         try:

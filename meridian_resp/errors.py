@@ -54,7 +54,7 @@ def not_in_clusters(name: str) -> str:
 
 
 def exec_aborted(text: str) -> str:
-    """Returns the error of EXEC if it is refused itself, with the reason."""
+    """Returns the error for an EXEC that is refused. `text` is the reason."""
     reason = text.removeprefix("ERR ")
     return f"EXECABORT Transaction discarded because of: {reason}"
 

@@ -1,7 +1,8 @@
 """Data connections: one per pair of nodes, for replication and forwarded requests.
 
-The connection is the link that the node with the smaller id has opened. That node asks with
-`GroupConnection`, and the other one accepts. The other one can also prompt the request.
+The connection is the link that the node with the smaller id has opened. That node sends a
+`GroupConnection` request, and the node with the larger id accepts it. If the node with the larger
+id needs the connection first, it asks its peer to send the request.
 
 A node is also a peer of itself, without a link. So a delayed request takes the same code path,
 whichever node becomes its leader.
@@ -35,7 +36,8 @@ logger = logging.getLogger(__name__)
 #: A longer message is sent in parts of this size.
 PART_BYTES: Final = 1 << 20
 MESSAGE_BYTES_MAX: Final = 4 << 30
-#: Parts wait here while the link has this much to send, so that the control plane can use it, too.
+#: Parts stay in `Connection.unsent` while the link has this many bytes queued. This leaves room on
+#: the link for messages of the control plane.
 _LINK_BYTES_MAX: Final = 4 << 20
 #: Minimum time between two attempts to connect to a node.
 _ASK_INTERVAL_S: Final = 0.1
@@ -49,8 +51,8 @@ class Peer:
     Attributes:
         requests, replies: to be sent at the end of the tick.
         reply_bytes: size of the replies that are made but not sent.
-        request_bytes: size of the requests that it has not answered.
-        is_silent: nothing was received for an election timeout, so it gets no more requests.
+        request_bytes: size of the requests that the peer has not answered.
+        is_silent: nothing was received for an election timeout, so the peer gets no more requests.
     """
 
     def __init__(self, node: NodeId) -> None:
@@ -117,7 +119,10 @@ class Connection(Peer):
         return True
 
     def decode(self, part: GroupMessages) -> TickMessage:
-        """Returns the message that a part completes, or an empty one. Raises DecodeError."""
+        """Adds a part; returns the complete message, or an empty one if more parts must follow.
+
+        Raises DecodeError.
+        """
         if part.is_last and not self._received:
             return decode_tick(part.data)
         self._received += part.data
@@ -134,7 +139,8 @@ class Connections:
 
     Attributes:
         own: this node as a peer.
-        ended: closed connections that may still have pending requests. The server empties it.
+        ended: closed connections that may still have pending requests. The server empties this
+            list.
         has_changed: a peer has connected, disconnected or timed out. The server resets it.
     """
 
@@ -172,7 +178,7 @@ class Connections:
             self._port.send(cluster_map.members[node].endpoint, request)
 
     def on_handshake(self, link: PeerLink, message: GroupConnection, now: float) -> None:
-        """Handles a request for a connection, or its acceptance. Only members get one."""
+        """Handles a request for a connection, or its acceptance. Only members may connect."""
         known = self.by_node.get(link.node)
         if known is not None and known.link is link:
             return
@@ -206,7 +212,8 @@ class Connections:
             del self.by_node[link.node]
             connection.is_closed = self.has_changed = True
             self.ended.append(connection)
-            # Most likely the process has ended. If not, the other voters refuse the pre-votes.
+            # Most likely the peer's process has ended, so elections may start early. If the peer
+            # is still alive, the other voters refuse the pre-votes.
             self._replicas.core.disconnect(connection.replication, now, is_refused=True)
 
     def drop(self, connection: Connection, reason: str, now: float) -> None:

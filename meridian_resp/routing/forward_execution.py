@@ -2,11 +2,11 @@
 
 Dispatch runs them like the commands of a local client, in a `ProxySession`. One such session
 serves all requests that are answered at once. A request that takes longer keeps the session, and
-opens a *lane*: the later requests of its client for the slot wait in it. A lane also holds
-requests while this node leads the partition but cannot run commands yet.
+opens a *lane*: a queue in which the same client's later requests for that slot wait. A lane also
+holds requests while this node leads the partition but cannot run commands yet.
 
-A request is refused only if this node will never serve its slot in the group and term that it
-names. The order of requests depends on this (forwarding.py).
+A request is refused only if this node will never serve its slot in the group and term that the
+request names. The order of requests depends on this (forwarding.py).
 
 Requests run without authentication, and the sender may be faulty. So only commands that have the
 same effect on every node are accepted (`is_portable`).
@@ -59,7 +59,7 @@ _SCRIPTS: Final = Kind.SCRIPTS
 
 
 def is_portable(spec: CommandSpec) -> bool:
-    """Returns whether a command has the same effect on the node that leads its keys."""
+    """Returns whether a command may be forwarded: its effect does not depend on the node."""
     if not spec.keys or spec.group is Group.PUBSUB:
         return spec.full_name in _HARMLESS
     return spec.group is not Group.TRANSACTIONS and Flag.ADMIN not in spec.flags
@@ -217,7 +217,8 @@ class ForwardExecution:
     def _advance(self, key: _LaneKey, lane: _Lane) -> None:
         """Runs the requests of a lane until one must wait."""
         peer = key[0]
-        # Answer before the sender gives up: it would not know that nothing was done.
+        # Answer before the sender times out. After a timeout, the sender could not tell its client
+        # that the request was not executed.
         patience_s = self._context.settings.cluster_forward_timeout_ms / 1000 * 0.8
         while lane.requests and lane.running is None:
             request, arrived_at = lane.requests[0]
@@ -296,7 +297,7 @@ class ForwardExecution:
             queue = [(self._find(split_level(one)[1], is_portable), one) for one in commands]
             proxy.queue, proxy.queue_error = queue, False
             self._execute(proxy, [b"EXEC"])
-            # Return to the plain path of dispatch, which EXEC has left.
+            # Reset the session after EXEC, so that later requests take the plain path of dispatch.
             self._proxy.queue, self._proxy.consistency = None, ""
             self._context.server.change_state(self._proxy)
         elif kind is Kind.PARTITION and has_one:

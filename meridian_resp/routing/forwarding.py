@@ -11,8 +11,8 @@ flight, the next one must take the same route. Otherwise it waits, and is called
 *parked*. A node that refuses a request also refuses all later ones for the slot on that route, so
 a refused request is never overtaken.
 
-**Limits.** Each request is charged with its size and with the expected size of its reply. Above
-`CLIENT_BYTES_MAX` the client's input is not read.
+**Limits.** The *charge* of a request is its size plus the expected size of its reply. When the
+charges of a client's pending requests exceed `CLIENT_BYTES_MAX`, its input is not read.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from meridian_resp.session.session import Session
 
 CLIENT_BYTES_MAX: Final = 4 << 20
-#: Size of the requests in flight to one node. Further ones are parked.
+#: Maximum size of the requests in flight to one node. Further requests are parked.
 PEER_BYTES_MAX: Final = 16 << 20
-#: The least charge of a request, which limits the number of requests of a client.
+#: Added to the charge of each request, so that the number of a client's requests is limited too.
 _REQUEST_BYTES: Final = 1024
 _ANSWERED: Final = Status.ANSWERED
 _RUNNING: Final = Status.RUNNING
@@ -123,7 +123,7 @@ class Forwarding:
     Args:
         mark_dirty: called with a session that has got a reply.
         request_tick: asks for a tick, at the end of which requests are sent.
-        late_errors: gets the errors to count.
+        late_errors: error replies are appended to this list, for the statistics.
 
     Attributes:
         must_retry: parked requests should be tried again.
@@ -386,7 +386,7 @@ class Forwarding:
             self._settle(request, error(f"CLUSTERDOWN {text}"))
 
     def stop_blocking(self) -> list[Session]:
-        """Cancels all blocking requests from now on; returns the clients that have one."""
+        """Cancels current and future blocking requests; returns the clients that have one now."""
         self._is_stopping = True
         sessions = list(self._blocking)
         for session in sessions:

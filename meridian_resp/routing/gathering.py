@@ -223,8 +223,8 @@ class Gathering:
     ) -> int:
         """Waits until this many replicas have all writes of a client; returns how many do.
 
-        The leader counts as a replica. The result is 0 if a write without a majority was followed
-        by a change of leader, because that write may be lost.
+        The leader counts as a replica. The result is 0 if the leader changed after a write that no
+        majority is known to have acknowledged, because that write may be lost.
         """
         copies = 0
         with trio.move_on_after(timeout_s):

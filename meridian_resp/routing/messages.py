@@ -26,7 +26,10 @@ class Kind(enum.IntEnum):
     PARTITION = 3
     """A command without keys, such as KEYS, for a partition that has `count` slots."""
     CONFIRM = 4
-    """OK as soon as `count` replicas have appended all earlier writes; fsynced if negative."""
+    """Replies OK as soon as `abs(count)` replicas have appended all earlier writes.
+
+    If `count` is negative, they must also have fsynced the writes.
+    """
     CANCEL = 5
     """Ends the blocking request with the same number. It has no reply of its own."""
     SCRIPTS = 6
@@ -40,7 +43,7 @@ class Status(enum.IntEnum):
     NOT_LEADER = 1
     """Nothing was done, and this node will never serve the slot in this group and term."""
     LEADERSHIP_LOST = 2
-    """It was executed, but may not be committed. The reply is the error for the client."""
+    """The request was executed, but may not be committed. `reply` is the error for the client."""
     RUNNING = 3
     """The request is still running, or waits for one that is. The sender restarts its timeout."""
 

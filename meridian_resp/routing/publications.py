@@ -49,7 +49,7 @@ class Publishing:
         self.batches: deque[_Batch] = deque()
 
     def take_tick(self, writes: list[Write]) -> None:
-        """Takes the messages of the tick, before it is appended."""
+        """Queues the messages of this tick. Must be called before its writes are appended."""
         batch = _Batch(self._pubsub.outgoing)
         self._pubsub.outgoing = []
         self.batches.append(batch)

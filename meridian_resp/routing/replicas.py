@@ -4,8 +4,8 @@ A partition is *served* while this node may run commands for it. It then has a `
 changes become one log entry per tick. When the core stops serving, or an append fails, the
 partition is closed and its cached values are dropped; that is the only undo.
 
-The core changes only before the first command of a tick and in `commit`. `refresh` follows each
-time, so no command sees a partition that the core has given up.
+The core changes only before the first command of a tick and in `commit`. `refresh` is called after
+both, so no command sees a partition that the core no longer serves.
 """
 
 from __future__ import annotations
@@ -102,7 +102,8 @@ class Partition:
         return is_same and group.is_serving
 
 
-#: A command's session, the position of its reply among those of the tick, and its need.
+#: A command's use of a partition: the session, the position of the reply among those of the tick,
+#: and the quorum that the reply needs (group and number of replicas).
 _Use = tuple["Session", int, tuple["Group", int]]
 
 
@@ -132,13 +133,14 @@ class _HeldReplies:
         session.replies.fail_held(self._place, reply, positions)
         self._output.late_errors += [(session, text)] * self._place.parts.count(reply)
         if failed.unmet is None and self._is_in_multi and not session.is_gone:
-            # The client would not expect QUEUED after an error for MULTI or a queued command.
+            # The error may have replaced the reply to MULTI or to a queued command, so the client
+            # cannot tell that its transaction is still open.
             self._output.close_after_output(session, "the log failed during its transaction")
         self.release()
 
 
 def note_write(session: Session, group: int, term: int, level: str) -> None:
-    """Records a write for WAIT. Without a majority, it may be lost when the term ends."""
+    """Records a write for WAIT, with its term if a change of leader could lose it (level ONE)."""
     if not session.written.get(group):
         session.written[group] = term if level in ONE else 0
 
@@ -332,7 +334,7 @@ class Replicas:
         return session.consistency or self.default_level
 
     def use(self, session: Session, partition: Partition, level: str, is_write: bool) -> None:
-        """Holds the session's replies of this tick until the partition has met a level.
+        """Holds the session's replies of this tick until the consistency level is satisfied.
 
         Raises:
             CommandError: the partition has fewer replicas than the level needs.
@@ -362,7 +364,10 @@ class Replicas:
         return [Write(served[n].group, version, effects, counts) for n, effects, counts in changes]
 
     def commit(self, writes: list[Write], now: float) -> list[tuple[Link, list[Message]]]:
-        """Appends the tick, and releases replies that have their quorum; returns the messages."""
+        """Appends the writes of the tick, and releases the replies that have their quorum.
+
+        Returns the replication messages to send, by link.
+        """
         core = self.core
         uses, self._uses = self._uses, []
         for session, _, _ in uses:
@@ -396,7 +401,8 @@ class Replicas:
         self._output.request_tick()
 
     def _limit_uncommitted(self, writes: list[Write]) -> None:
-        # Each new segment of the log begins with all uncommitted entries.
+        # Each new segment of the log begins with a copy of all uncommitted entries, so together
+        # they may take only a quarter of a segment.
         share = self._engine.store.options.segment_bytes // (4 * len(self.served) + 1)
         bytes_max = min(self.options.uncommitted_bytes_max, share)
         if self._full:
@@ -427,7 +433,7 @@ class Replicas:
 
 
 def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
-    """Returns the number of keys in a node's replicas, plus those from before its cluster."""
+    """Returns the number of keys in a node's replicas and in its former single-node database."""
     logs = engine.groups.logs.values()
     return keyspace.undivided.count + sum(
         [max(log.counts.keys, log.may_have_keys) for log in logs]

@@ -240,10 +240,11 @@ class RoutedCommands:
         return Later(partial(self._wait_unblocked, context, request))
 
     async def _wait_unblocked(self, context: Context, request: Request) -> bytes:
-        """Returns the reply of a blocking command, or disconnects the client if its node has gone.
+        """Returns the reply of a forwarded blocking command.
 
-        Idle workers are always in such a command. They reconnect as after a crash of Redis, but
-        some, such as Celery's, exit after an error reply.
+        If the leader is lost or this node is stopping, the client is disconnected instead of
+        getting an error. Idle workers of job queues are always in a blocking command. They
+        reconnect after a lost connection, but some, such as Celery's, exit after an error reply.
         """
         reply = await self._forwarding.wait_reply(request)
         if reply.startswith(_NODE_GONE):
@@ -257,7 +258,8 @@ class RoutedCommands:
     ) -> bytes | Later | None:
         """Answers a read from this node's replica; returns None if the leader should do it.
 
-        A replica that is not in sync, or would need long work, answers only without a leader.
+        If the replica is not in sync, or the read would take several slices, the replica answers
+        only if the read cannot be forwarded to a leader.
         """
         group, session = self._replicas.find_copy(slot), context.session
         has_leader = self._routing.by_slot[slot] is not None and not _must_run_here(context)
@@ -396,7 +398,8 @@ class RoutedCommands:
             raise
         if session.queue is not None:
             return command.handler(context, arguments)
-        # At any level the versions must be committed, or a later leader could use them again.
+        # Use QUORUM whatever the client's level is. A later leader could assign an uncommitted
+        # version to a different write, and EXEC would miss that change.
         slot = slot_of(keys[0])
         request = self._forwarding.forward(session, slot, [keys], "QUORUM", False, Kind.VERSIONS)
         session.watch_requests.append(request)

@@ -24,8 +24,8 @@ CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
 CLUSTER_DOWN: Final = "CLUSTERDOWN The cluster is down"
 #: In clusters up to this size, all members connect to each other and so know all leaders. In
-#: larger
-#: clusters, nodes connect if they share a partition or have a request.
+#: larger clusters, two nodes connect only if they share a partition, or if one has a request to
+#: forward to the other.
 FULL_MESH_MEMBERS_MAX: Final = 32
 
 
@@ -55,7 +55,7 @@ class Routing:
     Attributes:
         by_slot: None while no leader can be reached. The list object never changes.
         leaders: the last known leader of each partition, or its likely successor.
-        leaderless: since when partitions have had no route.
+        leaderless: for each partition without a route, the time when it lost its route.
         wanted: the nodes to which this one needs a connection.
         is_down: all requests are refused, because of `cluster-require-full-coverage`.
     """
@@ -102,7 +102,8 @@ class Routing:
         for number, partition in cluster_map.partitions.items():
             group = number
             if partition.parent is not None and not (partition.voters or known[number][0]):
-                group = partition.parent  # it has the slots until the split is in its log
+                # The parent serves the slots until the split is in the parent's log.
+                group = partition.parent
             term, leader = known[group]
             peer = self._connections.find(leader)
             if self.by_slot[partition.slots.ranges[0][0]] == (peer, group, term):
@@ -166,7 +167,7 @@ class Routing:
         """Prepares to wait for the leader of a slot.
 
         Raises:
-            CommandError: there has been none for `cluster-forward-timeout` already.
+            CommandError: the slot has had no leader for `cluster-forward-timeout` already.
         """
         partition = self.partition_of(slot)
         if not self.wanted.issuperset(partition.voters):

@@ -34,7 +34,7 @@ class SlotData:
         replicas: Callable[[], Replicas | None],
         commands_per_s: Callable[[], float],
     ) -> None:
-        """`replicas` is a function because they are created after the control plane."""
+        """`replicas` is a function because `Replicas` is created after the control plane."""
         self._replicas = replicas
         self._commands_per_s = commands_per_s
         self._keyspace = keyspace

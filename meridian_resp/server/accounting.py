@@ -1,7 +1,7 @@
 """Records executed commands for INFO, SLOWLOG, LATENCY and MONITOR.
 
-The plain path of dispatch calls nothing here. It adds each command to `touched`, and `end_tick`
-counts all calls of the tick at once (session/runnable.py).
+The plain path of dispatch calls nothing here. Dispatch adds each command to `touched`, and
+`end_tick` counts all calls of the tick at once (session/runnable.py).
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ class Activity:
         self._intervals: deque[tuple[float, dict[str, _Calls]]] = deque(maxlen=INTERVALS_MAX)
         self._totals: dict[str, Sequence[int]] = {}
         self._sampled_s = 0.0
-        #: The part `activity` of `/status`; None if it is outdated.
+        #: The cached `activity` section of `/status`; None if it must be rebuilt.
         self._document: JsonObject | None = None
 
     def sample(self, elapsed_s: float, commands: Iterable[CommandStatistics]) -> None:

@@ -1,4 +1,4 @@
-"""Periodic work of the server, once per period while clients are active, otherwise once a second.
+"""Periodic work of the server. While the server is idle, the work runs only once a second.
 
 Each task that wakes interrupts the reactor for 0.2 ms, which delays all requests in progress. Two
 tasks that woke ten times a second increased p99 of SET by 8 % (2026-11-30). So all periodic work
@@ -19,8 +19,8 @@ import trio
 REST_S: Final = 1.0
 #: Tolerance for rounding errors of large times, as a fraction of the period.
 _AS_GOOD_AS_OVER: Final = 1e-3
-#: How long the task leaves the work to a busy reactor, which checks every few milliseconds, as a
-#: fraction of the period.
+#: How long the task waits after the work is due, as a fraction of the period. This lets a busy
+#: reactor, which checks every few milliseconds, do the work first.
 _GRACE: Final = 0.05
 
 
@@ -33,7 +33,7 @@ class Beats:
     """Calls `work` once per period. All times are those of `monotonic`.
 
     Attributes:
-        due_s: time of the next call. Any caller that finds it in the past calls `beat`.
+        due_s: time of the next call. After that time, the reactor or `run` calls `beat`.
         is_resting: the server is idle; the reactor calls `resume` after the next command.
     """
 

@@ -46,7 +46,7 @@ class BlockedCommand:
     wait: WaitForKeys
 
     def remainder(self, now_ms: int) -> list[bytes]:
-        """Returns the command that waits for the rest of the time, at the same level."""
+        """Returns the arguments for a restart, with the remaining timeout and the same level."""
         arguments = self.arguments
         if self.wait.until_ms:
             left_s = (self.wait.until_ms - now_ms) / 1000
@@ -155,7 +155,7 @@ class BlockedClients:
 
 
 def _kind_at(database: Database, key: bytes) -> int | None:
-    """Returns the type of a key; None if it cannot be read, which the commands will report."""
+    """Returns the type of a key; None after a read error, so that the commands run and fail."""
     try:
         live = database.peek(key)
     except StorageError:

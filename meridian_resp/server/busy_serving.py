@@ -4,8 +4,8 @@ The script runs inside a tick, so this is a small tick within it. It reads from 
 listeners, executes their commands (most return BUSY, but SCRIPT KILL works), and sends the replies
 immediately. Links to other nodes are not served.
 
-Writes from earlier in the tick are logged only when it ends. Clients whose replies may depend on
-those writes therefore wait until the script ends.
+Writes from earlier in the tick are logged only when the tick ends. Clients whose replies may
+depend on those writes therefore wait until the script ends.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The history of the cluster as this node has seen it: joins, failures and changes of leaders.
 
-Each node keeps its own, so that events are also recorded while the metadata log has no leader.
-The file has one JSON object per line and is not fsynced. Nothing depends on it, so damaged lines
-are skipped and write errors are only logged.
+Each node keeps its own history, so that events are also recorded while the metadata log has no
+leader. The file has one JSON object per line and is not fsynced. Nothing depends on it, so damaged
+lines are skipped and write errors are only logged.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ INTERVAL_S: Final = 2.0
 
 
 class ClusterHistory:
-    """Compares the cluster with its last state at intervals, and appends the differences."""
+    """Periodically compares the cluster with its previous state, and records the changes."""
 
     def __init__(self, port: ClusterPort, events: list[Event], now_ms: Callable[[], int]) -> None:
         self._port = port

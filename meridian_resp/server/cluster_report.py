@@ -91,7 +91,10 @@ def report_of(
 
 
 def _phi(port: ClusterPort) -> dict[NodeId, float]:
-    """Dead nodes are no longer monitored, but an alert on their phi must not end."""
+    """Returns the phi value of each node.
+
+    Dead members are no longer monitored. They get infinity, so that alerts on phi keep firing.
+    """
     cluster_map = port.map()
     members = {} if cluster_map is None else cluster_map.members
     dead = [view.node for view in port.members() if view.status is MemberStatus.DEAD]

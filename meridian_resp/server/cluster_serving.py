@@ -46,9 +46,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: Minimum time between two checks of timeouts. They run in ticks that the core's timers request.
+#: Minimum time between two checks of timeouts. The checks need no timer of their own, because the
+#: timers of the replication core cause regular ticks.
 _CHECK_S: Final = 0.1
-#: The timer may be this early, which saves setting it in most ticks.
+#: The timer is not reset if it would fire at most this much too early. This saves resetting it in
+#: most ticks.
 _TIMER_EARLY_S: Final = 0.002
 #: How long a stopping node tries to hand over its leaderships, and to save that it has stopped.
 _RESIGN_S: Final = 3.0
@@ -147,7 +149,8 @@ class ClusterServing:
         self._timer = trio.CancelScope()
         self._is_stopped = False
         self._is_fsync_always = self.replicas.options.is_fsync_always
-        #: When the core must be called next. After that, this process counts as paused.
+        #: When the replication core must be called next. If the call is more than `_CHECK_S` late,
+        #: this process is assumed to have been paused.
         self._due_at = math.inf
         self._kept_alive_at = -math.inf
         settings.on_change("cluster-require-full-coverage", self._take_coverage)
@@ -191,7 +194,10 @@ class ClusterServing:
             self.forwarding.on_replies(peer, message.replies)
 
     def refresh(self) -> None:
-        """Follows changes of leaders and connections. No command of the tick may have run."""
+        """Applies changes of leaders and connections.
+
+        Must not be called between the first command of a tick and the append of its writes.
+        """
         replicas, connections = self.replicas, self.connections
         replicas.refresh()
         if replicas.has_changed or connections.has_changed:
@@ -209,7 +215,7 @@ class ClusterServing:
             self.forwarding.retry_parked()
 
     def commit(self) -> None:
-        """Appends the tick and sends its messages."""
+        """Appends the writes of the tick to the log, and sends the messages for the peers."""
         replicas, execution, now = self.replicas, self.execution, self._monotonic()
         self._excuse_pause(now)
         if execution.running:
@@ -241,11 +247,15 @@ class ClusterServing:
         self._due_at = max(deadline, now)
         if not self._timer_at <= deadline < self._timer_at + _TIMER_EARLY_S:
             self._timer_at = deadline
-            # Trio has another clock, and must not be early by a rounding error.
+            # Trio uses a different clock, so the deadline is relative. The extra microsecond keeps
+            # a rounding error from firing the timer early.
             self._timer.relative_deadline = self._due_at - now + 1e-6
 
     def _excuse_pause(self, now: float) -> None:
-        """Keeps a long command, or a starved process, from making the peers look silent."""
+        """Extends the timeouts of the peers by the time for which this process was paused.
+
+        Otherwise a long command, or a lack of CPU time, would make the peers seem unresponsive.
+        """
         pause_s = now - self._due_at
         if pause_s > _CHECK_S:
             self._due_at = now
@@ -311,7 +321,9 @@ class ClusterServing:
                 await trio.sleep(_CHECK_S)  # requests that are on their way here get a refusal
 
     async def save_clean_stop(self, engine: Engine) -> None:
-        """Records that nothing acknowledged can be lost, after the last tick.
+        """Records a clean shutdown, in which no acknowledged write was lost.
+
+        Must be called after the last tick.
 
         Raises:
             StorageError: the log cannot be fsynced.

@@ -1,4 +1,4 @@
-"""Passes changes by CONFIG SET to the control plane, which was created with the first values."""
+"""Passes changes made by CONFIG SET to the control plane, which has its own copy of options."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def follow_settings(port: ClusterPort, settings: Settings) -> None:
         port.request_nowait(change, lambda answer: None)
 
     def check_protection() -> None:
-        """Refuses a password that would not protect the data, as at startup."""
+        """Refuses a password that could be bypassed through the cluster port, as at startup."""
         reason = protection_bypass(settings, gossip_address)
         if reason is not None:
             raise ValueRefusedError(f"{reason}, and start them again")

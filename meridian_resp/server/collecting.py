@@ -171,7 +171,7 @@ def _of_database(database: Database) -> DatabaseStatistics:
 
 
 def _of_command(command: Runnable, default_level: str) -> CommandStatistics:
-    """Calls without a level are counted for the default one."""
+    """Returns the statistics of a command. Calls without a level count as `default_level`."""
     chosen: Mapping[str, int] = command.calls_at_level
     calls = dict(chosen)
     rest = command.calls - sum(chosen.values())

@@ -52,7 +52,7 @@ logger = logging.getLogger(__name__)
 TURN_OUTPUT_BYTES_MAX: Final = 1 << 20
 #: Size of long values written in a tick after which the current turn ends.
 TICK_BATCH_BYTES_MAX: Final = 16 << 20
-#: Only replies larger than this count for the limit.
+#: Only replies larger than this count towards `TURN_OUTPUT_BYTES_MAX`.
 _BIG_REPLY_BYTES: Final = 16384
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
@@ -201,7 +201,7 @@ class Dispatcher:
         return at
 
     def _after_write(self, session: Session, at: int, end: int) -> int:
-        """Serves blocked clients; returns the end of the turn, or `at` after large writes."""
+        """Serves blocked clients; returns `end`, or `at` to end the turn after large writes."""
         if self._keyspace.ready:
             self.serve_blocked()
             self._context.enter(session)
@@ -595,6 +595,6 @@ def _is_for_subscribers(spec: CommandSpec) -> bool:
 
 
 def _big_bytes(out: list[bytes]) -> int:
-    """Returns the size of the last reply if it counts for the limit of a turn."""
+    """Returns the size of the last reply if it is above `_BIG_REPLY_BYTES`, otherwise 0."""
     last = len(out[-1]) if out else 0
     return last if last > _BIG_REPLY_BYTES else 0

@@ -1,9 +1,9 @@
 """Active expiry: deletes expired keys in the background, with limited CPU time.
 
 Keys come from two sources. The expiry index (keyspace/expiry_index.py) has the keys whose expiry
-was set or read since the start. A sweep of storage finds all others and adds them to the index. It
-runs once after the start, and again when the index has overflowed. Each deletion is a logged
-effect, so replicas and recovery do not depend on a clock.
+was set or read since the start. A sweep of storage finds all others and adds them to the index.
+The sweep runs once after the start, and again when the index has overflowed. Each deletion is a
+logged effect, so replicas and recovery do not depend on a clock.
 
 A cycle takes at most `CYCLE_S`. There are `hz` cycles per second, as part of the server's periodic
 work. While more keys are due, the next cycle follows after `BUSY_S` at the latest. Expiry thus
@@ -106,8 +106,8 @@ class Expiry:
         if keyspace.has_changes:
             self._reactor.end_tick()
         if self._engine.refusal is not None:
-            # The log could not be written and the deletions are undone, but the index has lost the
-            # keys.
+            # The log could not be written, so the deletions were undone. The keys are no longer in
+            # the expiry index, and a new sweep must add them again.
             self._sweep = self._sweep_all()
         return has_more
 

@@ -27,9 +27,9 @@ PEER_CLOSED: Final = select.EPOLLRDHUP
 #: Maximum number of ready sockets per tick. Replies are sent at the end of a tick, so with fifty
 #: clients, two smaller ticks have a lower latency than one (p99 lower by a fifth, 2026-11-22).
 EVENTS_MAX: Final = 32
-#: The same after a tick with writes, which takes longer because of the log. With fifty clients,
-#: SET has a p99 of 0.79 ms and takes 12.2 us of CPU; with a limit of 32, 0.85 ms and 11.6 us
-#: (2026-11-30). For reads, lower values have no advantage.
+#: Maximum number of ready sockets after a tick with writes, which takes longer because of the log.
+#: With fifty clients, SET has a p99 of 0.79 ms and takes 12.2 us of CPU; with a limit of 32, 0.85
+#: ms and 11.6 us (2026-11-30). For reads, lower values have no advantage.
 WRITING_EVENTS_MAX: Final = 20
 #: Maximum of TCP_KEEPIDLE on Linux.
 _KEEPALIVE_MAX_S: Final = 32767
@@ -42,7 +42,7 @@ class Listener(Protocol):
         """Returns the file descriptor."""
 
     def accept(self) -> tuple[Connection, str, str]:
-        """Returns (connection, peer address, own address), or raises `BlockingIOError`."""
+        """Returns (connection, peer address, local address), or raises `BlockingIOError`."""
 
     def close(self) -> None: ...
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 #: Limits the samples that each tick checks. At the limit, new ticks share the newest sample.
 _SAMPLES_MAX: Final = 32
-#: Only the end of a long pipeline is looked at.
+#: Only this many replies at the end of a sampled client's pipeline are checked.
 _REPLIES_MAX: Final = 8
 
 
@@ -35,11 +35,15 @@ class LateReplies:
         self._output = output
         self._turn = 0
         self._sampled: Session | None = None
-        #: The end of a tick, the sampled replies that may still wait, and the tick's requests.
+        #: Each sample has the time at which a tick ended, the sampled replies that may still be
+        #: pending, and the durations of the tick's requests.
         self._samples: list[tuple[float, list[bytes | memoryview], list[Duration]]] = []
 
     def count_forwarded(self, took_s: float) -> None:
-        """Must be called after the forwarded requests of a tick, before those of clients."""
+        """Counts all calls of this tick so far as forwarded requests.
+
+        Must be called after the forwarded requests have run, and before those of local clients.
+        """
         for runnable in self._accounting.touched:
             levels = runnable.calls_at_level
             levels[FORWARDED] = levels.get(FORWARDED, 0) + runnable.tick_calls
@@ -47,7 +51,7 @@ class LateReplies:
         self._durations.clear()
 
     def choose_client(self) -> None:
-        """Must be called before the replies of a tick are held back."""
+        """Picks the client to sample. Must be called before the tick's replies are held back."""
         clients = [session for session in self._output.dirty if session.replies.ready]
         self._turn += bool(clients)
         self._sampled = clients[self._turn % len(clients)] if clients else None
@@ -71,7 +75,8 @@ class LateReplies:
         while self._output.late_errors:
             session, text = self._output.late_errors.pop()
             self._accounting.count_error(text)
-            # A reply does not name its command, so in a pipeline this may be a later one.
+            # A reply does not name its command, so the error is counted for the session's last
+            # command. In a pipeline, that may be the wrong one.
             if failed := self._runnables.get(session.last_command):
                 failed.errors += 1
 

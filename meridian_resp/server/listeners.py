@@ -42,7 +42,7 @@ class Listeners:
         self._by_number.clear()
 
     def accept(self, number: int, now_s: float) -> None:
-        """Accepts connections from a ready socket, which may also be one that was just closed."""
+        """Accepts connections on a ready descriptor. Does nothing if its listener is closed."""
         listener = self._by_number.get(number)
         if listener is None:
             return

@@ -21,8 +21,8 @@ _LEVELS: Final = {
 class Log(logging.StreamHandler[TextIO]):
     """Writes log records to a file, or to standard output if `path` is empty.
 
-    After logrotate has moved the file away, the next record goes to a new file of the old name.
-    As long as that one cannot be opened, records go to the moved file.
+    After logrotate has moved the file away, the next record goes to a new file of the old name. As
+    long as the new file cannot be opened, records go to the moved file.
     """
 
     def __init__(self, path: str) -> None:

@@ -62,7 +62,10 @@ class Load:
     _arguments: list[bytes] | None = None
 
     def is_needed(self) -> bool:
-        """Returns whether the next command has not run yet. Must be called after each tick."""
+        """Returns whether the command that needs the data has yet to run.
+
+        Must be called after each tick, because the first call records which command that is.
+        """
         session = self.session
         if session.is_closing or session.backlog_at >= len(session.backlog):
             return False
@@ -87,7 +90,7 @@ class LongCommands:
         self._loading: set[BlockedCommand] = set()
         #: Consecutive ticks that have left work in `slices`.
         self._busy_ticks = 0
-        # There is at most one per client.
+        # The channel needs no bound, because each client has at most one such command.
         self._tasks, self._started = trio.open_memory_channel[tuple[Session, Later]](float("inf"))
         self._scopes: dict[Session, trio.CancelScope] = {}
 
@@ -143,9 +146,7 @@ class LongCommands:
         self.ended.append((session, reply))
 
     def complete_ended(self, turns: TurnsPort) -> None:
-        """Replies to the sessions whose commands have ended, including those that end in the
-        meantime.
-        """
+        """Replies to all commands that have ended, including those that end during this call."""
         while self.ended:
             ended, self.ended = self.ended, []
             for session, reply in ended:
@@ -223,7 +224,8 @@ class LongCommands:
         except Exception as failure:
             reply = _error_of(failure)
             if load.blocked is None:
-                # The command would fail again with this error, so this is its reply.
+                # Running the command again would cause the same error, so reply with the error and
+                # skip the command.
                 session.put(reply)
                 session.backlog_at += 1
                 self._output.mark_dirty(session)

@@ -105,7 +105,7 @@ class _Families(Collector):
 
 
 def _encoded_slices(encode: Callable[[Collector], bytes], family: Metric) -> Iterator[bytes]:
-    """Yields the lines of a metric in slices. Only the first one has its comments."""
+    """Yields the lines of a metric in slices. Only the first slice has the HELP and TYPE lines."""
     for start in range(0, max(len(family.samples), 1), _SLICE_SAMPLES):
         part = Metric(family.name, family.documentation, family.type)
         part.samples = family.samples[start : start + _SLICE_SAMPLES]
@@ -126,7 +126,7 @@ def _encoded_process(encode: Callable[[Collector], bytes]) -> bytes:
 
 
 def _requests(server: ServerStatistics) -> Metric:
-    """Returns calls by outcome. Those of an unknown level count for the default level."""
+    """Returns the calls by outcome. Errors of an unknown level go to the default level first."""
     family = CounterMetricFamily(
         "meridian_requests_total",
         "Requests by command, consistency level and outcome (ok, error, rejected).",
@@ -183,7 +183,7 @@ def _compactions(levels: Sequence[LevelStatistics]) -> Metric:
 
 
 def _bloom_filters(levels: Sequence[LevelStatistics]) -> Iterator[Metric]:
-    """Yields a rate only for levels in which a missing key was looked up."""
+    """Yields the Bloom filter metrics. Levels without lookups of missing keys have no rate."""
     rate = GaugeMetricFamily(
         "meridian_bloom_false_positive_rate",
         "Rate of false positives of Bloom filters for missing keys, since the start.",

@@ -385,7 +385,7 @@ class Node:
         if self.dispatcher.blocked.has_due(self.io.wall_ms()):
             self.turns.run_soon(self.dispatcher.time_out_blocked)
         if self.keyspace.ready:
-            self.output.request_tick()  # they changed while writes were refused or paused
+            self.output.request_tick()  # awaited keys changed while writes were refused or paused
         self.keyspace.trim_if_idle()
 
     def _each_second(self, now_s: float) -> None:

@@ -108,10 +108,11 @@ class Output:
             self.close_later(session, session.close_reason)
 
     def _end_pending_tick(self, session: Session) -> bytes:
-        """Queues the replies of the tick and sends what it can, or returns it for sending.
+        """Queues the replies of this tick behind the waiting ones, and sends those that are ready.
 
-        In a cluster, a client without a pipeline has one small pending reply. That case skips the
-        checks of limits and socket events.
+        In a cluster, a client without a pipeline has one small pending reply. Once that reply is
+        settled, it is returned for the caller to send, which skips the checks of limits and socket
+        events. In all other cases the result is empty.
         """
         replies = session.replies
         if replies.ready:

@@ -53,8 +53,9 @@ logger = logging.getLogger(__name__)
 
 #: Maximum time of consecutive ticks before other Trio tasks may run.
 _YIELD_AFTER_S: Final = 0.002
-#: The garbage collector counts containers, not their items. Left alone, it would first visit a new
-#: list when that has a million elements (40 ms).
+#: A collection is forced after this many new elements. The garbage collector counts containers,
+#: not their items, so it might otherwise first visit a new list when the list has a million
+#: elements, which takes 40 ms.
 _NEW_ELEMENTS_MAX: Final = 10_000
 #: Back-pressure above this value pauses all clients, not only heavy writers.
 _PAUSE_ALL_S: Final = 0.02
@@ -66,7 +67,7 @@ class Reactor:
     """Reads, logs and sends, tick by tick.
 
     Args:
-        sync_wanted: rung when replies wait for an fsync that `appendfsync` does not cause.
+        sync_wanted: requests an fsync for replies that need one regardless of `appendfsync`.
         beats: periodic work, done between two ticks.
         cluster: None on a node without a cluster.
     """
@@ -154,7 +155,7 @@ class Reactor:
         return bool(self.received or self._long_commands.has_work or self._turns.has_work)
 
     def take_ready(self) -> list[tuple[int, int]]:
-        """Returns ready sockets; none while there is input left over from earlier ones."""
+        """Returns the ready sockets; none while input of the previous tick is left over."""
         return [] if self.received else self._io.poll(self._events_max)
 
     def begin_tick(self) -> None:
@@ -182,7 +183,8 @@ class Reactor:
         for _ in range(len(turns.run_queue)):
             turns.run_next()
             if monotonic() > deadline:
-                # Commands left over from earlier ticks may take at most half of the time.
+                # Commands left over from earlier ticks have used up the time. New input gets the
+                # same amount of time, so that it is not starved.
                 deadline = monotonic() + length_s
                 break
         received, take = self.received, turns.take
@@ -257,7 +259,10 @@ class Reactor:
         self._receive(events)
 
     def _read_on(self, session: Session, data: bytes) -> bytes:
-        """Reads the rest of a turn after a full read, and increases the size of the next read."""
+        """Reads more input, up to `turn-bytes-max`, after a read has filled its buffer.
+
+        Also increases the size of the session's next read.
+        """
         session.read_bytes = most = self._settings.turn_bytes_max
         if len(data) >= most:
             return data
@@ -328,9 +333,7 @@ class Reactor:
 
     @property
     def must_hold_replies(self) -> bool:
-        """Returns whether replies of this tick may depend on data that must be logged or fsynced
-        first.
-        """
+        """Whether the replies of this tick may depend on data not yet appended or fsynced."""
         must_sync = self._dispatcher.must_sync or self._wait_offset is not None
         return bool(must_sync or self._cluster is not None or self._keyspace.has_changes)
 
@@ -344,7 +347,8 @@ class Reactor:
         for session in self._output.dirty:
             session.replies.fail_tick(refusal)
             if session.queue is not None:
-                # The client would not expect QUEUED after an error for MULTI or a queued command.
+                # The error may have replaced the reply to MULTI or to a queued command, so the
+                # client cannot tell that its transaction is still open.
                 reason = "the log failed during its transaction"
                 self._output.close_after_output(session, reason)
 

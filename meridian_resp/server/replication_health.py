@@ -15,9 +15,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: A partition counts as served for this long after it has lost its leader: requests only wait.
+#: A partition is reported as leaderless only after this time, because a short election merely
+#: delays requests.
 _ELECTION_S: Final = 1.0
-#: A problem is logged when two checks in a row have found it.
+#: Interval between two checks. A problem is logged when two checks in a row have found it.
 _LOOK_S: Final = 2.0
 
 

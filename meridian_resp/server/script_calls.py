@@ -34,7 +34,8 @@ NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 WAITS: Final = "ERR This command must wait, which is not possible in a script"
 
-#: On the plain path of dispatch, the threshold of SLOWLOG is always above this time.
+#: Scripts faster than this are not reported to SLOWLOG while dispatch uses its plain path, because
+#: the threshold of SLOWLOG is then always higher.
 _SLOW_S: Final = 0.001
 
 

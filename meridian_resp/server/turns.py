@@ -1,8 +1,8 @@
 """Turns: determines how many commands of a session run now, and which ones wait for a later tick.
 
 A turn consists of the commands received in one read, up to `turn-commands-max`. The rest stays in
-the session's backlog, and the session is added to the run queue, because epoll does not report it
-again. Nothing more is read from it in the meantime.
+the session's backlog, and the session is added to the run queue, because epoll does not report
+input that was already read. Nothing more is read from the session in the meantime.
 
 **Parking.** When flushes fall behind, sessions that write much data are parked. After each pause
 that the engine requests, one of them continues. Pausing all clients would mostly delay those that
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 #: Commands between two checks of the clock. Writing a new key takes about 10 us.
 _COMMANDS_PER_LOOK: Final = 64
-#: A session with more bytes of input in a turn is parked under back-pressure.
+#: Under back-pressure, a session is parked if it sends more than this many bytes in a turn.
 _HEAVY_BYTES: Final = 4096
 
 
@@ -123,7 +123,7 @@ class Turns:
         self._end_input(session)
 
     def _end_input(self, session: Session) -> None:
-        """After all commands, parses input held back by the parser, or returns its error."""
+        """Once the backlog is empty, replies with a pending protocol error or resumes parsing."""
         if session.backlog or session.is_held_up or session.is_closing:
             return
         failure = session.input_failure
@@ -142,7 +142,7 @@ class Turns:
     # --- commands ---
 
     def execute_one(self, session: Session, arguments: list[bytes]) -> None:
-        """Executes a command whose reply the caller takes."""
+        """Executes one command. The caller takes the reply from `session.replies`."""
         if not self._dispatcher.run_one(session, arguments):
             self.execute(session, [arguments])
 

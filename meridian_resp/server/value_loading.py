@@ -30,7 +30,7 @@ class ValueLoading:
         self._wakeup = Wakeup()
 
     def wake(self) -> None:
-        """Loads all values again if there is a limit. Cached ones cost little."""
+        """Requests loading all values if `maxmemory` is set. Values in the cache cost little."""
         if self._keyspace.memory_limit.bytes_max:
             self._wakeup.ring()
 
@@ -73,4 +73,6 @@ class ValueLoading:
         except StorageError:
             return  # commands that read this table report the damage
         finally:
-            effects.clear()  # deletions of expired keys, which are not part of a command here
+            # Drop the deletions of expired keys that loading has recorded, because no command will
+            # apply them.
+            effects.clear()

@@ -56,9 +56,7 @@ class ClusterPort(Protocol):
         """Returns the newest map by slot. There is one object per epoch."""
 
     def is_member(self, node: NodeId, start: int) -> bool:
-        """Returns whether a process is a cluster member, by its node id and the nonce of its
-        start.
-        """
+        """Returns whether a process is a member. `start` is the nonce that it chose at startup."""
 
     def members(self) -> Sequence[MemberView]:
         """Returns all known nodes, including this one."""

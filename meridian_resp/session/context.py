@@ -75,7 +75,10 @@ class ServerPort(Protocol):
         """Returns the client with this id."""
 
     def close_session(self, session: Session) -> None:
-        """Closes a client after its pending replies were sent (CLIENT KILL, QUIT)."""
+        """Closes a client (CLIENT KILL, QUIT).
+
+        The client of the running command gets its pending replies first. Other clients do not.
+        """
 
     def pause(self, until_ms: int, *, writes_only: bool) -> None:
         """Delays all commands, or only writes, until a Unix time in ms (CLIENT PAUSE)."""
@@ -104,7 +107,7 @@ class ServerPort(Protocol):
         """Must be called after the state of a session has changed (AUTH, MULTI, RESET, HELLO)."""
 
     def finish_now(self, steps: Iterable[None]) -> None:
-        """Runs slices without serving clients, but shows other nodes that this one is alive."""
+        """Runs all slices without serving clients, but sends keepalives to other nodes."""
 
     def execute_queued(self, session: Session) -> bytes:
         """Runs the queued commands of the session as a transaction; returns the reply of EXEC."""
@@ -159,7 +162,7 @@ class Context:
     session: Session
     #: The database selected by the session.
     database: Database
-    #: The running command. Set only on the gated path.
+    #: The running command. Set only on the gated path of dispatch (server/dispatch.py).
     command: tuple[CommandSpec, list[bytes]]
 
     def __init__(

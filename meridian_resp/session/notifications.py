@@ -1,8 +1,8 @@
 """Keyspace notifications: messages about changes of keys (`notify-keyspace-events`).
 
-The record of a command has the names of its events. Deletion, expiry and creation have the same
-events for all commands. While notifications are enabled, all commands run on the gated path, which
-records the running command in the context.
+The `CommandSpec` of a command has the names of its events. Deletion, expiry and creation have the
+same events for all commands. While notifications are enabled, all commands run on the gated path,
+which records the running command in the context.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class Notifications:
         return (spec.event,)
 
     def emptying(self, database: Database, replacement: Database | None) -> None:
-        """See `Observer.emptying`. Redis sends no notifications for it."""
+        """See `Observer.emptying`. Redis sends no notifications when a database is emptied."""
 
     def missed(self, database: Database, key: bytes) -> None:
         """Must be called when a command has read a key that does not exist."""

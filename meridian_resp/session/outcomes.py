@@ -70,8 +70,9 @@ class RunAgain(Exception):
 
 @attrs.define(eq=False)
 class WaitForKeys:
-    """The command must wait for elements. After the timeout, or in a transaction, it returns a
-    null array.
+    """The command must wait for elements.
+
+    After the timeout, or in a transaction, its reply is a null array.
 
     Attributes:
         kind: the command runs again only when a key has a value of this type.
@@ -99,7 +100,7 @@ def with_timeout(spec: CommandSpec, arguments: list[bytes], seconds: float) -> l
 
 
 def with_less_time(spec: CommandSpec, arguments: list[bytes], passed_s: float) -> list[bytes]:
-    """Returns a blocking command with a shorter timeout, if it has a valid one."""
+    """Returns a blocking command with `passed_s` subtracted from its timeout, if it has one."""
     try:
         seconds = float(arguments[_timeout_place(spec)])
     except ValueError:

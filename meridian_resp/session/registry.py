@@ -18,7 +18,8 @@ import attrs
 if TYPE_CHECKING:
     from meridian_resp.keyspace.changes import Change
 
-    #: The events of a change of a key, from the arguments, the key and the change.
+    #: Returns the names of the keyspace notifications for a change. It is called with the
+    #: arguments of the command, the key and the change.
     Events = Callable[[list[bytes], bytes, Change], tuple[str, ...]]
 
 
@@ -47,9 +48,11 @@ class Flag(enum.Flag):
     NO_MULTI = enum.auto()
     MOVABLEKEYS = enum.auto()
     ALLOW_BUSY = enum.auto()
-    #: Not shown: the command may run long, so it is always timed individually for SLOWLOG.
+    #: Not shown by COMMAND: the command may run long, so it is always timed individually for
+    #: SLOWLOG.
     LONG = enum.auto()
-    #: Not printed: runs scripts, which report to SLOWLOG and LATENCY by themselves.
+    #: Not shown by COMMAND: the command runs scripts, which report to SLOWLOG and LATENCY by
+    #: themselves.
     SCRIPT = enum.auto()
 
 
@@ -92,8 +95,8 @@ class Keys:
     `keyword_from` on.
 
     Usually the keys are a range: `last` is relative to the first key, or negative from the end,
-    with `step` and `limit`. If `count_at` is set, the number of keys is `count_at` arguments after
-    the beginning, and the keys begin at `count_at + 1`.
+    with `step` and `limit`. If `count_at` is set, the argument at that offset from the beginning
+    holds the number of keys, and the keys follow it.
 
     `search` is for keys that no such rule describes. It returns the indexes of the keys. COMMAND
     shows these specifications as unknown.
@@ -138,7 +141,8 @@ class CommandSpec:
     case. For a subcommand it is only its own word, and `full_name` is `container|word`.
     `documentation_flags` (`deprecated`, `syscmd`), `deprecated_since` and `replaced_by` are shown
     by COMMAND DOCS. `event` is the keyspace notification of the command's changes, except for
-    deletions and changes of the expiry; a function returns all notifications.
+    deletions and changes of the expiry. If `event` is a function, it returns the notifications for
+    all kinds of change.
     """
 
     name: str
@@ -217,7 +221,7 @@ class CommandTable(Generic[S_co]):
     def rename(self, old: bytes, new: bytes) -> None:
         """Renames a command, or disables it if `new` is empty.
 
-        The record keeps its name, which errors and statistics show, as in Redis.
+        The `CommandSpec` keeps the original name, which errors and statistics show, as in Redis.
 
         Raises:
             ValueError: there is no such command, or the new name is taken.

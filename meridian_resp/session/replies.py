@@ -7,8 +7,8 @@ moved to `waiting`.
 A reply is pending in two cases:
 
 * Another node executes the request. A `PendingReply` is queued in place of the reply.
-* The log must be fsynced first, or other replicas must have the tick. `hold_tick` queues one
-  `PendingReply` in place of all replies of the tick.
+* The log must be fsynced first, or other replicas must acknowledge the writes of the tick.
+  `hold_tick` queues one `PendingReply` in place of all replies of the tick.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class ReplyQueue:
         self.has_places = True
 
     def fail_tick(self, error: bytes) -> None:
-        """Replaces the replies of this tick by errors, because it could not be logged.
+        """Replaces the replies of this tick by errors, because the append to the log failed.
 
         Published messages are dropped. Other pushed messages and the replies of other nodes stay.
         """
@@ -138,8 +138,9 @@ class ReplyQueue:
     def fail_held(self, held: PendingReply, error: bytes, positions: Iterable[int]) -> None:
         """Replaces replies of an earlier tick by errors, because they missed their quorum.
 
-        `positions` has the length of `ready` when each of their commands ran. Pushed messages may
-        have come between that and the reply.
+        For each failed command, `positions` has the length that `ready` had when the command ran.
+        Its reply is the first one at or after that index which is neither a pushed message nor the
+        reply of another node.
         """
         self.size -= _size(held)
         held.parts = parts = list(held.parts)
@@ -151,7 +152,7 @@ class ReplyQueue:
         self.size += _size(held)
 
     def settle(self, place: PendingReply, reply: bytes) -> None:
-        """Sets the reply of another node."""
+        """Settles a pending reply with the bytes that another node has answered."""
         if place.is_queued:
             self.size += len(reply)
         place.settle(reply)
@@ -191,7 +192,7 @@ class ReplyQueue:
         return taken[0] if len(taken) == 1 else b"".join(taken)
 
     def give_back(self, rest: bytes | memoryview) -> None:
-        """Returns bytes that were taken but not sent."""
+        """Puts bytes that were taken, but not sent, back at the front of the queue."""
         self.waiting.appendleft(rest)
         self.size += len(rest)
 

@@ -3,8 +3,8 @@
 Counting must cost almost nothing. A call increments one integer, and the first call in a tick adds
 the command to a list. At the end of the tick, the duration of the tick is added to the histogram
 of each command in the list. Commands with the flag LONG are timed individually instead, and so are
-all commands while SLOWLOG or LATENCY need shorter times. On a cluster node, a duration includes
-the time that the reply waits (server/late_replies.py).
+all commands while the threshold of SLOWLOG or LATENCY is below 2 ms. On a cluster node, a duration
+includes the time that the reply waits (server/late_replies.py).
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Runnable:
             self.unfinished.append((self, 1, took_s))
 
     def end_tick(self, duration_s: float, share_s: float) -> None:
-        """Adds the calls of a tick: each waited `duration_s`, and took `share_s` of it."""
+        """Adds the calls of a tick, each with latency `duration_s` and run time `share_s`."""
         calls = self.tick_calls
         self.tick_calls = 0
         self.calls += calls

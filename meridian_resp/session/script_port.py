@@ -20,7 +20,7 @@ class ScriptPort(Protocol):
 
     @property
     def is_running(self) -> bool:
-        """Returns whether a script is running. If so, this command interrupts it."""
+        """Whether a script is running. If so, the current command is served during the script."""
 
     @property
     def busy_error(self) -> str:

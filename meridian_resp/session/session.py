@@ -64,9 +64,7 @@ class Outlet(Protocol):
 
 
 class Session:
-    """The state of a client, hashed by identity. Times are in Unix seconds or milliseconds, as
-    named.
-    """
+    """The state of a client, hashed by identity. Its times are on the monotonic clock."""
 
     __slots__ = (
         "address",
@@ -194,7 +192,7 @@ class Session:
     def _begin_input(self) -> None:
         """Initializes the state of received input."""
         self.backlog: list[list[bytes]] = []
-        #: Index of the next command in it; 0 if it is empty.
+        #: Index of the next command in `backlog`; 0 if the backlog is empty.
         self.backlog_at = 0
         #: Size of the next read.
         self.read_bytes = SMALL_READ_BYTES
@@ -204,15 +202,17 @@ class Session:
         self.input_failure: ProtocolError | None = None
         #: A command of this client takes several ticks, so later ones must wait.
         self.is_busy = False
-        #: This command waits for elements of a key, so it is dropped if the client disconnects.
+        #: The current command waits for elements of a key, so it is dropped if the client
+        #: disconnects.
         self.is_blocked = False
-        #: Its command is running on several leaders, and must finish even if the input ends.
+        #: The current command is running on several leaders, and must finish even if the input
+        #: ends.
         self.is_gathering = False
-        #: The reply of this command is suppressed (CLIENT REPLY).
+        #: The reply of the current command is suppressed (CLIENT REPLY).
         self.is_muted = False
         #: The client writes much data and is slowed down by back-pressure.
         self.is_parked = False
-        #: Too many of its requests are waiting for other nodes, so nothing more is read.
+        #: Too many of the client's requests are waiting for other nodes, so nothing more is read.
         self.is_stopped = False
         #: The next command must wait, because of CLIENT PAUSE or data that is being loaded.
         self.is_waiting = False
@@ -244,7 +244,8 @@ class Session:
         #: The requests of WATCH for the versions of keys.
         self.watch_requests: list[Any] = []
         #: The partitions that this client has written to, for WAIT. Each value is the term of the
-        #: first write that was answered without a majority, or 0.
+        #: first write that was answered before a majority had acknowledged it, or 0 if there is
+        #: none.
         self.written: dict[int, int] = {}
 
     def put(self, reply: Reply) -> None:

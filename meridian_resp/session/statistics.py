@@ -104,7 +104,8 @@ class ServerStatistics:
         channels, patterns, shard_channels: number of channels, patterns and shard channels with
             subscribers.
         scripts, lua_bytes: number of stored scripts, and memory of Lua.
-        libraries, functions, function_bytes: the same for function libraries.
+        libraries, functions, function_bytes: number of function libraries, number of their
+            functions, and their memory.
         changes, changes_since_save: number of applied effects, in total and since the last
             requested flush.
         cache_bytes, cache_bytes_max: estimated memory of cached values and its limit.
