@@ -82,7 +82,7 @@ def as_list(answer: Answer) -> list[Answer]:
 
 
 class Connection:
-    """A context manager that closes the connection."""
+    """A connection to one server. As a context manager, it closes itself on exit."""
 
     def __init__(self, address: Address, *, timeout_s: float = TIMEOUT_S) -> None:
         self.address = address

@@ -52,8 +52,7 @@ REQUESTS = 400_000
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs the program; returns its exit code (0 success, 1 failure, 2 wrong arguments, 130
-    stopped).
+    """Returns the exit code: 0 success, 1 failure, 2 wrong arguments, 130 interrupted.
 
     SIGINT and SIGTERM also stop the servers that were started, through their context managers.
     """

@@ -50,8 +50,8 @@ def cpu_time(pid: int) -> CpuTime:
 
 def process_clock_ns(pid: int) -> int:
     """Returns the CPU time of all threads, user and system time together."""
-    # The encoding of clock_getcpuclockid(3): the inverted pid above three bits; 2 = scheduler
-    # time.
+    # Build the clock id like clock_getcpuclockid(3): the inverted pid, shifted left by three bits,
+    # plus the clock type 2 (scheduler time).
     clock = (~pid << 3) | 2
     try:
         return time.clock_gettime_ns(clock)
@@ -107,9 +107,10 @@ def resident_bytes(pid: int) -> int:
 def anonymous_bytes(pid: int) -> int:
     """Returns the resident memory of a process and its children without pages of files.
 
-    The kernel cannot reclaim it, so it must fit into the limit of a container.
+    The kernel cannot reclaim this memory, so it must fit into the limit of a container.
     """
-    # A child that has not called exec shares the memory of its parent, and has the same stack.
+    # A child that has not called exec shares the memory of its parent. Both have the same stack
+    # address, so each address is counted only once.
     pages_by_stack: dict[str, int] = {}
     for process in (pid, *descendants(pid)):
         try:

@@ -38,7 +38,7 @@ class LoadResult:
     """Result of a run.
 
     Attributes:
-        latencies: of each request; with pipelining, that of its whole packet.
+        latencies: one value per request. A pipelined request has the latency of its whole packet.
         lateness: with a rate, how long after their scheduled time this client sent packets.
     """
 
@@ -85,7 +85,7 @@ class Link:
     """One connection.
 
     Attributes:
-        began_ns: start of the latency of the current packet.
+        began_ns: the time from which the latency of the current packet is measured.
         commands: number of commands in the current packet.
         waiting: number of replies that are still missing for the current packet.
         unsent: rest of the packet that did not fit into the socket buffer.
@@ -157,7 +157,10 @@ class LoadClient:
     def run_paced(
         self, packets: Iterator[Packet], rate: float, goes_on: Callable[[float], bool]
     ) -> LoadResult:
-        """Sends `rate` of the endless packets per second while `goes_on(elapsed seconds)`."""
+        """Sends `rate` packets per second as long as `goes_on(elapsed seconds)` returns True.
+
+        `packets` must be an infinite iterator.
+        """
         result = LoadResult()
         links = itertools.cycle(self._links.values())
         interval_ns = max(1, round(1e9 / rate))

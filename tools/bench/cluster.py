@@ -30,13 +30,13 @@ from tools.local_cluster import form_cluster
 LEVELS = ("one", "quorum", "all", "linearizable")
 #: Commands in each packet that writes the keys before the measurement.
 FILL_PIPELINE = 16
-#: Share of a run's duration for which the load is sent before it is measured.
+#: Duration of the warm-up before a run, as a fraction of the run's duration.
 WARM_UP = 0.1
 
 
 @attrs.frozen(kw_only=True)
 class Settings:
-    """Options of the measurement. `etcd` is its program, or empty to measure Meridian alone."""
+    """Options of the measurement. `etcd` is the etcd executable, or empty to leave etcd out."""
 
     nodes: int
     levels: tuple[str, ...]
@@ -56,7 +56,7 @@ class Row:
 
     Attributes:
         node_cpu_us: CPU time per operation of each node, with its child processes.
-        latency: at half of `operations_per_s`.
+        latency: measured at half of `operations_per_s`.
     """
 
     level: str
@@ -69,7 +69,10 @@ class Row:
 
 @attrs.frozen(kw_only=True)
 class System:
-    """The figures of one cluster. `idle_percent` is of one core, the mean of the nodes."""
+    """The figures of one cluster.
+
+    `idle_percent` is the mean CPU use of an idle node, in percent of one core.
+    """
 
     name: str
     version: str
@@ -87,7 +90,7 @@ class ClusterResult:
 
 @attrs.frozen
 class Operation:
-    """`request` encodes the operation for the key with a number."""
+    """An operation to measure. `request(n)` returns the encoded request for key number n."""
 
     level: str
     name: str
@@ -177,7 +180,7 @@ def as_text(result: ClusterResult) -> str:
 
 
 def _etcd_operations(value: bytes) -> dict[str, list[Operation]]:
-    """Returns the counterparts of each test."""
+    """Returns the etcd operations that correspond to the tests "set" and "get"."""
 
     def put(number: int) -> bytes:
         return etcd.put(workload.key(number), value)
@@ -215,7 +218,7 @@ def _measure_system(
         rows.append(_measure_row(nodes, operation, pipeline, settings))
         progress.finish()
     progress.begin(f"{first.name} idle")
-    time.sleep(settings.seconds)  # for the background work that the load has left
+    time.sleep(settings.seconds)  # let flushes and compactions finish
     before_ns = sum(_cpu_ns(nodes))
     time.sleep(settings.seconds)
     idle_share = (sum(_cpu_ns(nodes)) - before_ns) / 1e9 / settings.seconds / len(nodes)

@@ -40,7 +40,8 @@ class Settings:
     """Settings of the measurement.
 
     Attributes:
-        requests: per run, that is per test, pipeline depth, server and round.
+        requests: number of requests per run. There is one run for each combination of test,
+            pipeline depth, server and round.
         driver: `redis-benchmark` or `own`.
         redis: program or `host:port` of redis-server.
         meridian: `host:port`, or empty to start one.

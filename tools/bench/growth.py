@@ -34,12 +34,16 @@ _TIMEOUT_S = 300.0
 
 @attrs.frozen
 class DataType:
-    """Commands for one type. `k` is the key, `#` a number below its size, `%` half of the size.
+    """The commands to measure for one data type.
+
+    In a command, `k` is the key. `#` is replaced by a number below the size of the collection, `%`
+    by half of the size, and `?` by a new random number.
 
     Attributes:
         adding, element: a command that adds elements, and the arguments for one of them.
         commands: each with its complexity in Redis. A pair joined by "+" keeps the size constant.
-        long_commands: the first one loads the collection.
+        long_commands: commands during which the latency of other clients is measured. The first
+            one loads the collection into the cache.
     """
 
     name: str
@@ -110,7 +114,11 @@ class Delay:
 
 @attrs.frozen(kw_only=True)
 class GrowthResult:
-    """`scan_ms` is the longest SCAN beside a collection, before and after a flush."""
+    """The results of the measurement.
+
+    `scan_ms` is the duration of a SCAN over keys in the same slot as a large collection. It is the
+    slower of two runs, one before and one after a flush.
+    """
 
     machine: Machine
     description: str

@@ -1,8 +1,8 @@
 """`meridian-bench idle`: measures the memory and CPU time of idle connections.
 
 Opens many connections, sends one PING on each so that the server allocates all its client state,
-and compares the server's memory with that before. Then it measures the CPU time over some seconds
-without requests.
+and measures how much the server's memory has grown. Then it measures the CPU time over some
+seconds without requests.
 """
 
 from __future__ import annotations

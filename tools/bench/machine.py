@@ -44,6 +44,6 @@ def processor_name() -> str:
 
 
 def cores_for_measuring() -> tuple[int | None, int | None]:
-    """Returns a core for the server and one for the load, or None twice if there is only one."""
+    """Returns (server core, load core), or (None, None) if only one core is available."""
     cores = sorted(os.sched_getaffinity(0))
     return (cores[0], cores[1]) if len(cores) > 1 else (None, None)

@@ -35,7 +35,7 @@ from tools.bench.report import aligned, machine_lines
 from tools.bench.servers import BenchmarkError, Server, meridian_server, started_again
 from tools.connection import Connection, ConnectionLost, ErrorReply
 
-#: kill -9 in the middle of a move. The leader is that of the metadata log.
+#: Events that kill nodes during a move. "kill-leader" kills the leader of the metadata log.
 _KILLS = ("kill-sender", "kill-receiver", "kill-leader", "kill-all")
 _FAILURES = ("replace", "return", *_KILLS)
 _BY_REDIS_CLI = ("reshard", "rebalance")
@@ -81,7 +81,7 @@ class Row:
 
     Attributes:
         copied_bytes: size of the partitions that got a new copy.
-        cpu_seconds: of the nodes that ran all the time, with their workers.
+        cpu_seconds: CPU time of the nodes that ran throughout the event, and of their workers.
         copies: the lowest and the highest number of copies on a node afterwards.
     """
 
@@ -215,7 +215,7 @@ class _Run:
         self._wait_for_compactions()
 
     def _wait_for_compactions(self) -> None:
-        """Waits for at most ten minutes. They would make the quiet run look worse than it is."""
+        """Waits up to ten minutes for compactions, which would distort the baseline latency."""
         for _ in range(300):
             before = self._cpu_seconds()
             time.sleep(2)
@@ -227,7 +227,7 @@ class _Run:
         return self._noise[start : start + self._settings.value_bytes]
 
     def _fill(self) -> None:
-        """Writes each key at its leader, and the keys of a partition together: that is fastest."""
+        """Writes all keys. For speed, they are sorted by slot and sent directly to the leaders."""
         settings = self._settings
         step = _FILL_BYTES // (settings.value_bytes + 100) + 1
         for first in range(0, settings.keys, step):
@@ -343,7 +343,7 @@ class _Run:
             done.wait(1)
 
     def _interrupt_move(self, event: str, drained: str | None) -> None:
-        """Adds or drains a node; kills nodes while a snapshot is being sent, and starts them."""
+        """Adds or drains a node; kills nodes while a snapshot is being sent, and restarts them."""
         usual = _call(self._first, "CONFIG", "GET", _THROTTLE)[1]
         for server in self._nodes.values():
             _call(server, "CONFIG", "SET", _THROTTLE, "1")

@@ -33,7 +33,7 @@ class Profile:
 
     Attributes:
         fill: the command that creates each key.
-        workloads: by their names, the commands with their weights.
+        workloads: maps the name of each workload to its commands and their weights.
     """
 
     keys: int
@@ -180,7 +180,10 @@ def as_text(result: RunResult) -> str:
 
 
 class _Run:
-    """Each step has new connections, since an interrupted step leaves replies unread."""
+    """One run of a profile.
+
+    Each step opens new connections, since an interrupted step leaves replies unread.
+    """
 
     def __init__(self, settings: Settings, password: str) -> None:
         self.prefix = f"meridian-bench:{secrets.token_hex(4)}:"
@@ -207,7 +210,7 @@ class _Run:
     def measure(self, name: str, commands: Mapping[str, int], progress: Progress) -> Row:
         settings = self._settings
         rng = random.Random(1)
-        # Every key is used, and the commands have exactly their shares.
+        # Every key is used, and the commands occur exactly in proportion to their weights.
         turn = [command for command, weight in commands.items() for _ in range(weight)]
         chosen = turn * -(-max(settings.keys, 1000) // len(turn) // settings.pipeline)
         chosen *= settings.pipeline

@@ -43,7 +43,7 @@ def as_markdown(result: Comparison) -> str:
 
 
 def as_json(result: Comparison) -> str:
-    """Names end with the unit of their value."""
+    """Formats a comparison as JSON. Field names end with the unit of their value."""
     return json.dumps(
         {
             "version": JSON_VERSION,

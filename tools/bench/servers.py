@@ -160,7 +160,7 @@ def started(
 
 @contextmanager
 def started_again(server: Server) -> Iterator[Server]:
-    """Runs a server that has ended with the same ports and data. Raises `BenchmarkError`."""
+    """Restarts a stopped server with the same ports and data. Raises `BenchmarkError`."""
     assert server.process is not None
     server.process.wait()
     command = cast("list[str]", server.process.args)
@@ -211,7 +211,8 @@ def prepared_child(core: int | None) -> Callable[[], None]:
     def prepare() -> None:
         if core is not None:
             os.sched_setaffinity(0, {core})
-        # Not SIGTERM, which a paused server would not handle. Its children notice its end.
+        # Use SIGKILL, because a paused server would not handle SIGTERM. The server's own children
+        # exit when they notice that it has died.
         LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         if os.getppid() != parent:
             os._exit(1)  # the parent ended before the call of prctl

@@ -73,7 +73,8 @@ class Node(msgspec.Struct, kw_only=True):
     holds: int = 0
     keys: int = 0
     name: str = ""
-    #: As reported by the node itself; None if it did not reply.
+    #: The number of replicas on the node, as reported by the node itself; None if it did not
+    #: reply.
     copies: int | None = None
     is_metadata_voter: bool = False
 
@@ -140,7 +141,10 @@ class Phi(msgspec.Struct, kw_only=True):
 
 
 class Outcome(msgspec.Struct, kw_only=True):
-    """The outcome of a change. `epoch` is that of the map with the change, 0 if there is none."""
+    """The outcome of a change.
+
+    `epoch` is the epoch of the map that contains the change, or 0 if there is no such map.
+    """
 
     text: str
     epoch: int
@@ -236,7 +240,7 @@ class Cluster:
 def cluster_of(
     options: argparse.Namespace, timeout_s: float = CHANGE_TIMEOUT_S
 ) -> Iterator[Cluster]:
-    """Connects to the server of the command line for the duration of the block.
+    """Connects to the server given by `--server` for the duration of the block.
 
     Raises:
         ConnectionLost: it cannot be reached.

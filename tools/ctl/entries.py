@@ -9,7 +9,7 @@ from storage.keys import SYSTEM_SLOT, parse_key
 from storage.records import RecordType, decode_record
 from tools.ctl.output import Value, quoted, readable
 
-#: A version has a time in milliseconds above this many bits of counter.
+#: The low bits of a version are a counter. The remaining bits are a time in milliseconds.
 VERSION_COUNTER_BITS = 16
 
 

@@ -38,7 +38,7 @@ def address(text: str) -> Address:
 
 
 def connect(options: argparse.Namespace, *, timeout_s: float = TIMEOUT_S) -> Connection:
-    """Connects to the server of the command line, and logs in if there is a password.
+    """Connects to the server given by `--server`, and logs in if there is a password.
 
     Raises:
         ConnectionLost: the server cannot be reached.

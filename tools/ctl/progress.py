@@ -128,7 +128,7 @@ def _needed_copies(cluster: Cluster, node: str) -> int:
 
 
 def _automatic_plan(cluster: Cluster) -> Plan:
-    """Returns the current plan; fails if it waits for an operator."""
+    """Returns the current plan. Raises `Failure` if an operator must commit it first."""
     plan = cluster.plan()
     if not plan.is_empty and not cluster.is_auto_rebalance():
         raise Failure(

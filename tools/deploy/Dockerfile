@@ -13,7 +13,7 @@ ENV PATH=/opt/meridian/bin:$PATH
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-# Other nodes, clients, HTTP.
+# Port 7400 is for other nodes, 7401 for clients, 7402 for HTTP.
 EXPOSE 7400/tcp 7400/udp 7401/tcp 7402/tcp
 HEALTHCHECK --interval=10s --timeout=5s --start-period=10m \
     CMD ["python", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 7402); c.request('GET', '/readyz'); raise SystemExit(c.getresponse().status != 200)"]

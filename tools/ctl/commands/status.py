@@ -148,7 +148,7 @@ def troubles_of(persistence: Mapping[str, str]) -> list[str]:
 def _cluster_troubles(cluster: Cluster, *, is_strict: bool) -> list[str]:
     status = cluster.status()
     if status.unserved and status.is_formed:
-        # During a handover, neither the old nor the new leader may have reported the partition.
+        # During a leadership transfer, a partition may briefly appear to have no leader.
         time.sleep(HANDOVER_S)
         status = cluster.status()
     return status.troubles if is_strict else status.unserved
