@@ -11,10 +11,12 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
+import trio
+
 from cluster.metadata import libraries
 from cluster.requests import AnnounceEpoch, ClusterRequestRefused
 from meridian_resp.commands.cluster.arguments import refusal_text
-from meridian_resp.errors import NOT_IN_MULTI, CommandError, writes_refused
+from meridian_resp.errors import NOT_IN_MULTI, CommandError, append_failed
 from meridian_resp.session.outcomes import Later
 from storage import StorageError
 from storage.wakeup import Wakeup
@@ -47,6 +49,9 @@ class LibraryStore:
         self._own = context.keyspace.numbered
         self._catalog = catalog
         self._sync = sync
+        self._sharing = trio.Lock()
+        #: Own libraries that the map has got. Adding them again could undo a FUNCTION DELETE.
+        self._added: Sources = {}
         #: The libraries of the map, and the settings from which they were read.
         self._shared: Sources = {}
         self._settings: Mapping[str, str] = {}
@@ -116,9 +121,13 @@ class LibraryStore:
         raise CommandError(f"TRYAGAIN {libraries.OUTDATED}; nothing was done")
 
     async def _share_own(self, port: ClusterPort) -> None:
-        if self._own.libraries and port.map() is not None:
-            await self._commit(port, self._with_own)
-            await self._save_own({})
+        async with self._sharing:
+            own = self._own.libraries
+            if own and port.map() is not None:
+                if own is not self._added:
+                    await self._commit(port, self._with_own)
+                    self._added = own
+                await self._save_own({})
 
     def _with_own(self, shared: Sources) -> Sources:
         for name, code in self._own.libraries.items():
@@ -133,6 +142,9 @@ class LibraryStore:
     async def _save_own(self, sources: Sources) -> None:
         try:
             self._own.commit_libraries(sources)
+        except StorageError as failure:
+            raise CommandError(append_failed(failure)) from None
+        try:
             await self._sync()
         except StorageError as failure:
-            raise CommandError(writes_refused(str(failure))) from None
+            raise CommandError(f"UNKNOWN The change is not durable yet: {failure}") from None

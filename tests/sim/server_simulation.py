@@ -322,7 +322,9 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Counter[s
     # Trio runs tasks in a random order, and has no public way to seed it.
     with (
         patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)),
-        patch("meridian_resp.keyspace.slices.SLICE_ELEMENTS", 10),
+        patch("meridian_resp.keyspace.slices.SLICE_ELEMENTS", 5),
+        patch("meridian_resp.keyspace.sharded_dict.PLAIN_KEYS_MAX", 70),
+        patch.multiple("storage.memtable", _LAYER_RECORDS=40, _GROUPING_PUTS=20),
     ):
         try:
             return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -1,12 +1,18 @@
-"""Function libraries on the disk of a server without a cluster."""
+"""Function libraries on the disk of a server that is in no cluster yet."""
 
 from __future__ import annotations
 
 import errno
 from contextlib import suppress
 
+import trio
+from msgspec.structs import replace
+from trio.abc import Clock
+
+from cluster.metadata.commands import ChangeLibraries
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at
+from tests.harness.joined_servers import joined
 from tests.harness.simulated_server import SimulatedServer, line, request
 
 NOT_FOUND = b"-ERR Function not found\r\n"
@@ -42,7 +48,7 @@ def test_a_change_that_cannot_be_logged_is_undone() -> None:
     server = SimulatedServer(files=files).open()
     server.ask(server.connect(), load(1))
     files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: True)
-    assert server.ask(server.connect(), load(2), "FCALL f 0").startswith(b"-MISCONF")
+    assert server.ask(server.connect(), load(2), "FCALL f 0").startswith(b"-UNKNOWN")
     assert server.ask(server.connect(), "FCALL f 0") == b":1\r\n"
 
 
@@ -52,3 +58,18 @@ def test_the_size_of_all_libraries_is_limited() -> None:
     assert server.ask(client, load(padding)) == b"$1\r\nf\r\n"
     assert b"limit of 1 MB" in server.ask(client, load(padding, "g"))
     assert server.ask(client, "FCALL g 0") == NOT_FOUND
+
+
+async def test_a_joining_node_with_a_failing_disk_shares_its_libraries_once(
+    autojump_clock: Clock,
+) -> None:
+    """A second time could bring back a library that a client has deleted."""
+    async with joined(4) as servers:
+        port = servers[4].cluster
+        port.set_map(None)
+        assert await servers.ask(4, load(1)) == "f"
+        servers[4].files.on_call = FailWhile(errno.EIO, lambda call, _: call == "sync")
+        assert (await servers.ask(4, load(2))).startswith("UNKNOWN")
+        port.set_map(replace(servers.map, protocol=2))
+        await trio.sleep(3)
+        assert sum(isinstance(asked, ChangeLibraries) for asked in port.asked) == 1
