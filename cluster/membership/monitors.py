@@ -28,8 +28,8 @@ def heartbeat_sources(
 ) -> tuple[NodeId, ...]:
     """Returns the nodes from which `own` may expect heartbeats.
 
-    A neighbour may have filled its list with its own replica peers. So the caller should monitor a
-    source only after its first heartbeat.
+    A neighbour may have filled its list with its own replica peers. Such a neighbour is returned
+    here although it sends `own` no heartbeats.
     """
     return _chosen(own, sorted(set(members) - {own}), replica_peers, is_forward=False)
 

@@ -424,7 +424,7 @@ class InitialCluster(Value, frozen=True):
 
     Attributes:
         identifier: the id that the cluster will have.
-        voters: must accept the proposal, and then run the metadata log.
+        voters: the members that will run the metadata log.
         claims: at most one per member. A single member may have several: one for each of its
             copies from a former cluster.
         replicas: how many per datacenter a partition should have.

@@ -23,7 +23,7 @@ def campaign(state: GroupState, *, is_transfer: bool = False) -> None:
     if state.options.is_pre_vote and not is_transfer:
         state.become_pre_candidate()
         _ask(state, state.term + 1, is_pre=True, is_transfer=False)
-        # A pre-vote saves nothing, so the node's own counts immediately.
+        # A pre-vote saves nothing, so the node's own pre-vote counts immediately.
         count_vote(state, state.node, is_granted=True)
     else:
         _campaign_for_real(state, is_transfer=is_transfer)
@@ -56,7 +56,7 @@ def _ask(state: GroupState, term: int, *, is_pre: bool, is_transfer: bool) -> No
 
 
 def answer_vote_request(state: GroupState, message: VoteRequest) -> None:
-    """Grants or denies a vote. Only a pre-vote can have a lower term than this node."""
+    """Grants or denies a vote. The request has this node's term, unless it is a pre-vote."""
     is_free = (
         state.vote == message.source
         or (state.vote is None and state.leader is None)

@@ -126,7 +126,7 @@ class RaftLog:
         return self._stable.snapshot()
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Truncates the log at the first of these entries, which is uncommitted, and appends."""
+        """Appends entries, after truncating uncommitted ones at or beyond their first index."""
         first = entries[0].index
         assert self.commit < first <= self.last_index + 1, (first, self.commit, self.last_index)
         if first <= self.last_index:

@@ -18,7 +18,8 @@ class RaftOptions:
     is_check_quorum: bool = True
     """A leader steps down if no majority replies for an election timeout (thesis 6.2).
 
-    Followers deny votes for that long after they heard from it (6); this is the leader's lease.
+    Followers deny votes for that long after they heard from the leader (6); this is the leader's
+    lease.
     """
     append_bytes_max: int = 1 << 20
     """Size of the entries in one message. A larger entry is sent alone."""

@@ -1,6 +1,7 @@
 """The durable part of a group's log, as a copy in memory.
 
-The core only reads it. The caller writes a `Ready` to disk, adds it here, and reports `Saved`.
+The core only reads this log. The caller writes the entries of a `Ready` to disk, adds them here,
+and reports `Saved`.
 """
 
 from __future__ import annotations

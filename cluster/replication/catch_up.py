@@ -34,7 +34,7 @@ _READS_MAX = 64
 
 
 def send_probes(state: NodeState, link: Link) -> None:
-    """Asks where the logs match, once per `retry_s` and group."""
+    """Asks the peer up to which index its logs match, at most once per `retry_s` per group."""
     now, options = state.now, state.options
     link.is_probe_due = False
     for number in link.probes:
@@ -145,7 +145,7 @@ def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> No
     if group is not None and group.term == term and group.is_sent_to(link):
         state.drop_link(group, link)
         if number in link.awaits_snapshot:
-            link.probed_at.pop(number, None)  # it has a copy now
+            link.probed_at.pop(number, None)  # the peer has installed its snapshot
         link.start_probe(number)
 
 
@@ -169,7 +169,7 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         group.was_in_sync = False
         state.learn_leader(group.number, group.term, link.peer)
         state.leaderless.pop(group, None)
-    # The leader knows that this replica does not follow: no report is needed.
+    # A leader probes only replicas that are out of sync, so `out_of_sync` need not be sent.
     state.joining.pop(group, None)
     group.follows = group.matched = None
     group.probed_by, group.is_released = link, False
@@ -187,8 +187,8 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         index, group.next = None, log.last + 1
         state.needing[group] = None
         state.wake_background()
-    # The term must be saved before it is followed, or a power loss could bring the earlier
-    # leader back.
+    # Reply only when the term is durable. Otherwise, after a power loss, this node could follow
+    # the previous leader again.
     state.send_after_save(link, Match(group.number, group.term, probe.tick, index))
 
 

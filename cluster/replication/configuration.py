@@ -26,7 +26,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     outgoing: tuple[str, ...] = ()
     """The former voters, while the configuration is joint."""
     number: Index = 0
-    """Rises with each change. Unlike an index, it also rises after the loss of a majority."""
+    """Increases with each change, even if the loss of a majority has set the log back."""
 
 
 @attrs.frozen

@@ -1,7 +1,8 @@
 """Creates and drops the copies of partitions on this node, and installs snapshots.
 
-No two copies on a node share a slot. A node that gives up a log first saves where it ended
-(`Group.floor`), so it never votes for a candidate that lacks an entry which it has acknowledged.
+No two copies on a node share a slot. A node that gives up a log first saves the log's last term
+and index (`Group.floor`), so the node never votes for a candidate that lacks an entry which it has
+acknowledged.
 """
 
 from __future__ import annotations
@@ -148,7 +149,8 @@ def drop_copies(state: NodeState, layout: Layout) -> None:
             state.lose_leader(group)  # its `Release` may have been lost with the connection
         if not group.has_copy or number in state.installing:
             continue
-        # With a newer configuration than the map, only a leader knows whether this node votes.
+        # If the log has a newer configuration than the map, this node may still be a voter. It
+        # then keeps the copy until the leader sends `Release`.
         is_known = group.is_released or group.configuration.number <= target.configuration
         if layout.is_given_up(number) or (is_unlisted and is_known and group.leader is None):
             state.step_down(group, group.term)
@@ -191,7 +193,10 @@ def is_needed(state: NodeState, need: Need) -> bool:
 
 
 def has_room(state: NodeState, need: Need) -> bool:
-    """Whether a snapshot could be installed. If not, a pending split may create the copy."""
+    """Whether a snapshot can be installed without overlapping another local copy.
+
+    An overlapping copy may have a pending split, which then creates the needed copy.
+    """
     partition = state.layout.partitions.get(need.group.number) if state.layout else None
     return partition is not None and not state.is_occupied(partition.number, partition.slots)
 

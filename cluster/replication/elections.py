@@ -1,7 +1,8 @@
 """Elections (sections 5.2 and 5.4 of the Raft paper; pre-votes as in section 9.6 of the thesis).
 
-Differences from `cluster.raft`: nodes have timers and groups do not, votes of recovering replicas
-are marked, and no entries are sent here.
+Differences from `cluster.raft`: failure detection is per node instead of per group, a vote says
+whether the voter is recovering (it may have lost acknowledged entries), and no entries are sent
+here.
 """
 
 from __future__ import annotations
@@ -120,7 +121,7 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
 
 
 def _outranks(state: NodeState, group: Group, name: str, request: VoteRequest) -> bool:
-    """Whether another candidate has a longer log than this node, or is before it in the list."""
+    """Whether another candidate has a longer log, or precedes this node in `replicas`."""
     log, replicas = group.log, group.replicas
     if (request.last_term, request.last) != (log.last_term, log.last) or name not in replicas:
         return True
@@ -173,7 +174,7 @@ def has_won(group: Group) -> bool:
 
 
 def _lead(state: NodeState, group: Group) -> None:
-    """Leads the term; commands run when the first entry of this term is committed."""
+    """Becomes leader. Commands run once the first entry of this term is committed."""
     group.role, group.leader, group.votes = Role.LEADER, state.name, {}
     group.is_released = False
     state.end_recovery(group)
@@ -225,13 +226,15 @@ def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None
     for number, term in message.led:
         state.learn_leader(number, term, link.peer)
         if state.leaders[number] != (term, link.peer):
-            # After the loss of a majority, only nodes outside the group may know its last term.
+            # After the loss of a majority, nodes outside the group may be the only ones that know
+            # the group's last term.
             link.messages.append(LaterTerm(number, max(state.leaders[number][0], term + 1)))
     for number, term in message.lost:
         state.learn_leader(number, term, None)
     for group in state.groups.values():
         if group.role is Role.LEADER and led.get(group.number, 0) > group.term:
-            state.step_down(group, led[group.number])  # it was not a voter, so it was not asked
+            # This node got no vote request for that term, because it was no longer a voter.
+            state.step_down(group, led[group.number])
         if group.leader != link.peer:
             continue
         is_lost = lost.get(group.number) == group.term

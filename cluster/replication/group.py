@@ -29,7 +29,7 @@ class Group:
     target: Target
     has_copy: bool = False
     is_damaged: bool = False
-    """Records of the copy are wrong or unreadable. Its log is intact and still counts."""
+    """Records of the copy are wrong or unreadable. Its log is intact, so it still votes."""
     slots: SlotSet = attrs.field(factory=SlotSet)
     """The slots of the local copy."""
     configuration: Configuration = attrs.field(init=False)
@@ -79,7 +79,7 @@ class Group:
     in_sync: list[Link] = attrs.field(factory=list)
     """Voters whose acknowledgements count."""
     learners_in_sync: list[Link] = attrs.field(factory=list)
-    """The same for nodes that do not vote."""
+    """Learners that are in sync. Their acknowledgements do not count towards a quorum."""
     in_sync_at: float = 0.0
     """When a replica last got in sync."""
     ends: list[int] = attrs.field(factory=list)
@@ -89,14 +89,15 @@ class Group:
     deferred_tick: int = 0
     """The last tick whose entries may be sent late to some followers."""
     first: int = 0
-    """Serving starts, with an empty cache, once the entry at this index is applied.
+    """The leader starts serving, with an empty cache, once the entry at this index is applied.
 
-    It is the first entry of this leadership, or a later split or recount; 0 until it is appended.
+    That entry is the first of the leader's term, or a later split or recount. The index is 0 until
+    the first entry is appended.
     """
     fsync_tick: int = 0
     """This tick is committed only when a majority has fsynced it; 0 if there is none."""
     successor: Link | None = None
-    """The leadership is being handed over, and no command may run."""
+    """The target of a running leadership transfer. No command may run meanwhile."""
 
     def __attrs_post_init__(self) -> None:
         self.use_log(self.log, has_copy=False)

@@ -31,7 +31,7 @@ class Layout:
     Attributes:
         cluster: the original cluster id, which a recovery does not change.
         own: the partitions in which the node votes or should vote.
-        set_backs: how often its data directory was restored from an older copy.
+        set_backs: how often the node's data directory was restored from an older copy.
     """
 
     def __init__(self, cluster_map: ClusterMap, name: str) -> None:

@@ -17,7 +17,7 @@ class Link:
 
     peer: str
     is_declining: bool = False
-    """The peer wants no leadership."""
+    """The peer declines leadership transfers, because it is stopping or refuses writes."""
 
     # The newest local ticks that the peer has acknowledged.
     acked: int = 0
@@ -46,7 +46,7 @@ class Link:
     is_ack_wanted: bool = False
     is_fsync_wanted: bool = False
     deferred_until: float | None = None
-    """Ticks wait for the next message to the peer, at most until this time."""
+    """Deferred entries go out with the next message to the peer, or at this time at the latest."""
 
     messages: list[Message] = attrs.field(factory=list)
     """Sent before the next `Replicate`."""
@@ -66,6 +66,6 @@ class Link:
     """Where the write-ahead log ended at that time."""
 
     def start_probe(self, group: int) -> None:
-        """Compares the logs of a group led here with the peer's, from the beginning."""
+        """Schedules a `Probe`, which restarts the peer's catch-up in a group led here."""
         self.probes[group] = 0
         self.is_probe_due = True

@@ -30,7 +30,7 @@ class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     fsynced: Index
     """The receiver's newest tick that the sender has fsynced."""
     out_of_sync: list[tuple[int, int]]
-    """(group, term): the sender no longer follows the receiver there."""
+    """(group, term): the sender no longer follows the receiver in these groups."""
     in_sync: list[tuple[int, int]]
     """(group, term): from now on, acknowledgements count for this group."""
     committed: dict[int, int]
@@ -92,7 +92,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Match(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """The logs are the same up to `index`; None if entries cannot bring the sender in sync."""
+    """The logs are the same up to `index`; None if the sender needs a snapshot."""
 
     group: GroupNumber
     term: Term
@@ -115,7 +115,7 @@ class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
     led: list[tuple[GroupNumber, Term]]
     lost: list[tuple[GroupNumber, Term]]
     is_declining: bool = False
-    """The sender wants no leadership: it is stopping, or refuses writes."""
+    """The sender declines leadership transfers, because it is stopping or refuses writes."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
@@ -191,7 +191,7 @@ class Differs(msgspec.Struct, frozen=True, array_like=True, tag=18):
 
 
 class Damaged(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """All groups whose copy on the sender waits for its repair. It should not lead them."""
+    """All groups whose copy on the sender is damaged. The sender should not lead them."""
 
     groups: frozenset[GroupNumber]
 
@@ -255,13 +255,13 @@ class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     term: int
     vote: str | None
     boot: str
-    """Id of the boot during which the replica was last in sync, `CLEAN` or `RECOVERING`."""
+    """The kernel's boot id when the replica was last in sync, or `CLEAN`, or `RECOVERING`."""
     cluster: str = ""
     """As in `Layout`."""
     floor: tuple[int, int] = (0, 0)
     """As in `Group`."""
     set_backs: int = 0
-    """As in `Layout`. With a lower number, this record is from an old copy of the directory."""
+    """As in `Layout`. If the map has a higher number, this record is from a restored old copy."""
 
 
 #: Nothing acknowledged can be missing, whatever happened to the machine since.

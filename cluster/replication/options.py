@@ -28,11 +28,11 @@ class ReplicationOptions:
     quorum_timeout_s: float = 1.0
     """How long a reply waits for other replicas before it becomes an error."""
     message_bytes_max: int = 4 << 20
-    """Entries in one message; a single larger entry travels alone."""
+    """Size limit for the entries in one message; a single larger entry travels alone."""
     tail_bytes_max: int = 1 << 20
-    """Entries of a log tail that a peer has not acknowledged yet."""
+    """Size limit for the part of a log tail that a peer has not acknowledged yet."""
     uncommitted_bytes_max: int = 1 << 20
-    """Entries of one partition that are not committed yet; beyond it, writes wait."""
+    """Size limit for the uncommitted entries of one partition; beyond it, writes wait."""
     probe_terms_max: int = 1000
     """Number of recent terms that a probe lists to find where two logs match."""
     is_fsync_always: bool = False
@@ -42,7 +42,7 @@ class ReplicationOptions:
         """Checks bounds and relations.
 
         Raises:
-            OptionError: names the first option that does not fit.
+            OptionError: names the first option that is invalid.
         """
         for field in attrs.fields(ReplicationOptions):
             value = getattr(self, field.name)

@@ -1,4 +1,4 @@
-"""Replies that wait until enough replicas have their tick."""
+"""Replies that wait until enough replicas have acknowledged the tick that produced them."""
 
 from __future__ import annotations
 
@@ -25,8 +25,9 @@ class Failure(enum.Enum):
 class Wait:
     """A pending reply. It is released when all its groups have their quorum.
 
-    A need is the number of voters that must have appended the tick. A negative one is the number
-    of those that must have fsynced it.
+    Each item of `needs` is a group and its *need*: the number of voters that must have appended
+    the tick. A need of -n means that n voters must have fsynced the tick. `place` is the caller's
+    handle for the reply.
     """
 
     place: object

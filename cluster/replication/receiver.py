@@ -1,4 +1,4 @@
-"""The steady state, receiving: entries of the peer's groups, and acknowledgements of own ticks."""
+"""Handles `Replicate`: new entries from a peer, and its acknowledgements of this node's ticks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ def take_replicate(state: NodeState, link: Link, message: Replicate) -> None:
     """
     if message.appended >= state.tick or message.fsynced >= state.tick:
         raise CorruptionError("", None, "a tick is acknowledged that was never sent")
-    # A peer that has left a group must not count any more when its acknowledgement is read.
+    # Handle `out_of_sync` first, so that the acknowledgement in the same message does not count
+    # for groups that the peer has stopped following.
     for number, term in message.out_of_sync:
         take_out_of_sync(state, link, number, term)
     for number, term in message.in_sync:

@@ -1,4 +1,4 @@
-"""A leader changes its group until it agrees with the cluster map.
+"""A leader changes its group until the group matches the cluster map.
 
 One step at a time: it splits the group, brings missing nodes in sync as learners, appends a joint
 configuration and then the new one, and reports the voters. Each step follows from the log and the
@@ -33,13 +33,16 @@ def reconfigure(state: NodeState, layout: Layout, group: Group) -> None:
         group.configure()  # the configuration is committed now
     configuration, target = group.configuration, group.target
     if group.quorum.has_lost_majority:
-        _change(state, group, group.replicas)  # all of them are needed already
+        # No joint configuration is needed, because the quorum already consists of all remaining
+        # voters.
+        _change(state, group, group.replicas)
     elif configuration.outgoing:
         _change(state, group, configuration.voters)
     elif group.is_outdated or not target.wanted:
         return  # the group has a later leader, or this node has an old map
     elif not target.reported and group.configuration_index == 0:
-        # The report lets the parent move. Before that, a majority must have fsynced this group.
+        # This group comes from a split. Once its voters are reported, the parent group may move.
+        # So first commit a configuration, which makes a majority fsync the new group.
         _change(state, group, configuration.voters)
     else:
         _release_others(state, group)

@@ -113,12 +113,12 @@ class Replicator:
 
         Args:
             name: id of this node.
-            records: the newest one of each group in the journal.
+            records: the newest journal record of each group.
             boot: id of this boot of the machine, as the kernel gives it.
             on_background_work: wakes the task that transfers snapshots.
 
         Raises:
-            OptionError: the options do not fit.
+            OptionError: the options are invalid.
         """
         options.validate()
         self.state = NodeState(
@@ -163,7 +163,7 @@ class Replicator:
     # The cluster map.
 
     def place(self, cluster_map: ClusterMap, now: float, adopted: Adopted | None = None) -> None:
-        """Follow a new map. Copies are opened and created at once; the ticks do all the rest.
+        """Follow a new map. Copies are opened and created at once; later ticks do the rest.
 
         Args:
             adopted: becomes the data of the first partitions, if this node is their only voter.
@@ -278,7 +278,10 @@ class Replicator:
     # Peers.
 
     def connect(self, peer: str, now: float) -> Link:
-        """Begin to use a new data connection with a peer; the one before was disconnected."""
+        """Begin to use a new data connection with a peer.
+
+        Call `disconnect` for the old one first.
+        """
         state = self.state
         peer = str(peer)  # subclasses cannot be encoded
         assert peer not in state.links, peer
@@ -397,9 +400,11 @@ class Replicator:
         """Hold a reply back until enough replicas have the running tick.
 
         Args:
-            place: returned in `TickResult.released` or `failed`.
+            place: the caller's handle for the reply, returned in `TickResult.released` or
+                `failed`.
             needs: how many voters must have appended the tick, for each group that the command
-                has used. A negative number: how many must have fsynced it. The list is kept.
+                has used. -n means that n voters must have fsynced it. This method takes ownership
+                of the list.
             via: the peer that gets the reply. If its acknowledgement is enough, the other replicas
                 get the tick up to `commit_delay_s` later, together with the next ones.
         """
@@ -460,7 +465,8 @@ class Replicator:
             state.timers_at = min(now + pause_s, state.review_at)
             self._routine_at = now + state.options.keepalive_s
             failed += waits.expire(state)
-        # From here on, no replica stops following: what is reported below remains true.
+        # From here on, no replica stops following, so the acknowledgements and `in_sync` reports
+        # built below are still true when they are sent.
         sender.note_sync(state)
         if state.commits and not state.is_apply_paused:
             sender.apply_commits(state)
@@ -478,7 +484,8 @@ class Replicator:
         messages = []
         for link in state.links.values():
             if link.deferred_until is not None and not link.entries and waits.is_empty:
-                link.deferred_until = None  # only reads, and they are answered
+                # The deferred ticks had only reads, which have been answered.
+                link.deferred_until = None
             for_peer = sender.take_messages(state, link)
             if for_peer:
                 messages.append((link, for_peer))

@@ -30,7 +30,7 @@ class Write(NamedTuple):
 
 
 def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | None:
-    """Appends the tick's entries as one record, and queues this node's own for its followers.
+    """Appends the tick's entries as one record, and queues those created here for followers.
 
     Returns:
         The reason, if the append failed.
@@ -139,7 +139,7 @@ def note_sync(state: NodeState) -> None:
 
 
 def apply_commits(state: NodeState) -> None:
-    """Applies what the leaders of other groups have committed."""
+    """Applies the committed entries of the groups in which this node is a follower."""
     for group, index in state.commits.items():
         index = min(index, group.log.last)
         if index > group.log.applied:
@@ -154,7 +154,9 @@ def _open_children(state: NodeState, group: Group) -> None:
     group.slots = SlotSet(group.log.slots)
     state.changed[group.number] = None
     for link in group.receivers:
-        link.is_ack_wanted = True  # they learn of the commit before the new leaders probe them
+        # Followers must learn that the split is committed before the leaders of the new groups
+        # probe them.
+        link.is_ack_wanted = True
     for child in state.attach_all():
         child.is_damaged = group.is_damaged
         if child.leader is not None:

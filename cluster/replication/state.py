@@ -33,7 +33,8 @@ from storage.entry_format import KeyCounts
 from storage.errors import StorageError
 from storage.group_log import GroupLog
 
-#: Pause between reviews, per group. A group takes about 15 us, so reviews use at most 5 % CPU.
+#: A review compares all groups with the map. This is the pause between reviews, per group. A group
+#: takes about 15 us, so reviews use at most 5 % CPU.
 _REVIEW_PAUSE_S = 300e-6
 
 
@@ -93,7 +94,7 @@ class NodeState:
 
     # Groups that this node leads.
     elected: dict[Group, None] = attrs.field(factory=dict)
-    """Elected, and the first entry is not appended yet."""
+    """Groups in which this node was elected but has not appended its first entry yet."""
     uncommitted: dict[Group, None] = attrs.field(factory=dict)
     won: dict[Group, None] = attrs.field(factory=dict)
     lost: dict[Group, int] = attrs.field(factory=dict)
@@ -107,7 +108,7 @@ class NodeState:
     stale_total: int = 0
     """How often a voter got out of sync."""
     declining_since: float | None = None
-    """Since when this node wants no leadership."""
+    """When this node began to decline leadership; None if it accepts leadership."""
     is_resigning: bool = False
 
     # Changes of copies, voters and slots.
@@ -130,7 +131,7 @@ class NodeState:
     )
     """Messages for the background task, with their senders."""
     is_apply_paused: bool = False
-    """Followers must not pass the index of a `DigestRequest` in the inbox."""
+    """Set while a `DigestRequest` is in the inbox, so that nothing beyond its index is applied."""
     damaged: frozenset[int] = frozenset()
     """The damaged copies, as last reported to the peers."""
 
@@ -144,7 +145,7 @@ class NodeState:
     # What waits for the journal.
     unsaved: dict[Group, None] = attrs.field(factory=dict)
     withheld: list[tuple[Link | None, Message]] = attrs.field(factory=list)
-    """Messages that rely on the next save. None: to this node."""
+    """Messages that rely on the next save. A link of None addresses this node itself."""
     saves: deque[tuple[int, list[tuple[Link | None, Message]]]] = attrs.field(factory=deque)
     """Saves that are not finished, and the messages that rely on them."""
     save_number: int = 0
@@ -218,7 +219,7 @@ class NodeState:
             self.on_background_work()
 
     def is_alive(self, peer: str | None) -> bool:
-        """Whether a node was heard within the election timeout. This node always is."""
+        """Whether a node was heard from within the election timeout. Always true for this node."""
         if peer == self.name:
             return True
         heard_at = self.heard_at.get(peer or "", float("-inf"))
@@ -259,13 +260,14 @@ class NodeState:
         self.unsaved[group] = None
 
     def send_after_save(self, link: Link | None, message: Message) -> None:
-        """Sends a message that relies on what was saved up to now."""
+        """Queues a message until all journal records requested so far are durable."""
         self.withheld.append((link, message))
 
     def take_save(self) -> Save | None:
         """Returns the records to be saved since the last call.
 
-        Messages that rely on no unfinished save stay in `withheld`: they can be sent.
+        If no save is pending, the messages stay in `withheld`, and the caller may send them at
+        once. Otherwise they wait for the newest save.
         """
         save = None
         if self.unsaved:
@@ -323,7 +325,7 @@ class NodeState:
         link.probes.pop(group.number, None)
 
     def end_hand_over(self, group: Group) -> None:
-        """Serves again, if this node still leads."""
+        """Ends a leadership transfer. This node resumes serving if it is still the leader."""
         group.successor = None
         self.hand_overs.pop(group, None)
         self.review()
@@ -357,7 +359,7 @@ class NodeState:
         self.lose_leader(group)
 
     def lose_leader(self, group: Group) -> None:
-        """Schedules a campaign. Replicas that were in sync go first, each kind in list order."""
+        """Schedules a campaign. Replicas that were in sync go first; ties follow `replicas`."""
         others = [name for name in group.replicas if name != group.leader]
         rank = others.index(self.name) if self.name in others else len(others)
         if group.is_damaged or not group.was_in_sync:

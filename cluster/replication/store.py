@@ -25,7 +25,7 @@ class GroupStore(Protocol):
         The same record drops the `replaced` groups, so their data always belongs to a group.
 
         Raises:
-            StorageError: nothing was written, and there are no such groups.
+            StorageError: nothing was written, and the groups were not created.
         """
 
     def drop(self, log: GroupLog) -> None:
@@ -59,7 +59,7 @@ class GroupStore(Protocol):
         """
 
     def apply(self, log: GroupLog, index: int) -> None:
-        """`take` the waiting entries up to `index` and store their effects in the memtable.
+        """Applies the log's waiting entries up to `index` to the memtable.
 
         A split among them adds its new groups to `logs`.
         """

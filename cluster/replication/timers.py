@@ -1,4 +1,4 @@
-"""Timeouts and periodic work. Nodes have timers, groups do not."""
+"""Timeouts and periodic work. One timer serves all groups of a node."""
 
 from __future__ import annotations
 
@@ -78,7 +78,9 @@ def _hand_back(state: NodeState) -> None:
             successors = group.members[:1]
             preferred = state.links.get(successors[0])
             if preferred is None or not preferred.awaits_snapshot.isdisjoint(preferred.probes):
-                continue  # its disk is busy, and requests would wait for the fsyncs of the votes
+                # The preferred leader still awaits snapshots, which keep its disk busy. An
+                # election needs fsyncs on that disk, and requests would wait for them.
+                continue
         else:
             continue
         for link in map(state.links.get, successors):

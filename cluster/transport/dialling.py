@@ -5,7 +5,7 @@ by a link that lasts for the maximum delay. Otherwise a peer that accepts and th
 would be dialled ten times a second.
 
 Messages to an endpoint are dropped during its backoff, so that the sender can try another node. If
-there were any, the endpoint is dialled when the backoff ends.
+any were dropped, the endpoint is dialled when the backoff ends.
 """
 
 from __future__ import annotations

@@ -23,8 +23,6 @@ from cluster.metadata.values import Claim, ClusterMap, CommandResult, InitialClu
 from cluster.raft import Message
 from cluster.reports import NodeReport
 
-#: The size limit of a frame also limits nesting and lengths.
-
 
 class WireError(ClusterError):
     """Received bytes are invalid. `reason` is a label for a counter."""
@@ -121,7 +119,7 @@ class BootstrapRefused(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
 
 class BootstrapCommit(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """All voters accepted, and the proposer has made that durable."""
+    """All members have prepared, and the proposer has made that durable."""
 
     initial: InitialCluster
 
@@ -208,8 +206,8 @@ class Publications(msgspec.Struct, frozen=True, array_like=True, tag=34):
 class GroupConnection(msgspec.Struct, frozen=True, array_like=True, tag=36):
     """Agrees on the link that carries `GroupMessages` between two nodes.
 
-    The node with the smaller id opens it: it asks on its outgoing link (`is_request`), and the
-    receiver answers if it accepts. The link is used by both until it ends.
+    The node with the smaller id sends this message with `is_request` on its outgoing link, and the
+    receiver answers if it accepts. Both nodes then use that link until it closes.
     """
 
     cluster: ClusterId

@@ -15,7 +15,8 @@ class TransportOptions:
     Attributes:
         queue_bytes_max: size of a link's send queue. Further messages are dropped.
         read_bytes: usual size of a read.
-        read_bytes_max: size of a read after a full one, and the limit per link and tick.
+        read_bytes_max: size of a read after one that filled its buffer, and the limit per link and
+            tick.
         send_bytes: approximate size of a send.
         connect_timeout_s: for resolving and connecting.
         handshake_timeout_s: for TLS and the handshake.

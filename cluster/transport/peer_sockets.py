@@ -83,7 +83,8 @@ class PeerSockets:
         network: TCP by default.
         names: the resolver. Without one, only IP addresses work.
         learns_address: the host of `identity` is a guess. The local address of the first link
-            replaces it, and any other address replaces a loopback address.
+            replaces it. If that is a loopback address, the first link with a non-loopback address
+            replaces it again.
     """
 
     def __init__(

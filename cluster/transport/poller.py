@@ -53,7 +53,7 @@ class Network(Protocol):
     """Opens connections to other nodes."""
 
     def dial(self, address: str, port: int) -> Connection:
-        """Starts connecting to an IP address. The socket becomes writable when that ends.
+        """Starts connecting to an IP address. The socket becomes writable on success or failure.
 
         Raises:
             OSError: there is no route.

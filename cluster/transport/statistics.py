@@ -41,7 +41,8 @@ class PeerStatistics:
         bytes_in, bytes_out: as on the network.
         messages_in, messages_out: by kind. Outgoing messages count when they are queued.
         refused: by reason; see `Refusal`, and "oversize", "checksum", "message", "msgpack".
-        dropped: messages without room or link, and those lost with their link.
+        dropped: messages that found a full queue or no link, or were still queued when their link
+            ended.
     """
 
     links_from: int
