@@ -54,9 +54,7 @@ def bounded_integer_argument(
 
 
 def index_range(first: int, last: int, length: int) -> tuple[int, int]:
-    """Returns the start and end of a range of elements, the end excluded; 0 and 0 if it is
-    empty.
-    """
+    """Converts inclusive, possibly negative indexes to slice bounds; (0, 0) for an empty range."""
     start = max(first + length if first < 0 else first, 0)
     stop = min(last + length if last < 0 else last, length - 1) + 1
     return (start, stop) if start < stop else (0, 0)

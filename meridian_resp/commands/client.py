@@ -234,7 +234,7 @@ def client_caching(context: Context, arguments: list[bytes]) -> Reply:
     ],
 )  # fmt: skip
 def client_tracking(context: Context, arguments: list[bytes]) -> Reply:
-    """CLIENT TRACKING ON|OFF ...; it is always off, so ON is refused."""
+    """CLIENT TRACKING ON|OFF ...; tracking is not supported, so ON is refused."""
     if switch_argument(arguments[2], b"ON", b"OFF"):
         raise CommandError(TRACKING_REFUSED)
     return OK

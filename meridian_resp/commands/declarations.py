@@ -1,4 +1,4 @@
-"""Pieces that many command records share: key specifications and arguments.
+"""Pieces that many command declarations share: key specifications and arguments.
 
 Names of the key specifications follow Redis' flags: RO read only, RW read and write, OW
 overwrite without reading, RM delete.
@@ -32,7 +32,7 @@ KEY_VALUE_PAIRS: Final = Argument("key_value", "block", multiple=True, arguments
 
 
 def integer(name: str, token: str | None = None, *, optional: bool = False) -> Argument:
-    """An integer, possibly after a word."""
+    """An integer argument, preceded by the keyword `token` if that is given."""
     return Argument(name, "integer", token, optional=optional)
 
 

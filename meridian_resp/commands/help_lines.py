@@ -1,4 +1,4 @@
-"""The reply to HELP of containers: a heading, the subcommands, and HELP itself."""
+"""Help and error replies of containers, which are commands with subcommands, such as CONFIG."""
 
 from __future__ import annotations
 

@@ -28,9 +28,10 @@ T = TypeVar("T")
 SLICE_ITEMS: Final = 1000
 #: Elements that are encoded or compared in one slice. Even, so that pairs stay together.
 _PART_ITEMS: Final = 300
-#: Copying a reference is faster, but the garbage collector visits each copy.
+#: Parts that `long_reply` copies in one slice. Copying references is faster than encoding
+#: elements, but the number stays low because the garbage collector visits each copied reference.
 _PARTS_COPIED: Final = 8
-#: After this many restarts, a job runs without a pause.
+#: After this many restarts, a job runs to its end without serving other clients in between.
 _RESTARTS_MAX: Final = 3
 
 
@@ -107,7 +108,11 @@ def compute_draft(
     size: int,
     steps: Steps[Collection],
 ) -> tuple[Collection, int]:
-    """Like `compute`, for the next value of `key`. Also returns a generation as `draft_of`."""
+    """Like `compute`, for a collection that will be stored at `key`.
+
+    A large result is written as a draft (keyspace/large_collections.py). Returns the collection
+    and the generation of the draft, which is 0 if no draft was written.
+    """
     if not is_long(size):
         return finish(steps), 0
     database, large = context.database, context.keyspace.large
@@ -125,9 +130,11 @@ def compute_draft(
 def draft_of(
     context: Context, arguments: list[bytes], value: Collection, target: Database, key: bytes
 ) -> int:
-    """Writes the value of the command's first key as a draft of another key.
+    """Writes the value of the command's first key as a draft of `key`.
 
-    Returns the generation for `Effects.put`; 0 if the elements are left for the end of the tick.
+    keyspace/large_collections.py explains drafts. Returns the generation of the draft for
+    `Effects.put`. For a small value it returns 0, and the elements are written at the end of the
+    tick.
     """
     if not is_long(len(value), value.content_bytes):
         return 0
@@ -138,7 +145,8 @@ def draft_of(
 
 
 def _job_name(context: Context, arguments: list[bytes], sources: Sequence[bytes]) -> Hashable:
-    # A source can expire without a change that would make the job stale.
+    # A source key can expire without any write that would restart the job. The name includes which
+    # sources are missing, so that a new job starts in that case.
     missing = [context.database.get(key) is None for key in sources]
     return context.session, context.database, *arguments, *missing
 

@@ -67,7 +67,8 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
     watches = context.keyspace.watches
     has_changed = session.watch_dirty or watches.has_expired(session)
     has_failed = session.queue_error
-    # Before the commands run, so that they are not checked against this client's own watches.
+    # Remove the watches before the commands run, so that the transaction's own writes do not
+    # trigger them.
     _unwatch(context)
     if has_failed or has_changed:
         _end(context)
@@ -81,7 +82,7 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]) -> None:
-    """Raises NotInMemory until the collections that a transaction names are ready."""
+    """Raises NotInMemory until the collections of a transaction are loaded and may be used."""
     for spec, given in queue:
         if spec.name == "select":
             return

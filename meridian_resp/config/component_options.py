@@ -108,7 +108,7 @@ def gossip_host(settings: Parameters) -> str:
 
 
 def is_limited_to_this_machine(settings: Parameters) -> bool:
-    """Returns whether protected-mode refuses connections from other machines, also those of nodes.
+    """Returns whether protected-mode refuses both clients and nodes on other machines.
 
     An announced address implies that other machines should connect. Then a secret is required.
     """

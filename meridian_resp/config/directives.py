@@ -24,7 +24,8 @@ _CPU = "use taskset or the service manager"
 _MODULES = "modules are not supported"
 _ENCODINGS = "Meridian has its own encodings"
 
-#: Ignored directives by reason, with the usual value after `=`. It needs no warning.
+#: Ignored directives, grouped by reason. The value after `=` is the default of Redis. A directive
+#: with that value causes no warning.
 _NAMES_BY_REASON: dict[str, str] = {
     _PERSISTENCE: (
         "dbfilename=dump.rdb rdbcompression=yes rdbchecksum=yes rdb-del-sync-files=no"
@@ -167,7 +168,8 @@ def reason_refused(name: str, arguments: Sequence[str]) -> str | None:
 def is_plain_name(name: str) -> bool:
     """Returns whether this can be the name of a directive.
 
-    Others are mistakes, such as `requirepass=secret` or an invisible character before the name.
+    Other names are mistakes, such as `requirepass=secret` or an invisible character before the
+    name.
     """
     return _PLAIN_NAME.fullmatch(name.lower()) is not None
 

@@ -66,7 +66,7 @@ def load(arguments: Sequence[str]) -> Settings:
 def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Settings:
     """Builds the settings for a parsed command line.
 
-    With `like_redis` the defaults are those of Redis also without a redis.conf.
+    With `like_redis` the defaults are those of Redis even without a redis.conf.
 
     Raises:
         StartError: with all mistakes that were found.
@@ -189,8 +189,8 @@ def _words(parameter: Parameter, assignment: Assignment) -> Sequence[str]:
 def _apply_unknown(assignment: Assignment, applied: Applied) -> None:
     """Refuses a name, or accepts it without an effect.
 
-    Unknown names are accepted only in files, since a redis.conf can be that of another version,
-    and only if they do not resemble a directive that protects data or access.
+    Unknown names are accepted only in files, since a redis.conf may have been written for another
+    version of Redis, and only if they do not resemble a directive that protects data or access.
     """
     refused = reason_refused(assignment.name, assignment.arguments)
     if refused is not None:

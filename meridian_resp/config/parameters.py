@@ -80,7 +80,7 @@ _ENCODING_UNUSED = "Meridian has its own encodings"
 
 @attrs.define(eq=False, kw_only=True)
 class Parameters:
-    """All options as typed attributes. Reading one costs a slot access."""
+    """All options as typed attributes. They use `__slots__`, so reading one is fast."""
 
     # Network
 

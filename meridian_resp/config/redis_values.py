@@ -101,7 +101,7 @@ class BufferLimits:
     pubsub: BufferLimit
 
 
-# Names of the classes in replies of Redis, which still say slave, and in files.
+# The name of each client class in CONFIG GET, where Redis still says `slave`, and in files.
 _ANSWERED_CLASSES = (("normal", "normal"), ("slave", "replica"), ("pubsub", "pubsub"))
 _CLASS_BY_WORD = {
     "normal": "normal", "slave": "replica", "replica": "replica", "pubsub": "pubsub",
@@ -220,12 +220,12 @@ class KeyspaceEventsType(ValueType[KeyspaceEvents]):
 
     def format(self, value: KeyspaceEvents) -> str:
         if value & KeyspaceEvents.ALL == KeyspaceEvents.ALL:
-            # Redis returns `A` for `An`: it adds n only to single classes.
+            # If all classes are set, Redis omits `n` from the reply, so `An` is shown as `A`.
             return "A" + self._letters("KEm", value)
         return self._letters("g$lshzxetdnKEm", value)
 
     def lines(self, value: KeyspaceEvents) -> list[list[str]]:
-        # Unlike the reply, a file must not lose the n.
+        # Unlike the reply of CONFIG GET, the file must keep the letter `n`.
         has_new = value & KeyspaceEvents.ALL == KeyspaceEvents.ALL and value & KeyspaceEvents.NEW
         return [[self.format(value) + ("n" if has_new else "")]]
 
@@ -386,7 +386,8 @@ class DefaultUserType(ValueType[DefaultUser | None]):
             elif word in _RESETS:
                 permissions.discard(_RESETS[word])
             elif word not in _WITHOUT_MEANING:
-                # Anything else could be a password without its `>`.
+                # Show the rule only if it begins like an ACL rule. Any other word could be a
+                # password without its `>`.
                 shown = f"the rule {rule}" if rule[:1] in "~%&+-(" else "a rule"
                 raise ValueRefusedError(
                     f"{shown} of the user default is not supported; possible are on, off, nopass,"

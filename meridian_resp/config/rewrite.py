@@ -111,7 +111,7 @@ def _lines(parameter: Parameter, current: Parameters, *, is_toml: bool) -> list[
 
 @attrs.frozen
 class Statement:
-    """A part of a file that sets one option, or none. The file is the sum of its parts.
+    """A part of a file that sets at most one option. Joined, the statements give the file.
 
     Attributes:
         text: the part, with its line ends.

@@ -64,7 +64,10 @@ class Settings(Parameters):
         return value
 
     def located(self, path: str) -> str:
-        """The path of `logfile` or `unixsocket`. As in Redis, it is relative to a given `dir`."""
+        """Resolves the path of `logfile` or `unixsocket`.
+
+        With the defaults of Redis and an explicit `dir`, the path is relative to `dir`.
+        """
         is_inside = self.is_like_redis and self.origin("dir").origin is not Origin.DEFAULT
         return os.path.join(self.dir, path) if path and is_inside else path
 
@@ -148,7 +151,10 @@ class Settings(Parameters):
     def _call_hooks(
         self, requests: Sequence[_Request], before: Mapping[Parameter, object]
     ) -> None:
-        """If a hook refuses, restore all values and call the earlier hooks again."""
+        """Calls the hooks of the changed options.
+
+        If a hook refuses, all values are restored and the earlier hooks are called again.
+        """
         called: list[ChangeHook] = []
         for request in requests:
             parameter = request.parameter

@@ -347,7 +347,7 @@ class SecretType(ValueType[bytes]):
 
 
 class AddressType(TextType):
-    """One IP address or host name, or none if empty. Wildcards are refused."""
+    """One IP address or host name, or none if empty. `*` and `::*` are refused."""
 
     def parse(self, arguments: Sequence[str], current: str) -> str:
         text = super().parse(arguments, current)

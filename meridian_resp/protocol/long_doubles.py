@@ -118,7 +118,7 @@ def _from_digits(found: re.Match[bytes], base: int) -> LongDouble | None:
             value = _rounded(mantissa * 10**exponent, 1, 0)
         else:
             value = _rounded(mantissa, 10**-exponent, 0)
-    # C reports both as out of range, and Redis refuses them.
+    # strtold reports overflow and underflow as out of range, and Redis refuses both.
     return None if value.is_infinite or not value.mantissa else value
 
 

@@ -194,7 +194,7 @@ def bulks(values: Iterable[bytes]) -> bytes:
 
 
 def joined_bulks(values: Collection[bytes]) -> bytes:
-    """Returns bulk strings without the head of an array, in 40 % of the time of `bulk`."""
+    """Encodes bulk strings without an array header, in 40 % of the time of calls to `bulk`."""
     lines = [b""] * (2 * len(values) + 1)
     try:
         lines[:-1:2] = [_BULK_HEADS[len(value)] for value in values]

@@ -71,7 +71,8 @@ _COUNT_LINES: Final = [
 ]
 
 _EMPTY_ARRAY: Final = b"*0\r\n"
-# The strict parser builds longer lists as their items arrive, instead of allocating them.
+# Counts of five or more digits go to the strict parser. It grows the list as the items arrive,
+# whereas hiredis would allocate memory for the announced count.
 assert ARGUMENTS_MAX_MIN == 10_000
 _BIG_COUNT: Final = re.compile(rb"\*[0-9]{5}")
 # Types that hiredis also returns as bytes or lists.
@@ -82,7 +83,8 @@ _PUSH: Final = re.compile(rb">[0-9]+\r\n")
 _SET: Final = re.compile(rb"~[0-9]+\r\n")
 _ATTRIBUTE: Final = re.compile(rb"\|[0-9]+\r\n")
 _MAP: Final = re.compile(rb"%[0-9]+\r\n")
-# Canonical sizes by length and by count. Larger ones are computed.
+# Encoded size of a bulk string by its length, and of a count line by its count. Larger requests
+# are checked by `_is_canonical` instead.
 _bulk_bytes = [len(b"$%d\r\n\r\n" % length) + length for length in range(4097)].__getitem__
 _count_bytes = [len(b"*%d\r\n" % count) for count in range(1025)].__getitem__
 _ONLY_BYTES: Final = {bytes}
@@ -183,9 +185,9 @@ def _read_whole_commands(data: bytes, commands: list[list[bytes]]) -> int:
     """
     if data[:1] != b"*" or _BIG_COUNT.search(data) is not None:
         return 0
-    # Length lines of other types, or values that look like them. Searching for one literal first
-    # byte takes a fifth of the time of a search for any of them, and most chunks contain none of
-    # these bytes.
+    # Look for length lines of other RESP types, or values that look like them. Searching for one
+    # literal first byte takes a fifth of the time of a search for any of them, and most chunks
+    # contain none of these bytes.
     is_suspect = (
         (_EQUALS in data and _VERBATIM.search(data) is not None)
         or (_GREATER in data and _PUSH.search(data) is not None)
@@ -237,7 +239,7 @@ def _parse_replies(data: bytes, proof: _Proof | None) -> list[list[bytes]] | Non
         return None
     # It is not necessary to check that each command is a list. Without length lines of other
     # types, all iterable results are arrays or bulk strings, and the items of a bulk string are
-    # integers. With such lines, the proof compares all bytes.
+    # integers. With such lines, `proof` is `_is_canonical`, which compares all bytes.
     try:
         types = set(map(type, chain.from_iterable(found)))
     except TypeError:

@@ -98,7 +98,8 @@ class StrictRequestParser:
     def read(self, data: bytes, commands: list[list[bytes]], *, to_boundary: bool = False) -> int:
         """Does the same as `feed` and adds to `commands`; returns the number of unread bytes.
 
-        There are none, unless `to_boundary` is given, which stops at the end of the first command.
+        All bytes are read, unless `to_boundary` is set: then parsing stops after the first
+        command.
         """
         if self._failed:
             return 0
@@ -202,7 +203,7 @@ class StrictRequestParser:
     def _check_length(
         self, data: bytes, position: int, line_end: int, commands: list[list[bytes]]
     ) -> int:
-        """Returns the length in an unusual line; -1 if the line must wait."""
+        """Parses a `$length` line with all checks; returns the length, or -1 to retry later."""
         line = data[position:line_end]
         if b"\0" in line:
             return self._keep_line(data, position, commands, "too big bulk count string")
@@ -230,8 +231,8 @@ class StrictRequestParser:
             return b""
         self._pieces.append(data[: max(wanted - 2, 0)])
         argument = b"".join(self._pieces)
-        # It can be longer only if the argument was complete and a part of its line end is
-        # included.
+        # The joined pieces are one byte too long if the previous chunk ended between the CR and
+        # the LF after the argument.
         self._arguments.append(argument[: self._bulk_length])
         self._pieces = []
         self._missing -= 1

@@ -1,4 +1,4 @@
-"""The compiled function libraries of this node: a cache of what their code registers.
+"""The compiled function libraries of this node, with the functions that each one registers.
 
 Libraries have an interpreter of their own, so SCRIPT FLUSH and failed scripts do not reset their
 local variables. They are compiled on first use, and again when that interpreter is replaced.
@@ -49,7 +49,7 @@ class Catalog:
         return 0 if self._interpreter is None else self._interpreter.memory_bytes
 
     def functions(self, sources: Sources) -> Mapping[bytes, Script]:
-        """Returns all functions by name in lower case, and forgets all other libraries."""
+        """Returns the functions of `sources` by lower-case name, and drops all other libraries."""
         if self._scripts.running is None or not self._scripts.running.script.is_function:
             self._drop_if_exhausted()
             if sources is not self._sources:
@@ -73,7 +73,7 @@ class Catalog:
         self._sources = None
 
     def checked(self, sources: Sources) -> Sources:
-        """Returns the libraries if they may exist together."""
+        """Returns `sources` after checking the size limit and for duplicate function names."""
         _check_size(sources)
         self._index(sources)
         return sources

@@ -38,7 +38,8 @@ def argument_bytes(value: object) -> bytes | None:
 def value_of(reply: bytes, make_table: MakeTable) -> object:
     """Converts a reply that is not a bulk string, an integer or an error."""
     if reply.startswith(b"*") and not _OTHER_TYPES.search(reply):
-        # hiredis does not report the types of other elements.
+        # hiredis is used only for such simple arrays, because its result does not distinguish the
+        # other types, such as a status from a bulk string.
         reader = hiredis.Reader()
         reader.feed(reply)
         return _array(reader.gets(), make_table)

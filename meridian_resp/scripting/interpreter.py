@@ -1,8 +1,9 @@
 """The Lua runtime for scripts, with a sandbox, a memory limit, and a way to end a script.
 
-If Lua runs out of memory while Python calls it, Lua jumps over Python's stack frames. So Python
-must never call it without sufficient free memory: `_require_room` checks this first, and ends the
-script if necessary. The Lua registry has free slots for objects that are passed as arguments.
+If Lua runs out of memory while Python calls it, Lua's `longjmp` skips Python's stack frames. So
+Python must never call Lua without sufficient free memory: `_require_room` checks this first, and
+ends the script if necessary. For the same reason, slots of the Lua registry are allocated in
+advance for the objects that Lua passes to Python.
 """
 
 from __future__ import annotations
@@ -29,11 +30,12 @@ MEMORY_BYTES_MAX: Final = 256 << 20
 _RESERVE_BYTES: Final = 64 << 20
 #: If Lua uses more memory than this between two scripts, garbage is collected.
 _COLLECT_BYTES: Final = 32 << 20
-#: More arguments are passed as tables, since Lua's stack is limited.
+#: With more keys and arguments than this, they are passed as tables, since Lua's stack is limited.
 _PASSED_DIRECTLY_MAX: Final = 50
-#: Lua passes at most 8000 arguments to a function of Python.
+#: Slots of the Lua registry that are allocated in advance. Each argument of a call to Python may
+#: need one, and Lua passes at most 8000 arguments.
 _FREE_PLACES: Final = 8200
-#: There is always enough memory for shorter arguments and replies.
+#: Arguments and replies up to this size always fit into the reserve, and need no memory check.
 _LONG_BYTES: Final = 1 << 16
 #: A script checks after this number of commands whether it must end.
 _CALLS_PER_CHECK: Final = 8
@@ -109,7 +111,7 @@ class Registered:
 
 
 class Interpreter:
-    """Compiles and runs scripts. If `is_exhausted` is set, it must be replaced.
+    """Compiles and runs scripts. If `is_exhausted` is set, replace the interpreter.
 
     Args:
         host: serves the running script.
@@ -205,7 +207,7 @@ class Interpreter:
             self.is_exhausted = True
             raise Failure(OUT_OF_MEMORY) from None
         except self._lupa.LuaError:
-            # The hook has ended it outside of the library's code.
+            # The timeout hook has fired in the sandbox's code instead of the library's code.
             self.is_exhausted = True
             raise Failure(LOAD_TIMEOUT) from None
         if result.__class__ is tuple:
@@ -254,7 +256,7 @@ class Interpreter:
     # --- memory ---
 
     def check_kept_memory(self) -> None:
-        """Sets `is_exhausted` if the local variables of libraries have taken the reserve."""
+        """Sets `is_exhausted` if the variables of libraries keep more than the memory limit."""
         if self._lua.get_memory_used() > MEMORY_BYTES_MAX:
             self._lua.gccollect()
             self.is_exhausted |= self._lua.get_memory_used() > MEMORY_BYTES_MAX
@@ -284,7 +286,7 @@ class Interpreter:
         self.is_exhausted = True
         self._lua.set_max_memory(0)
 
-    # --- functions of Lua ---
+    # --- functions that Lua calls ---
 
     def _call(self, *given: Any) -> object:
         """`redis.call`."""
@@ -298,7 +300,8 @@ class Interpreter:
             arguments = [*given] or self._arguments(given)
         self._calls += 1
         if not self._calls % _CALLS_PER_CHECK:
-            # A slow command executes few Lua instructions.
+            # The hook that counts Lua instructions rarely fires in a script that spends its time
+            # in slow commands, so check here too.
             reason = self._host.interrupt()
             if reason is not None:
                 raise Raised(reason, is_final=True)

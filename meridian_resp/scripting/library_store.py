@@ -1,8 +1,9 @@
 """Stores the code of function libraries.
 
-Without a cluster it is in a system record, which is committed with the tick. In a cluster it is in
-the cluster map. A change there is a compare-and-set, and its reply waits until all live nodes have
-the new map. A node that enters a cluster moves the libraries of its system record to the map.
+Without a cluster, the code is in a system record, which is committed with the tick. In a cluster
+it is in the cluster map. A change there is a compare-and-set, and its reply waits until all live
+nodes have the new map. A node that enters a cluster moves the libraries of its system record to
+the map.
 """
 
 from __future__ import annotations
@@ -102,7 +103,7 @@ class LibraryStore:
                 await map_changed.wait()
 
     async def _commit(self, port: ClusterPort, edit: Edit) -> int:
-        """Returns the epoch of a map with the change."""
+        """Commits an edit, retrying after conflicts; returns the epoch of the resulting map."""
         for _ in range(_ATTEMPTS_MAX):
             current, before = port.map(), self.sources()
             if current is None:

@@ -70,7 +70,7 @@ class Script:
 
     Attributes:
         name: for a script, its SHA-1 digest.
-        flags: None without a first line that names the language.
+        flags: None for a script without a `#!lua` line.
         function: belongs to one interpreter; None if it must be compiled again.
     """
 
@@ -86,7 +86,7 @@ class Script:
 
     @property
     def allows_oom(self) -> bool:
-        """Whether it may need memory although `maxmemory` is reached."""
+        """Whether the script may run commands that need memory after `maxmemory` is reached."""
         return self.flags is not None and ScriptFlag.ALLOW_OOM in self.flags
 
 
@@ -231,7 +231,9 @@ class Scripts:
                     del self._evaluated[oldest], self._scripts[oldest]
                     self._forget_names()
         self._compile(script)
-        if not is_digest or given == given.lower():  # other spellings could fill the memory
+        # Cache only lower-case digests, because the many mixed-case spellings of a digest could
+        # fill the memory.
+        if not is_digest or given == given.lower():
             self._named[is_digest][given] = script
         return script
 
@@ -329,7 +331,7 @@ class Scripts:
 
     @contextmanager
     def loading(self, timeout_s: float | None) -> Iterator[None]:
-        """Limits the time of a library's code. No clients are served meanwhile."""
+        """Limits how long a library's code may run while loading. No clients are served then."""
         self._load_until_s = math.inf if timeout_s is None else self._monotonic() + timeout_s
         try:
             yield
@@ -343,7 +345,7 @@ class Scripts:
         if self._load_until_s is not None:
             return LOAD_TIMEOUT if self._monotonic() > self._load_until_s else None
         if run is None:
-            return None  # compiling also takes instructions
+            return None  # the hook also fires while a script is being compiled
         if self._monotonic() < run.serve_at_s:
             return run.end
         if not run.is_busy:
@@ -382,7 +384,7 @@ class Scripts:
 
 
 def flags_of(source: bytes) -> ScriptFlag | None:
-    """Returns the flags in the first line of a script; None if it does not name the language.
+    """Returns the flags in the `#!lua` line of a script; None if it has no such line.
 
     Raises:
         CommandError: the line is invalid.

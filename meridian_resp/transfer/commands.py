@@ -94,7 +94,7 @@ def restore(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _options(words: list[bytes]) -> set[bytes]:
-    """Returns the names of the options. The hints for eviction are only validated."""
+    """Returns the names of the options. IDLETIME and FREQ are validated, but ignored."""
     names: set[bytes] = set()
     remaining = iter(words)
     for name in map(bytes.upper, remaining):

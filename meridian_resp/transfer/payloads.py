@@ -35,15 +35,15 @@ from meridian_resp.types.sorted_sets.value import SortedSet
 RDB_VERSION: Final = 10
 WRONG_FOOTER: Final = "ERR DUMP payload version or checksum are wrong"
 TOO_COMPRESSED: Final = "ERR DUMP payload takes too much memory when it is decompressed"
-#: A value may take this much memory, and more for each byte of its payload. Without a limit,
-#: a compressed list of 10 MB could take 40 GB.
+#: A decoded value may take this much memory, plus `_MEMORY_PER_BYTE_MAX` for each byte of its
+#: payload. Without a limit, a compressed list of 10 MB could take 40 GB.
 MEMORY_BYTES_MAX = 256 << 20
 _MEMORY_PER_BYTE_MAX: Final = 100
 
 _FOOTER: Final = struct.Struct("<HQ")
 _SCORE: Final = struct.Struct("<d")
 _CHECKSUM_SLICE_BYTES: Final = 256 << 10
-#: Even, so that pairs stay together.
+#: Items decoded in one slice. The number is even, so that pairs stay together.
 _SLICE_ITEMS: Final = 300
 _SLICE_BYTES: Final = 16 << 10
 _PLAIN_NODE, _PACKED_NODE = 1, 2
@@ -118,8 +118,8 @@ def with_footer(pieces: list[bytes]) -> Steps[bytes]:
 class PayloadReader:
     """Decodes one payload, with `read_string` if `is_string`, otherwise with `read_collection`.
 
-    Both raise CommandError if it is malformed, or has a value longer than `value_bytes_max`.
-    `too_long` replaces the usual text of that error.
+    Both raise CommandError if the payload is malformed, or has a value longer than
+    `value_bytes_max`. `too_long` replaces the usual text of the error for a long value.
     """
 
     def __init__(self, payload: bytes, value_bytes_max: int, too_long: str = "") -> None:

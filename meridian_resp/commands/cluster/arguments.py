@@ -85,7 +85,7 @@ def node_argument(
 def node_id_argument(
     context: Context, text: bytes, refusal: Callable[[str], str] = "ERR Unknown node {}".format
 ) -> NodeId:
-    """Like `node_argument`, but needs no picture of the whole cluster for a member."""
+    """Like `node_argument`, but returns the id, and finds members without a `ClusterPicture`."""
     cluster_map = cluster_of(context).map()
     with suppress(ValueError):
         node = from_redis_id(shown(text))
@@ -97,7 +97,7 @@ def node_id_argument(
 def wanted_slots(
     context: Context, spans: Iterable[tuple[int, int]], *, must_be_free: bool
 ) -> SlotSet:
-    """Returns the slots of the spans, after checking that each is in the expected state.
+    """Returns the slots of the spans, which must be unassigned if `must_be_free`, else assigned.
 
     Raises:
         CommandError: a slot is in the wrong state, or was specified twice.

@@ -82,8 +82,8 @@ FORGET_POLL_S: Final = 0.5
 def cluster_meet(context: Context, arguments: list[bytes]) -> Outcome:
     """CLUSTER MEET ip port [bus-port].
 
-    Without a bus port, it tries one derived from this node's gossip port, and the default of
-    Redis.
+    Without a bus port, two ports are tried: `port` plus the distance between this node's own
+    client and gossip ports, and `port` plus 10000 as in Redis.
     """
     if len(arguments) > 5:
         refuse_call("CLUSTER", arguments)
@@ -121,7 +121,8 @@ def cluster_forget(context: Context, arguments: list[bytes]) -> Outcome:
     """CLUSTER FORGET node-id: moves the replicas of a node without slots, then removes it."""
     port = cluster_of(context)
     cluster_map = port.map()
-    # `redis-cli --cluster del-node` sends this to every node, but the first one removes it.
+    # `redis-cli --cluster del-node` sends FORGET to every node. The first call removes the node
+    # from the whole cluster, and the later calls must succeed too.
     if cluster_map is not None and shown(arguments[2]) in map(to_redis_id, cluster_map.removed):
         return OK
     node = node_argument(context, arguments[2])
@@ -156,7 +157,7 @@ def _is_removed(port: ClusterPort, node: NodeId) -> bool:
 
 
 async def _wait_removed(context: Context, node: NodeId) -> None:
-    """Moves the replicas off a decommissioned node, also with `auto-rebalance no`."""
+    """Moves all replicas off a node, even with `auto-rebalance no`, and waits for its removal."""
     port, planned_epoch = cluster_of(context), 0
     for _ in range(round(FORGET_TIMEOUT_S / FORGET_POLL_S)):
         if _is_removed(port, node):
@@ -328,7 +329,8 @@ def _give_slot(context: Context, slot: int, node: NodeId) -> Outcome:
     request = ask(context, MoveSlots(SlotSet.of([slot]), node))
 
     async def work() -> Reply:
-        # The old owner may get the new map first, and some node must claim the slot at all times.
+        # The old owner may get the new map before this node does. This node shows the slot as its
+        # own from now on, so that clients never see the slot without an owner.
         if is_own:
             marks.arriving.add(slot)
         try:

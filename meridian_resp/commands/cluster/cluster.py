@@ -198,7 +198,8 @@ def _count(database: Database, slot: int) -> Generator[None, None, Reply]:
 def cluster_getkeysinslot(context: Context, arguments: list[bytes]) -> Outcome:
     """CLUSTER GETKEYSINSLOT slot count.
 
-    Empty for a migrating or importing slot, so that redis-cli leaves the keys to the cluster.
+    The reply is empty for a migrating or importing slot, so that redis-cli does not try to MIGRATE
+    the keys. The cluster moves them by itself.
     """
     cluster_of(context)
     slot, count = integer_argument(arguments[2]), integer_argument(arguments[3])
@@ -228,7 +229,7 @@ def _collect(database: Database, slot: int, count: int) -> Generator[None, None,
     replaced_by="`CLUSTER REPLICAS`",
 )  # fmt: skip
 def cluster_replicas(context: Context, arguments: list[bytes]) -> Reply:
-    """CLUSTER REPLICAS node-id: a line for each, as CLUSTER NODES has it."""
+    """CLUSTER REPLICAS node-id: one line per replica, in the format of CLUSTER NODES."""
     node = node_argument(context, arguments[2])
     if node.master is not None:
         raise CommandError("ERR The specified node is not a master")

@@ -27,14 +27,15 @@ if TYPE_CHECKING:
     from meridian_resp.session.cluster_port import ClusterPort
 
 
-#: Phi of a healthy node has hundreds of zeros after the decimal point.
+#: Phi is rounded to this many decimals. For a healthy node, it can have hundreds of zeros after
+#: the decimal point.
 PHI_DIGITS: Final = 6
 _UNFORMED: Final = "this node belongs to no cluster yet, so it serves no keys"
 
 
 async def collect_reports(port: ClusterPort) -> None:
     """Asks the live members about their partitions; takes a round trip, at most 2 s."""
-    # Only a node that is stopping or leaving its cluster refuses.
+    # The request is refused only while this node is stopping or leaving its cluster.
     with suppress(ClusterRequestRefused):
         await port.request(CollectReports())
 

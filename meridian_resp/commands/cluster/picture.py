@@ -1,11 +1,11 @@
-"""The cluster in the terms of Redis Cluster, computed for each request.
+"""The *picture*: the cluster described in the terms of Redis Cluster, computed per request.
 
 * Nodes: the members of the map, and nodes that are about to join.
 * `slave`: a member that got CLUSTER REPLICATE and owns no slots. All others are masters.
 * `fail?`: suspected, or its heartbeats have stopped. `fail`: dead or stopped.
 * The owner of a slot is the leader of its partition. But a slot that was assigned by hand belongs
-  to the chosen node as long as that is reachable, also while the data is still on its way.
-  `redis-cli --cluster` expects CLUSTER SETSLOT to take effect at once.
+  to the chosen node as long as that node is reachable, even while the data is still being moved,
+  because `redis-cli --cluster` expects CLUSTER SETSLOT to take effect at once.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class PicturedNode:
 
     @property
     def redis_id(self) -> str:
-        """Its id in 40 digits."""
+        """The node id in the format of Redis: 40 hexadecimal digits."""
         return to_redis_id(self.node)
 
     @property
@@ -78,7 +78,7 @@ class ClusterPicture:
         return next((one for one in self.nodes if one.node == node), None)
 
     def replicas_of(self, node: NodeId) -> tuple[PicturedNode, ...]:
-        """The nodes that named this one in CLUSTER REPLICATE."""
+        """Returns the nodes that have named `node` in CLUSTER REPLICATE."""
         return tuple(one for one in self.nodes if one.master == node)
 
     def unserved_slots(self) -> int:
@@ -132,7 +132,7 @@ def picture(port: ClusterPort, now_ms: int, arriving: Iterable[int] = ()) -> Clu
 
 
 def owner_of(port: ClusterPort, slot: int, arriving: Collection[int]) -> NodeId | None:
-    """Returns the node that has a slot in the picture, usually without making the picture."""
+    """Returns the owner of a slot as `picture` shows it, usually without building the picture."""
     view = port.slot_view()
     if view and slot not in arriving and chosen_owner(port, slot) in (None, view.leaders[slot]):
         return view.leaders[slot]
@@ -219,7 +219,10 @@ def _pictured(
 
 
 def _pong_ms(reading: PhiReading | None, *, is_self: bool, is_failed: bool, now_ms: int) -> int:
-    """Returns when a node was last known to be alive. Other nodes may monitor it."""
+    """Returns when a node was last known to be alive, or 0.
+
+    A live node that sends no heartbeats to this node is reported with the current time.
+    """
     if is_self:
         return 0
     if reading is not None:

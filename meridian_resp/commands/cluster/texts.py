@@ -31,7 +31,7 @@ def _node_line(node: PicturedNode, marks: SlotMarks) -> str:
         f"{node.host}:{node.client_port}@{node.bus_port}",
         ",".join(_flags(node)),
         "-" if node.master is None else to_redis_id(node.master),
-        "0",  # time of an unanswered ping; heartbeats need none
+        "0",  # `ping-sent`: always 0, because heartbeats are sent without a ping
         str(node.pong_ms),
         str(node.config_epoch),
         "connected" if node.is_reachable else "disconnected",

@@ -212,7 +212,7 @@ def _digest_value(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 def _loaded(database: Database, key: bytes) -> Live | None:
-    """Loads all elements of a value without a pause; hashing them takes longer anyway."""
+    """Returns a value with all elements loaded, without slices: hashing takes longer anyway."""
     part = database.state.find_database(database.index, key) or database
     while True:
         live = part.get(key)
@@ -284,7 +284,7 @@ _AFTER_ATTRIBUTE: Final = bulk(b"Some real reply following the attribute")
 
 
 def example_reply(kind: str, protocol: int) -> tuple[Reply] | None:
-    """Returns an example reply in a tuple, as it may be null; None for an unknown type.
+    """Returns an example reply in a tuple, as the reply may be None; None for an unknown type.
 
     Raises:
         CommandError: RESP2 has no such type and no substitute.

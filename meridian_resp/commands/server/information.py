@@ -200,7 +200,7 @@ def _percent(part: int, whole: int) -> float:
 
 
 def _persistence(state: InfoState) -> Fields:
-    """SAVE is a flush into tables, the append-only file is the write-ahead log."""
+    """The `rdb_` fields describe flushes to tables, and the `aof_` fields the write-ahead log."""
     storage = state.storage
     last_save_s, was_good = state.last_save
     tables = sum([level.tables for level in storage.levels])
@@ -294,7 +294,7 @@ def _replication(state: InfoState) -> Fields:
         ("connected_slaves", len(replicas)),
         *replicas,
         ("master_failover_state", "no-failover"),
-        # There is no replication stream, so its id is that of the process.
+        # There is no replication stream as in Redis, so the run id stands in for its id.
         ("master_replid", state.server.run_id),
         ("master_replid2", "0" * 40),
         ("master_repl_offset", 0),

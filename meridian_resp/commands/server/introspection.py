@@ -1,4 +1,4 @@
-"""COMMAND: descriptions of the commands, made from their records."""
+"""COMMAND: descriptions of the commands, built from their `CommandSpec`s."""
 
 from __future__ import annotations
 

@@ -32,7 +32,8 @@ PER_SHARD = ["nondeterministic_output", "request_policy:all_shards", "response_p
 ALLOCATOR_COST = "Depends on how much memory is allocated, could be slow"
 #: MEMORY DOCTOR warns if more than this share of memory is outside caches and buffers.
 OVERHEAD_SHARE_MAX: Final = 0.75
-#: MEMORY DOCTOR allows for seals that are flushed together (storage/compaction/seal_groups.py).
+#: MEMORY DOCTOR warns above this number of sealed memtables. A few are normal, because they wait
+#: to be flushed together (storage/compaction/seal_groups.py).
 SEALED_MEMTABLES_MAX: Final = 4
 #: A process smaller than this is not worth a diagnosis.
 SMALL_PROCESS_BYTES: Final = 200 << 20
@@ -144,7 +145,7 @@ def memory_doctor(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def doctor_report(*, used: int, machine: int, known: int, sealed_memtables: int) -> str:
-    """Returns the findings for these sizes in bytes. `known` is that of caches and memtables."""
+    """Returns the report. Sizes are in bytes; `known` is the size of caches and memtables."""
     remarks = []
     if used < SMALL_PROCESS_BYTES:
         return "The server uses little memory; there is nothing to remark on yet.\n"

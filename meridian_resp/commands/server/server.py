@@ -52,7 +52,7 @@ def time(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(1)", categories=["@admin", "@dangerous"],
 )  # fmt: skip
 def role(context: Context, arguments: list[bytes]) -> Reply:
-    """ROLE: always a master. There is no single stream, so all offsets are 0."""
+    """ROLE: always a master. There is no single replication stream, so all offsets are 0."""
     nodes = [bulks([host.encode(), b"%d" % port, b"0"]) for host, port in replicas_of(context)]
     return array([text("master"), ZERO, array(nodes)])
 
