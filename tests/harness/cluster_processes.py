@@ -48,7 +48,7 @@ class ClusterProcess:
 
     @property
     def address(self) -> str:
-        """Where the others reach it."""
+        """The IP address at which other nodes reach this node."""
         return "127.0.0.1" if self.host is None else self.host.address
 
     @property
@@ -56,7 +56,7 @@ class ClusterProcess:
         return str(self.directory / "socket")
 
     def command(self) -> list[str]:
-        """How its process is started."""
+        """Returns the command line that starts the node."""
         return [
             *(self.host.command if self.host is not None else ()),
             sys.executable, "-m", "meridian_resp", "--port", str(self.port),
@@ -119,7 +119,7 @@ class ClusterProcess:
         return dict(line.split(":", 1) for line in lines if ":" in line)
 
     def nodes(self) -> dict[str, list[str]]:
-        """CLUSTER NODES: the words of each line, by the number of the client port."""
+        """CLUSTER NODES: the words of each line, by the node's client address (`host:port`)."""
         lines = self.ask("CLUSTER NODES").decode().splitlines()
         return {line.split()[1].partition("@")[0]: line.split() for line in lines}
 
@@ -131,7 +131,7 @@ class ClusterProcess:
 
     def slots(self) -> str:
         """The owners of all slots, as a text that is equal on nodes that agree."""
-        # Others may have been heard of by some nodes only.
+        # Nodes without slots are left out, because some nodes may not have discovered them yet.
         rows = [[words[0], *sorted(words[8:])] for words in self.nodes().values() if words[8:]]
         return "|".join(sorted(":".join(row) for row in rows))
 
@@ -182,7 +182,7 @@ def wait_until(
 
 
 def agree(nodes: Sequence[ClusterProcess]) -> bool:
-    """Whether all of them are in one cluster of at least these nodes, with the same slots."""
+    """Returns whether the nodes are in one cluster and agree on the owners of all slots."""
     if any(node.information().get("cluster_state") != "ok" for node in nodes):
         return False
     return len({node.slots() for node in nodes}) == 1 and all(

@@ -13,7 +13,7 @@ from tests.harness.fake_server import ServerRunner
 
 
 class ClusterRunner(ServerRunner):
-    """A command runner that is node 1 of a cluster; without one if `is_enabled` is false."""
+    """Runs commands as node 1 of a cluster, or as a single server if `is_enabled` is false."""
 
     def __init__(self, *, is_enabled: bool = True) -> None:
         super().__init__()

@@ -89,7 +89,7 @@ METADATA = MetadataStatus(
 
 
 def statistics_of(current: ClusterMap, *dead: NodeId) -> ClusterStatistics:
-    """With the reports of the live members. Each slot has 10 keys and 8 KiB."""
+    """Returns statistics with a report per live member. Each slot has 10 keys and 8 KiB."""
     led: dict[NodeId, list[PartitionReport]] = {n: [] for n in current.members if n not in dead}
     for number, partition in current.partitions.items():
         live, slots = tuple(n for n in partition.voters if n in led), len(partition.slots)

@@ -1,6 +1,7 @@
 """A plain model of the data types, and random requests for it.
 
-With `use_small_limits`, a few dozen elements take the paths of millions.
+With `use_small_limits`, a few dozen elements exercise the code paths meant for millions of
+elements.
 """
 
 from __future__ import annotations

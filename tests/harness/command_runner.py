@@ -34,7 +34,7 @@ EXECUTED_AT_ONCE = frozenset({"exec", "discard", "multi", "watch"})
 
 
 class NoScripts:
-    """The scripts of a server on which none runs."""
+    """A fake script runner that never has a running script."""
 
     is_running = False
 
@@ -67,7 +67,7 @@ class NoOutlet:
 
 
 class CommandRunner(Context):
-    """A keyspace, one context, and any number of sessions; itself the context of handlers."""
+    """Has a keyspace and any number of sessions. Handlers get the runner as their context."""
 
     def __init__(
         self,
@@ -114,12 +114,12 @@ class CommandRunner(Context):
         return session
 
     def pass_ms(self, duration_ms: int) -> None:
-        """Let time go on."""
+        """Advances the clock and begins a new tick."""
         self.now_ms += duration_ms
         self.keyspace.begin_tick(self.now_ms)
 
     def run(self, *arguments: bytes | str | int, session: Session | None = None) -> bytes:
-        """The wire form of a command's reply; words are split at blanks if only one is given."""
+        """Runs a command; returns its encoded reply. A single string is split into words."""
         if len(arguments) == 1 and isinstance(arguments[0], str):
             words = [word.encode() for word in arguments[0].split()]
         else:

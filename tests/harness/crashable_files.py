@@ -1,14 +1,15 @@
 """A disk in memory that can lose power: `FileSystem` with unsynced pages, errors and crashes.
 
-Every file has what processes see (`content`) and what is durable; pages of 4 KB that differ are
-dirty until a sync. Directory entries are durable after `sync_dir` only. `crash_clone` gives the
-disk as a machine finds it after a power cut: of everything unsynced it keeps all, nothing, or a
-random part with pages torn at 512-byte sectors. `process_clone` gives it as the next process finds
-it after a kill: all that was written is seen, but no more of it is durable than before.
+Every file has two versions: `content`, which processes read, and `durable`. Changed pages of 4 KB
+are dirty until a sync. Directory entries are durable only after `sync_dir`.
+
+`crash_clone` returns the disk as it is after a power failure. It keeps all unsynced data, none of
+it, or a random part with pages torn at 512-byte sectors. `process_clone` returns the disk as it is
+after the process was killed: all writes are visible, but unsynced ones are still not durable.
 
 Every call passes through `on_call(number, operation, name)`, which may
-* raise `SimulatedCrash`: the call has happened (as an unsynced change; a sync has not), and the
-  process is dead;
+* raise `SimulatedCrash`: the process dies. An interrupted write or directory change takes effect
+  but is not durable, and an interrupted sync has no effect;
 * raise `OSError`: a write leaves half or all of its bytes behind; a failed sync loses the dirty
   pages for durability although readers still see them and later syncs succeed, as Linux does.
 """
@@ -34,11 +35,11 @@ Change = dict[str, "Inode | None"]
 
 
 class SimulatedCrash(BaseException):
-    """The process died. A BaseException, so that no error handling of the code survives it."""
+    """The process died. A BaseException, so that `except Exception` does not catch it."""
 
 
 class Inode:
-    """Content of one file: as seen, and as durable."""
+    """The visible content and the durable content of one file."""
 
     def __init__(self) -> None:
         self.content = bytearray()

@@ -78,12 +78,13 @@ class Directory:
 
 @define
 class Stop:
-    """A hook that kills the process at a call, or answers an error to it.
+    """A hook that kills the process at a call, or makes the call fail.
 
     Attributes:
-        operation, prefix: the call, and how its file's name begins.
-        skip: so many such calls are let through before.
-        code: error to answer, once; None kills.
+        operation, prefix: a call matches if it has this operation and its file name has this
+        prefix.
+        skip: number of matching calls that succeed first.
+        code: the errno with which one call fails; None kills the process instead.
     """
 
     operation: str
@@ -123,7 +124,7 @@ class Writer:
             self.states.append(state)
 
     def sync(self) -> None:
-        """Make all durable: acknowledged."""
+        """Syncs the log. All batches so far then count as acknowledged."""
         target = self.engine.store.log.sync_target()
         assert target is not None
         target.sync()
@@ -131,13 +132,13 @@ class Writer:
         self.acknowledged = len(self.states) - 1
 
     def reserve(self) -> None:
-        """Do what the keeper does first."""
+        """Preallocates the next segment, as the keeper task does."""
         log = self.engine.store.log
         if log.spare is None:
             self.engine.store.note_spare(log.reserve(log.spare_name()))
 
     def seal(self) -> None:
-        """Go on in a new segment."""
+        """Seals the memtable and continues in a new segment."""
         self.reserve()
         assert self.engine.store.seal()
 
@@ -186,7 +187,7 @@ async def unsynced_end(writer: Writer) -> None:
 
 
 async def used_up_segment(writer: Writer) -> None:
-    """As before, but the segment has no room to go on in."""
+    """Like `unsynced_end`, but the segment is too full to be reopened after a restart."""
     writer.open()
     writer.write(10, value_bytes=400)
     writer.sync()

@@ -1,4 +1,4 @@
-"""Rules for the simulated disk's hook: which call crashes the process or answers an error."""
+"""Rules for the simulated disk's hook: which call crashes the process or raises an error."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def crash_at(number: int) -> Hook:
 
 
 def fail_at(number: int, code: int, count: int = 1) -> Hook:
-    """Answer an error at `count` calls from this number on."""
+    """Makes `count` consecutive calls fail with errno `code`, starting with call `number`."""
 
     def hook(call: int, operation: str, name: str) -> None:
         if number <= call < number + count:
@@ -31,10 +31,10 @@ def fail_at(number: int, code: int, count: int = 1) -> Hook:
 
 
 class FailWhile:
-    """Answers an error to every matching call while `active`.
+    """Makes every matching call fail while `active`.
 
     Attributes:
-        active: switch.
+        active: set it to False to let calls succeed again.
         failures: how many calls have failed.
     """
 

@@ -42,19 +42,19 @@ def node_id(number: int) -> NodeId:
 
 
 def gossip_endpoint(number: int) -> Endpoint:
-    """Where that node gossips."""
+    """Returns the gossip address of the node with this number."""
     return Endpoint(HOST, 17000 + number)
 
 
 def client_port(number: int) -> int:
-    """Where that node serves clients."""
+    """Returns the client port of the node with this number."""
     return 7000 + number
 
 
 def map_of(
     slots: Mapping[int, str], *, epoch: int = 1, replicates: Mapping[int, int] | None = None
 ) -> ClusterMap:
-    """A map in which each numbered node leads slots, written as `0-99 200`; none as ""."""
+    """Builds a map. `slots` gives the slots that each node leads, such as "0-99 200" or ""."""
     masters = replicates or {}
     members = {
         node_id(number): MapMember(
@@ -105,7 +105,7 @@ def member(number: int, status: MemberStatus = MemberStatus.ALIVE) -> MemberView
 
 
 class FakeCluster:
-    """`ClusterPort` of the node with a number."""
+    """A fake `ClusterPort` for the node `node_id(number)`."""
 
     def __init__(self, number: int) -> None:
         self.number = number

@@ -24,7 +24,7 @@ from tests.sim.replication.linearizability import Operation, is_linearizable
 
 Command = tuple[Any, ...]
 
-#: A request without a reply after this time hangs.
+#: A request that has no reply after this many seconds fails the test.
 PATIENCE_S = 40
 _KINDS = ("string", "counter", "pair", "hash", "queue")
 #: An object is replaced after so many operations, or so many without a result.
@@ -61,7 +61,7 @@ class _Object:
 
     @property
     def read(self) -> Command:
-        """The command that reads all of it."""
+        """The command that reads the whole object."""
         return {
             "pair": ("MGET", self.key, f"{self.key}2"),
             "hash": ("HMGET", self.key, "a", "b"),
@@ -197,7 +197,7 @@ class History:
         return results
 
     def check(self) -> Counter[str]:
-        """Asserts that the history is linearizable; returns what it consists of."""
+        """Asserts that the history is linearizable; returns counts of operations and errors."""
         counts = Counter(answered=self.answered, objects=len(self._objects))
         for target in self._objects:
             operations = sorted(target.operations, key=lambda operation: operation.start)

@@ -255,7 +255,7 @@ class JoinedServers:
     # --- faults ---
 
     async def start(self, number: int, *, is_confirmed: bool = True) -> None:
-        """Starts a server. One that is not confirmed gets its map later, from the test."""
+        """Starts a server. Without `is_confirmed`, it has no map until the test sets one."""
         files, records, boot = self._disks.pop(number, (None, {}, 0))
         server = JoinedServer(self, number, files, boot)
         server.cluster.saved_groups = records

@@ -75,7 +75,7 @@ class MemoryConnection:
         return len(taken)
 
     def close(self) -> None:
-        """See `Connection.close`: the number is free at once."""
+        """See `Connection.close`: the descriptor can be reused at once."""
         assert not self.is_closed, "closed twice"
         self.is_closed = True
         self.io.forget(self.number)
@@ -159,7 +159,7 @@ class MemoryListener:
         return self._number
 
     def accept(self) -> tuple[MemoryConnection, str, str]:
-        """See `Listener.accept`; only now the connection gets its number."""
+        """See `Listener.accept`; assigns a descriptor to the connection."""
         if self.failure is not None:
             failure, self.failure = self.failure, None
             raise failure
@@ -182,8 +182,8 @@ class MemoryIo:
     """`Io` in memory.
 
     Attributes:
-        now_s: the time, excluding the cost of readings. Used if no other clock is given.
-        reading_s: what a reading of the clock costs.
+        now_s: the time, without the advances by `reading_s`. Used if no other clock is given.
+        reading_s: seconds by which each call of `monotonic` advances the clock.
     """
 
     def __init__(self, clock: Callable[[], float] | None = None) -> None:
@@ -260,11 +260,11 @@ class MemoryIo:
     # --- the kernel's side ---
 
     def notify(self) -> None:
-        """Something may have become ready."""
+        """Wakes the callers of `wait`, because a socket may have become ready."""
         self._waiters.unpark_all()
 
     def take_number(self, socket: MemoryConnection | MemoryListener) -> int:
-        """The lowest free number."""
+        """Assigns the lowest free descriptor to a socket, and returns it."""
         number = _FIRST_NUMBER
         while number in self._sockets:
             number += 1
@@ -272,7 +272,7 @@ class MemoryIo:
         return number
 
     def forget(self, number: int) -> None:
-        """Give a number back."""
+        """Frees a descriptor."""
         self._sockets.pop(number, None)
         self._interests.pop(number, None)
 

@@ -31,7 +31,7 @@ from tests.harness.memory_io import (
 )
 
 PORT = 7400
-#: Turns of all nodes after which nodes that still have something to do are an error.
+#: `PeerGroup.run` fails if the nodes are still busy after this many ticks.
 _TURNS_MAX = 10_000
 
 
@@ -72,7 +72,7 @@ class PeerEnd(MemoryConnection):
         return self.host, PORT
 
     def flow(self) -> None:
-        """Take over what has been sent, unless the wire is cut."""
+        """Moves sent bytes into the receive buffer, unless the connection is cut."""
         if not self.is_cut:
             super().flow()
 
@@ -107,7 +107,7 @@ class MemoryNetwork:
         self.buffer_bytes = BUFFER_BYTES
 
     def listen(self, io: MemoryIo, host: str, port: int = PORT) -> MemoryListener:
-        """Let a node listen; its `PeerListener`."""
+        """Returns a `PeerListener` for a node at this address."""
         listener = MemoryListener(io, 0)
         listener._number = io.take_number(listener)
         self._listeners[(host, port)] = io, listener
@@ -135,7 +135,7 @@ class MemoryNetwork:
         return near
 
     def cut(self, one: str, other: str, *, is_cut: bool = True) -> None:
-        """Hold back, or let go again, all bytes between two hosts."""
+        """Holds back all bytes between two hosts. `is_cut=False` delivers them again."""
         pair = frozenset((one, other))
         self._cuts = self._cuts | {pair} if is_cut else self._cuts - {pair}
         for end in self.ends:
@@ -249,11 +249,11 @@ class PeerNode(LinkRecorder):
 
     @property
     def endpoint(self) -> Endpoint:
-        """Where others reach it."""
+        """The address at which other nodes reach this node."""
         return self.identity.endpoint
 
     def tick(self) -> bool:
-        """One tick as the reactor runs it; whether there was anything to do."""
+        """Runs one tick like the reactor; returns whether there was anything to do."""
         events = [event for event in self.io.poll() if self.peers.handles(event[0])]
         for number, event in events:
             if self.peers.handles(number):
@@ -263,7 +263,7 @@ class PeerNode(LinkRecorder):
 
 
 class PeerGroup:
-    """Nodes on one network and one clock, run turn by turn; `node(i)` is at 10.0.0.<i+1>."""
+    """Nodes on one network and one clock, run turn by turn; `nodes[i]` is at 10.0.0.<i+1>."""
 
     def __init__(self, count: int, options: TransportOptions | None = None) -> None:
         self.now_s = 0.0
@@ -284,7 +284,7 @@ class PeerGroup:
     ) -> PeerNode:
         """Add a node. `changes` are fields of its identity.
 
-        With `guess` it does not know its address, and begins with this one.
+        With `guess`, the node assumes that address until it learns its real one from a peer.
         """
         node = PeerNode(
             self.network,

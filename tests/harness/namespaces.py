@@ -37,7 +37,7 @@ def why_not() -> str:
 
 @frozen
 class Host:
-    """One namespace. `command` is what a program is started with to run in it."""
+    """One network namespace with its IP address."""
 
     number: int
     namespace: str
@@ -57,7 +57,7 @@ class Hub:
         self.hosts = hosts
 
     def divide(self, side: Sequence[Host]) -> None:
-        """Let these hosts reach each other only, and the others each other only."""
+        """Partitions the network, with these hosts on one side and all others on the other."""
         for host in side:
             self._plug(host, "second")
 

@@ -1,6 +1,6 @@
-"""Captures of the protocol between nodes: the bytes of a handshake, of every message, of a seal.
+"""Golden bytes of the protocol between nodes: a handshake, every message, and a datagram.
 
-`python -m tests.harness.peer_captures` writes those of the newest version, and the table of
+`python -m tests.harness.peer_captures` writes the captures of the newest version, and the table of
 messages in docs/protocols/peer.md. A file of a version
 that was released is never written again: it shows that its bytes are still understood.
 """
@@ -163,7 +163,7 @@ def _hints(kind: type) -> list[object]:
 
 
 def _sample(hint: Any, number: int) -> object:
-    """A value of a type that no other field of the message has."""
+    """Returns a sample value of a type. `number` makes the values of different fields differ."""
     examples = _examples()
     if hint in examples:
         return examples[hint]

@@ -1,4 +1,4 @@
-"""Segments of the log with given batches, for tests of what reads them."""
+"""Writes log segments with given batches, for tests of code that reads segments."""
 
 from __future__ import annotations
 

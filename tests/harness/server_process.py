@@ -14,7 +14,7 @@ from pathlib import Path
 from compat_tests.ports import free_port
 from tests.harness.simulated_server import line
 
-#: A server that does not answer for so long hangs.
+#: A server that does not answer within this many seconds fails the test.
 PATIENCE_S = 20
 
 
@@ -52,7 +52,7 @@ class Wire:
         return bytes(received)
 
     def ask(self, command: str | bytes) -> bytes:
-        """The one-line reply of a command, without its line end; a bulk string's content."""
+        """Sends a command and returns its reply; see `reply`."""
         self.send(command)
         return self.reply()
 
@@ -91,13 +91,13 @@ class ServerProcess:
         raise AssertionError("it ended: " + "".join(self.log))
 
     def wait_end(self) -> int:
-        """Read the rest of its log; its exit code."""
+        """Reads the log until the process ends; returns the exit code."""
         rest, _ = self.process.communicate(timeout=PATIENCE_S)
         self.log.append(rest)
         return self.process.returncode
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """Send a signal and wait; the exit code."""
+        """Sends a signal and waits for the process to end; returns the exit code."""
         self.process.send_signal(number)
         return self.wait_end()
 
@@ -105,7 +105,7 @@ class ServerProcess:
 def launch(
     directory: Path, *options: str, port: int = 0, environment: Mapping[str, str] | None = None
 ) -> ServerProcess:
-    """Start a process; it may end by itself. Options that begin with a file come first."""
+    """Starts a server without waiting for it. The first option may be a configuration file."""
     port = port or free_port()
     first = [option for option in options[:1] if not option.startswith("-")]
     process = subprocess.Popen(

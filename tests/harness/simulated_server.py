@@ -1,8 +1,8 @@
 """A whole node on a network, a clock and a disk in memory.
 
-Two ways to drive it. `SimulatedServer` alone runs no task: `step` runs ticks of the reactor until
-nothing is ready, so a test sees each tick by itself. `serving` runs all tasks under Trio, with
-the virtual clock of `trio.testing`.
+Tests can drive the node in two ways. `SimulatedServer` alone runs no task: `step` runs ticks of
+the reactor until nothing is ready, so a test sees each tick by itself. `serving` runs all tasks
+under Trio, with the virtual clock of `trio.testing`.
 """
 
 from __future__ import annotations
@@ -97,13 +97,13 @@ class SimulatedServer:
     # --- driving by hand ---
 
     def tick(self) -> int:
-        """One tick with what is ready; how many sockets were."""
+        """Runs one tick; returns the number of sockets that were ready."""
         events = self.node.reactor.take_ready()
         self.node.reactor.tick(events)
         return len(events)
 
     def step(self) -> int:
-        """Ticks until nothing is ready and nothing is left over; their number."""
+        """Runs ticks until the reactor is idle; returns the number of ticks."""
         reactor = self.node.reactor
         for count in range(_TICKS_MAX):
             events = reactor.take_ready()
@@ -113,7 +113,7 @@ class SimulatedServer:
         raise AssertionError("the reactor does not come to rest")
 
     def pass_s(self, seconds: float) -> None:
-        """Let time go on."""
+        """Advances the clock."""
         self.io.now_s += seconds
 
     def connect(self, *, peer: str = "", buffer_bytes: int = BUFFER_BYTES) -> MemoryClient:

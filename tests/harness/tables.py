@@ -16,7 +16,7 @@ SMALL_BLOCKS = TableOptions(block_bytes=64, bloom_bits_per_key=10)
 
 
 class MemoryFile:
-    """A file of `MemoryFiles`; `fail` makes the next writes and syncs raise."""
+    """A file of `MemoryFiles`. `MemoryFiles.fail_at` can make a write or sync fail."""
 
     def __init__(self, owner: MemoryFiles, name: str, position: int) -> None:
         self._owner = owner
