@@ -14,11 +14,13 @@ if TYPE_CHECKING:
 
 #: Each type defines its changes. The keyspace only passes them on.
 OwnChange: TypeAlias = Any
-#: The suffix of an element's storage key, starting at its kind, and the payload of its record.
+#: An element as (key suffix, record payload). The suffix is the end of its storage key, from the
+#: byte with the element's kind on.
 Element = tuple[bytes, bytes]
 #: The payload is None if the element was removed.
 ChangedElement = tuple[bytes, bytes | None]
-#: Bounds of the keys of all elements. Kind 0 is the marker of a draft.
+#: Bounds of the key suffixes of all elements. They exclude kind 0, which is the marker of a draft
+#: (large_collections.py).
 ALL_ELEMENTS: Final = (b"\x01", b"\xff")
 
 
@@ -30,7 +32,8 @@ class Collection(abc.ABC):
     Attributes:
         count: number of elements. A key whose collection becomes empty is deleted.
         content_bytes: total length of fields, values, members and elements.
-        changes: elements whose records are not written yet; None while the value is packed.
+        changes: elements whose records are not written yet; None while the value is packed, that
+            is, stored as a single record.
     """
 
     __slots__ = ("changes", "content_bytes", "count")
@@ -53,7 +56,7 @@ class Collection(abc.ABC):
         """Applies a change that was passed to `Effects.change`. Must not fail."""
 
     def remove_range(self, index: int, count: int) -> None:
-        """Removes neighbouring elements of a list or sorted set, after `prepare`."""
+        """Removes consecutive elements of a list or sorted set. Call `prepare` first."""
         raise TypeError(f"the elements of a {self.kind.name} have no indexes")
 
     def prepare(self) -> None:
@@ -124,7 +127,7 @@ class Summary(msgspec.Struct, array_like=True):
     """The metadata of a collection that has one record per element.
 
     Attributes:
-        count, content_bytes: of the elements that have records.
+        count, content_bytes: number and total length of the elements that have records.
         bounds: see `Collection.bounds`.
         removals: (index, count) of ranges that are removed but still have records. They are
             disjoint, the last range first.

@@ -232,7 +232,9 @@ class Database:
                 return NEVER
             live = live_of(record, self.state.collections)
             if live is ABSENT and self.state.has_memory_limit:
-                return NEVER  # reading deleted keys must not evict others
+                # Do not cache the tombstone: with `maxmemory`, it could cause the eviction of live
+                # keys.
+                return NEVER
             self.cache_bytes += live_bytes(key, live)
         self.hot[shard][key] = live
         return live
@@ -257,7 +259,8 @@ class Database:
         value = unloaded.value
         while unloaded.summary.removals:
             unloaded.summary = yield from remove_slice(value, unloaded.summary)
-            # Otherwise storage keeps the range, and the next change of the key deletes it.
+            # If the key cannot be written now, storage keeps the removed elements until the next
+            # change of the key deletes them.
             if self.may_write(key):
                 self.peek(key)
                 self.state.note_change(self, key)
@@ -456,14 +459,14 @@ class KeyspaceState:
             self.new_elements += len(batch) - before - 1
 
     def forget_changes(self, database: Database) -> None:
-        """Drops the changes of a database in this tick. Its cached values are wrong then."""
+        """Drops a database's changes of this tick. The caller must also drop its cached values."""
         if database.changed:
             database.changed.clear()
             self.changed.remove(database)
         database.batch.clear()
 
     def note_deleted(self, database: Database, key: bytes) -> None:
-        """Remembers a deleted key, which must not count as a value."""
+        """Records that a cached key is deleted, so that it does not count towards `maxmemory`."""
         if (database, key) not in self.deleted:
             self.deleted_bytes += live_bytes(key, ABSENT)
         self.deleted[database, key] = 0

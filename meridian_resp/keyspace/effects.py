@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Effects:
-    """The effects of the running command, in order. `pending` is that of `KeyspaceState`."""
+    """The effects of the running command, in order. `pending` is shared with `KeyspaceState`."""
 
     __slots__ = ("pending",)
 

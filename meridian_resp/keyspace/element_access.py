@@ -1,7 +1,7 @@
 """Random access and cursors for the keys of a large dictionary, in O(1) or O(log n).
 
 A dictionary has no positions. So a list of its keys is created on demand and kept with the value.
-The owner reports each key that is added or removed.
+The collection reports each key that is added or removed.
 """
 
 from __future__ import annotations
@@ -157,7 +157,7 @@ class ScanBuckets:
         self.is_complete = False
 
     def fill(self) -> Generator[None, None, None]:
-        """Distributes all keys to their buckets, in slices. Several commands may alternate."""
+        """Distributes all keys to their buckets, in slices. Commands may share the work."""
         while not self.is_complete:
             part = list(islice(self._pending, FILLED_AT_ONCE))
             for key in part:
@@ -170,18 +170,18 @@ class ScanBuckets:
         return count > 8 * BUCKET_KEYS * len(self._buckets)
 
     def add(self, key: bytes) -> None:
-        """The dictionary has a new key."""
+        """Must be called when the dictionary has a new key."""
         self._buckets[zlib.crc32(key) >> self._shift].append(key)
 
     def remove(self, key: bytes) -> None:
-        """The dictionary has lost a key."""
+        """Must be called when a key was removed from the dictionary."""
         bucket = self._buckets[zlib.crc32(key) >> self._shift]
         if key in bucket:
             bucket.remove(key)
 
     def free(self, count: int) -> bool:
         del self._buckets[-count // BUCKET_KEYS :]
-        # A command may still wait for `fill`.
+        # End `fill`, which a waiting command may still be running.
         self.is_complete = True
         return bool(self._buckets)
 

@@ -5,8 +5,9 @@ shards: it evicts the keys in `cold`, then `hot` becomes `cold`. The number of k
 evicts grows with the excess. Evicting a whole shard at once took 7 ms with two million keys, and
 one key per kilobyte of excess took 62 ms after the limit was lowered (2026-11).
 
-A collection is in memory as a whole. If it did not fit, each command would load it again. So a few
-oversized collections (above a quarter of the limit) are exempt while they are in use.
+A collection is in memory as a whole. If a collection too large for the cache were evicted, each
+command would load it again. So a few oversized collections (above a quarter of the limit) are
+exempt while they are in use.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Eviction:
         self._databases = databases
         self._pinned = pinned
         self._discard = discard
-        #: The oldest first.
+        #: Oversized collections that are exempt from eviction, oldest first.
         self._oversized: dict[Place, None] = {}
         self._at = 0
         #: Size of the caches after the last `trim`.
@@ -72,7 +73,7 @@ class Eviction:
         return evicted
 
     def _exempt_bytes(self, bytes_max: int) -> int:
-        """Returns the size of the cached values that do not count."""
+        """Returns the size of the pinned and oversized values, which the limit does not count."""
         total = 0
         for place in {*self._oversized, *self._pinned}:
             database, key = place

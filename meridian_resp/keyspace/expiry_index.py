@@ -11,7 +11,7 @@ from __future__ import annotations
 import heapq
 from typing import Final
 
-#: About 100 bytes each.
+#: Maximum number of items in the index. Each takes about 100 bytes.
 ITEMS_MAX: Final = 2_000_000
 BUCKET_MS: Final = 100
 

@@ -7,7 +7,7 @@ checks at that moment, for example that this node still leads the partition.
 A job depends on some keys. Their values stay cached while a command waits for the job. If one of
 them changes, the job is stale and starts again. To make that rare, a job can lock its keys:
 commands that change their elements wait. Each such command waits only once, and a job that has
-started too often runs without a pause, so neither side starves.
+restarted too often runs to its end at once, so neither writers nor jobs starve.
 """
 
 from __future__ import annotations
@@ -62,9 +62,10 @@ class Job:
     """Work in slices. Every command that waits for it may run the next slice.
 
     Attributes:
-        log: in a cluster, the log that it writes to, if any.
-        waiters: each returns whether a command still needs the job.
-        turns: how often it has had the chance to run a slice.
+        log: in a cluster, the log that the job writes to, if any.
+        waiters: one function per waiting command, which returns whether it still needs the job.
+        turns: how often the job has had the chance to run a slice. Commands that wait for its lock
+            use this to detect that it has stalled.
     """
 
     def __init__(self, steps: Steps[object], log: GroupLog | None, locks: bool) -> None:
@@ -87,7 +88,8 @@ class Job:
         except StopIteration as stop:
             self.is_done, self.result = True, stop.value
         except Exception as failure:
-            traceback.clear_frames(failure.__traceback__)  # they may hold a million elements
+            # The local variables of the frames may hold a million elements.
+            traceback.clear_frames(failure.__traceback__)
             self.is_done, self.failure = True, failure
 
     def run(self) -> Steps[None]:
@@ -98,7 +100,7 @@ class Job:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether the next slice should wait until the replicas have earlier ones."""
+        """Whether the next slice must wait, because too many earlier slices are uncommitted."""
         log = None if self.is_done else self.log
         return log is not None and self._entries[0] > log.applied
 
@@ -133,8 +135,9 @@ class Jobs(Generic[D]):
     ) -> T:
         """Returns the result of the job with this name, or raises its error.
 
-        If there is no such job, `steps` become one, and their first slice runs now. A job that
-        locks its keys belongs to one command, and ends with this call.
+        If there is no such job, a new one is created from `steps`, and its first slice runs now. A
+        job that locks its keys belongs to one command, and is removed when that command gets the
+        result.
 
         Raises:
             NotInMemory: the job has more slices.
@@ -174,7 +177,7 @@ class Jobs(Generic[D]):
     def _remove(self, name: Hashable) -> None:
         job = self.by_name.pop(name)
         job.cancel()
-        job.waiters = []  # they refer to the job
+        job.waiters = []  # the waiters refer to the job, so this breaks a reference cycle
         places, _ = self._uses.pop(job)
         for place in places:
             self.by_place[place].remove(job)

@@ -141,7 +141,7 @@ class Keyspace:
         self.begin_tick(now_ms)
 
     def divide(self) -> Partitions:
-        """Divides database 0 into partitions, as on a cluster node. None is led yet."""
+        """Divides database 0 into partitions, for a cluster node. No partition is open yet."""
         self.state.all_databases.clear()
         self.partitions = Partitions(self.state)
         self.databases[:] = [self.partitions.whole]
@@ -247,7 +247,7 @@ class Keyspace:
         return True
 
     def overwrite_all(self, database: Database, pairs: list[bytes], value_bytes_max: int) -> bool:
-        """Like `overwrite`, for all of the alternating keys and values or for none."""
+        """Like `overwrite`, for alternating keys and values. Replaces all of them or none."""
         state, hot, keyspace_id = self.state, database.hot, database.keyspace_id
         joined = b"".join(pairs[::2])
         length_max = min(SHORT_KEY_BYTES_MAX, self.key_bytes_max)
@@ -316,7 +316,7 @@ class Keyspace:
             elif value.changes is None and value.content_bytes > _LONG_RECORD_BYTES:
                 self.state.long_bytes += 0 if key in database.changed else value.content_bytes
         elif change is None and old.__class__ is Entry and not old.kind:
-            # A string that expires is deleted, such as a lock.
+            # Fast path for deleting a string with an expiry, as clients do to release a lock.
             database.cache_bytes -= len(old.value)
             database.count -= 1
             database.expiring -= old.expire_at_ms != 0

@@ -1,13 +1,14 @@
 """Writes, shortens and frees large collections in slices.
 
-**Drafts.** RENAME, COPY and the commands that store a result write the elements under a new
-generation first. Clients cannot see it until the command writes the record of the key. Until then,
-a marker record keeps compaction from dropping the elements. The marker is deleted afterwards. If a
-crash prevents that, compaction reports the marker like an expired key.
+**Drafts.** RENAME, COPY and the commands that store a result first write the elements under a new
+generation, called a *draft*. Clients cannot see the draft until the command writes the record of
+the key. Until then, a marker record keeps compaction from dropping the elements. The marker is
+deleted afterwards. If a crash prevents that, compaction reports the marker like an expired key.
 
 **Removals.** A command that removes a long range only notes the range in the record of the key.
-The elements are then deleted in slices, each with a new record of the key. Commands that need the
-elements wait for this. After a crash, loading continues the work.
+The elements are then deleted in slices, and each slice updates the record of the key. Commands
+that need the elements wait for this. After a crash, the removal continues when the collection is
+next loaded.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.jobs import Steps
 
 _FREED_ELEMENTS: Final = 2000
-#: If more collections wait to be freed, the oldest one is freed at once.
+#: If more than this many collections wait to be freed in slices, the oldest one is freed at once.
 _DISCARDED_MAX: Final = 16
 
 

@@ -1,11 +1,12 @@
 """`maxmemory`: all keys are in memory, and keys are deleted when they take more than the limit.
 
-At the end of each tick, before its commit, keys are deleted until the values fit again. So
-an eviction is an ordinary deletion in the batch of the tick. The order is that of the cache (see
-database.py) or of the expiry index. LRU, LFU and random are the same, an approximate LRU.
+At the end of each tick, before its commit, keys are deleted until the values fit again. So an
+eviction is an ordinary deletion in the batch of the tick. Keys are chosen in the eviction order of
+the cache (see database.py), or in the order of their expiry. The LRU, LFU and random policies all
+use the same approximate LRU.
 
-If no key may be deleted, `is_exceeded` is set, and commands that need memory are refused. Values
-somewhat above the limit are then only on disk.
+If no key may be deleted, `is_exceeded` is set, and commands that need memory are refused. If the
+values then exceed the limit by more than 1/16, the excess is kept only on disk.
 
 Deleted keys do not count. They leave the cache as soon as their tombstones are in storage.
 """
@@ -27,10 +28,11 @@ if TYPE_CHECKING:
 
     from meridian_resp.keyspace.database import Database, KeyspaceState, Place
 
-#: A tick evicts enough keys to offset its own writes, plus at most this many.
+#: A tick evicts at most this many keys, unless it needs more to offset its own writes.
 _EVICTIONS_MAX: Final = 1000
 _KEYS_PER_STEP: Final = 16
-#: With a smaller share of keys that expire, searching for them in the cache takes too long.
+#: If a smaller share of the keys has an expiry, the volatile policies use the expiry index,
+#: because searching the cache for such keys would take too long.
 _EXPIRING_SHARE_MIN: Final = 0.1
 _ALL_KEYS: Final = frozenset(
     {EvictionPolicy.ALLKEYS_LRU, EvictionPolicy.ALLKEYS_LFU, EvictionPolicy.ALLKEYS_RANDOM}
@@ -83,7 +85,8 @@ class MemoryLimit:
     def choose_evictions(self) -> list[Place]:
         """Returns the keys to evict. The caller must delete them, and then commit the tick."""
         state = self._state
-        # This notes the deletions. Also, `_choose` may move changed keys out of `hot`.
+        # Write the changes first. This updates `deleted_bytes`, and it needs the changed keys in
+        # `hot`, from which `_choose` may move them.
         state.write_changes()
         total = self._used_bytes
         added, self._bytes_before = total - self._bytes_before, total
@@ -136,7 +139,7 @@ class MemoryLimit:
         return [(database, key) for database, key, _ in chosen], freed
 
     def _candidates(self) -> Iterator[tuple[Database, bytes, Live]]:
-        """Keys that may be deleted, the best first. They may be missing in the cache."""
+        """Yields keys to evict, best first. It may take them out of the cache; see `_choose`."""
         policy = self.policy
         if policy is EvictionPolicy.NOEVICTION:
             return iter(())
@@ -179,7 +182,8 @@ class MemoryLimit:
                 database = state.find_database(0, key)  # partitions share keyspace ids
             if database is not None:
                 live = database.peek(key)
-                # Otherwise the expiry has changed since, and the index has the new one, too.
+                # A different bucket means that the expiry has changed. The index then has another
+                # item for the new expiry.
                 if isinstance(live, Entry) and bucket == live.expire_at_ms // BUCKET_MS:
                     yield database, key, live
 

@@ -84,7 +84,8 @@ class NumberedDatabases:
             for database, keyspace_id in zip(self.databases, ids, strict=False):
                 database.keyspace_id = keyspace_id
             for database in self.databases[len(ids) :]:
-                # Its number may be the former id of another database that was flushed.
+                # This database is new in the configuration. Its number cannot serve as its
+                # keyspace id, because another database may have got that id after a FLUSHDB.
                 database.keyspace_id = self._next_keyspace_id
                 self._next_keyspace_id += 1
         self._read_counts()
@@ -108,7 +109,7 @@ class NumberedDatabases:
         return frozenset(database.keyspace_id for database in self.databases)
 
     def forget_undivided(self) -> None:
-        """Gives `undivided` a new keyspace id, and leaves its records to the partitions.
+        """Gives database 0 a new keyspace id, and leaves its records to the partitions.
 
         Raises:
             StorageError: the log could not be written, and nothing has changed.

@@ -1,7 +1,8 @@
 """Database 0 of a cluster node, which is divided into partitions.
 
 Each partition that this node leads has a `Database` of its own, with its cached values and its
-batch. All others are None in `here`: their keys are on other nodes, or have no leader now.
+batch. The slots of all other partitions are None in `Partitions.here`: their keys are on other
+nodes, or have no leader now.
 
 Cached values are ahead of the storage engine, which has committed entries only. So a value stays
 cached until the entry with its last change is applied, and scans merge the uncommitted entries
@@ -32,7 +33,7 @@ PartitionWrite = tuple[int, list[tuple[bytes, bytes]], list[KeyCounts]]
 
 
 class PartitionDatabase(Database):
-    """The keys of a partition. After a split, others have records with the same keyspace id."""
+    """The keys of a partition. After a split, several partitions share a keyspace id."""
 
     __slots__ = ("ranges",)
 
@@ -141,13 +142,14 @@ class Partitions:
         self.here += [None] * SLOT_COUNT
         self.led: list[PartitionDatabase] = []
         self.whole = NodeDatabase(state, self)
-        # It caches the keys of one command, so all shards can be the same dictionary.
+        # The database for reads from a replica (`begin_reading`). It caches only the keys of one
+        # command, so all shards can be the same dictionary.
         self._copy = Database(state, 0, _NO_KEYSPACE, WriteBatch())
         self._copy.hot = self._copy.hot[:1] * SHARDS
         self._could_log = True
 
     def open(self, log: GroupLog, ranges: Sequence[tuple[int, int]]) -> PartitionDatabase:
-        """Begins to serve a partition with these slots. All entries of its log are applied."""
+        """Begins to serve a partition with these slots. Its whole log must be applied."""
         state = self._state
         database = PartitionDatabase(state, log, ranges)
         state.version = max(state.version, log.version)

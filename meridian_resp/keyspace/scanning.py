@@ -138,14 +138,18 @@ def walk_in_slices(
                 break
         else:
             start = None
-        # Otherwise it would keep a flushed memtable alive, which would then be freed all at once.
+        # Otherwise the iterator would keep a flushed memtable alive, which would then be freed all
+        # at once.
         del walk
         if start is not None:
             yield
 
 
 def _prepare(store: Store, start: bytes) -> Generator[None, None, None]:
-    """Prepares the store for a scan, in slices. The number is limited, since writes continue."""
+    """Prepares the store for a scan, in slices.
+
+    The number of slices is limited, because concurrent writes may keep adding work.
+    """
     for _ in range(_PREPARATIONS_MAX):
         if not store.prepare_scan(start):
             return
@@ -182,9 +186,9 @@ def walk_expiring(database: Database) -> Generator[None, None, None]:
 def random_key(database: Database, rng: random.Random) -> bytes | None:
     """Returns a random key, or None if there is none.
 
-    Keys in slots with few keys are more likely. After a FLUSHDB of many keys, until compaction, a
-    cached key may be returned. During CLIENT PAUSE, or while the log cannot be written, the search
-    gives up after ten thousand expired keys.
+    Keys in slots with few keys are more likely. If the first search in storage finds no key, for
+    example among the records left by FLUSHDB, the key is chosen from the cache. During CLIENT
+    PAUSE, or while the log cannot be written, the search gives up after ten thousand expired keys.
     """
     if not database.may_have_keys:
         return None
@@ -202,8 +206,9 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
 def _key_near(
     database: Database, rng: random.Random, slot: int, examined_max: int | None
 ) -> bytes | None:
-    """Returns a random key of the first non-empty slot from `slot` on, within a number of
-    records.
+    """Returns a random key of the first non-empty slot from `slot` on, or None.
+
+    Examines at most `examined_max` records.
     """
     current = -1
     keys: list[bytes] = []

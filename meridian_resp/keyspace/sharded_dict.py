@@ -17,7 +17,8 @@ from zlib import crc32
 V = TypeVar("V")
 T = TypeVar("T")
 
-#: A `dict` of this size was last rehashed at 87,000 keys, in 5 ms.
+#: A collection with more keys switches to a `ShardedDict`. Up to this size, the slowest rehash of
+#: a `dict` takes 5 ms (at 87,000 keys).
 PLAIN_KEYS_MAX = 150_000
 
 

@@ -21,7 +21,7 @@ _ELEMENT: Final = int(RecordType.ELEMENT)
 
 
 def slice_length(count: int, content_bytes: int) -> int:
-    """Returns how many of these elements make a slice."""
+    """Returns how many elements fit into one slice, for a collection of this size."""
     return max(1, min(SLICE_ELEMENTS, _SLICE_BYTES * count // (content_bytes + 1)))
 
 
@@ -66,6 +66,7 @@ def remove_slice(value: Collection, summary: Summary) -> Steps[Summary]:
         yield from missing.load
     (index, count), *others = summary.removals
     left = max(count - SLICE_ELEMENTS, 0)
-    # From the end of the collection inwards, which is fast for a list.
+    # Remove the end of the range first, unless the range starts at index 0. A list is then usually
+    # shortened at its head or tail, which is fast.
     value.remove_range(index + left if index else 0, count - left)
     return Summary.of(value, [(index, left), *others] if left else others)

@@ -3,7 +3,7 @@
 A small collection is packed into the record of its key. A larger one has a record for each
 element, and the record of its key names their generation. The generation is a version, so it is
 never used twice. Deleting or overwriting the key writes one record, and compaction drops the
-elements of every generation that is not named.
+elements of all generations that no key refers to.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ PACKED_BYTES_MAX = 1024
 _NAME: Final = 1
 LIST_ELEMENT: Final = 2
 _LONG_NAME: Final = 7
-#: Longer fields and members are not part of storage keys, which table indexes keep in memory.
+#: Longer fields and members are replaced by their SHA-256 in storage keys, because table indexes
+#: keep storage keys in memory.
 _NAME_BYTES_MAX: Final = 256
 
 _ELEMENT: Final = int(RecordType.ELEMENT)

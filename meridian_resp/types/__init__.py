@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Collection
 
-#: The only list of types.
+#: The packages of all data types. A new type is registered here.
 TYPES: Final = ("strings", "hashes", "lists", "sets", "sorted_sets")
 
 

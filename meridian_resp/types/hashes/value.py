@@ -46,7 +46,8 @@ class Hash(Collection):
         self.fields: AnyDict[bytes] = {}
         self.count = self.content_bytes = 0
         self.changes = None
-        # Redis never turns a hash table back into a listpack, so the peaks decide the encoding.
+        # Redis never turns a hash table back into a listpack, so the encoding depends on the
+        # highest field count and the longest field or value so far.
         self._count_peak = 0
         self._length_peak = 0
         #: Made when first needed.

@@ -12,9 +12,10 @@ from typing import Final
 
 from meridian_resp.keyspace.value_records import LIST_ELEMENT
 
-#: A position is the key of the element as an integer: its kind, then 96 bits.
+#: A position is the element's key suffix read as an integer: the kind byte, then 96 bits.
 POSITION_BYTES: Final = 13
-#: The distance of pushed elements. There is room for 2^63 pushes in each direction.
+#: The gap between the positions of pushed elements. There is room for 2^63 pushes in each
+#: direction.
 STRIDE: Final = 1 << 32
 _FIRST: Final = LIST_ELEMENT << 96 | 1 << 95
 
@@ -42,7 +43,7 @@ def make_room(positions: deque[int], index: int, count: int) -> tuple[int, range
             return index, range(first, first + (len(positions) - index + count) * STRIDE, STRIDE)
         low, total = positions[start - 1], stop - start + count
         gap = (positions[stop] - low) // (total + 1)
-        # The more elements move, the more room they must gain.
+        # Require a wider gap when more elements move, so that large moves stay rare.
         if gap > reach:
             return start, range(low + gap, low + gap * (total + 1), gap)
         reach = 2 * reach or 8

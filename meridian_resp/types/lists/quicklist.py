@@ -53,7 +53,10 @@ class Quicklist:
         return islice(chain.from_iterable(self._chunks[place:]), offset, offset + stop - start)
 
     def positions(self, element: bytes, length: int, *, backwards: bool = False) -> Iterator[int]:
-        """Finds an element among the first `length`. A backward search counts from the end."""
+        """Yields the indexes of `element` among the first `length` elements.
+
+        With `backwards`, both the search and the indexes start at the end.
+        """
         passed = 0
         for chunk in reversed(self._chunks) if backwards else self._chunks:
             if passed >= length:
@@ -151,7 +154,7 @@ class Quicklist:
         return made
 
     def _locate(self, index: int) -> tuple[int, int]:
-        """The chunk of an index and the index within it. The end is behind the last element."""
+        """Returns (chunk number, offset) of an index, which may be one past the last element."""
         chunks = self._chunks
         if 2 * index < self._length:
             place = 0

@@ -118,7 +118,8 @@ def sort(context: Context, arguments: list[bytes]) -> Reply:
             yield
         return made
 
-    # Keys that patterns name cannot be locked, so such a result is stored at once.
+    # The job cannot lock the keys that BY and GET patterns name. With patterns, a size of 0 makes
+    # it store the result at once, without slices.
     has_patterns = request.patterns or b"*" in (request.by or b"")
     size = 0 if value is None or has_patterns else len(value)
     return store(context, arguments, request.destination, arguments[1:2], size, steps())
@@ -240,7 +241,7 @@ def _elements(value: List | Set | SortedSet) -> list[bytes]:
 
 
 def _text_order(pair: tuple[bytes | None, bytes]) -> tuple[bool, bytes]:
-    """An element without a value comes first."""
+    """Returns the sort key for ALPHA. Elements whose BY value is missing come first."""
     return pair[0] is not None, pair[0] or b""
 
 

@@ -29,7 +29,7 @@ from storage.errors import CorruptionError
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
 
-#: Above this many removals, rebuilding the positions is faster.
+#: Above this many removals, rebuilding the positions is faster than deleting them one by one.
 _SINGLE_REMOVALS_MAX: Final = 16
 
 
@@ -200,7 +200,7 @@ class List(Collection):
         return [(at.to_bytes(POSITION_BYTES), element) for at, element in changes.items()]
 
     def bounds(self) -> tuple[bytes, bytes]:
-        """Excludes the tombstones of popped elements, so that loading does not read them."""
+        """Returns the range from head to tail, so loading skips the tombstones of earlier pops."""
         positions = self._stored_positions
         return positions[0].to_bytes(POSITION_BYTES), (positions[-1] + 1).to_bytes(POSITION_BYTES)
 

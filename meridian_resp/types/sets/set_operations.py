@@ -1,6 +1,7 @@
 """Unions, intersections and differences of sets.
 
-Results are in the order of the sets that they come from, so they do not depend on the process.
+Results are in the order of the sets that they come from, so they do not depend on Python's hash
+seed.
 """
 
 from __future__ import annotations

@@ -124,7 +124,7 @@ class Set(Collection):
         return free_items(self.members, count)
 
     def encoding(self, settings: Settings) -> str:
-        """O(N) up to `set-max-intset-entries` members."""
+        """See `Collection.encoding`. Examines up to `set-max-intset-entries` members."""
         is_intset = (
             not self._had_text
             and self._count_peak <= settings.set_max_intset_entries

@@ -127,7 +127,7 @@ def _add(context: Context, key: bytes, given: list[bytes], options: AbstractSet[
             check_value(context, member)
             added += 1
         changed += 1
-        # Both zeros are stored as 0.
+        # -0.0 is stored as 0.0.
         changes[member] = score or 0.0
     if changes:
         context.effects.change(context.database, key, Kind.SORTED_SET, changes)

@@ -91,7 +91,8 @@ class Combination:
                     return None
                 score = found * weight
                 if total is not None:
-                    # Infinity times 0 counts as 0, but in an intersection only for SUM.
+                    # Infinity times 0 is NaN. A union counts it as 0. An intersection passes it
+                    # on, as in Redis: SUM then gives 0, and MIN and MAX ignore it.
                     total = aggregate(total, 0.0 if is_union and math.isnan(score) else score)
                 else:
                     total = 0.0 if math.isnan(score) else score

@@ -181,7 +181,7 @@ def _points(context: Context, arguments: list[bytes]) -> list[Point | None]:
 
 
 def _shown_point(context: Context, point: Point) -> bytes:
-    """Two numbers with up to 17 decimals."""
+    """Encodes longitude and latitude with up to 17 decimals."""
     texts = [(b"%.17f" % number).rstrip(b"0").rstrip(b".") for number in point]
     if context.session.protocol >= 3:
         return b"*2\r\n,%b\r\n,%b\r\n" % tuple(texts)
@@ -208,7 +208,7 @@ def geodist(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _shown_distance(distance: float) -> bytes:
-    """Four decimals."""
+    """Encodes a distance with four decimals."""
     whole, part = divmod(round(distance * 10000.0), 10000)
     return bulk(b"%d.%04d" % (whole, part))
 

@@ -40,7 +40,7 @@ _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
 
 class Point(NamedTuple):
-    """Degrees."""
+    """A position in degrees."""
 
     longitude: float
     latitude: float
@@ -152,10 +152,10 @@ def _decode_unusual(score: float) -> Point:
 
 
 def text_of(point: Point) -> bytes:
-    """The standard geohash of eleven characters, which divides all latitudes up to the poles."""
+    """Returns the standard geohash of 11 characters. Unlike scores, it also covers the poles."""
     cell = _cell_at(point, STEPS_MAX, latitude_max=90.0)
     bits = _interleave(cell.row, cell.column)
-    # There are 52 bits, two more than ten characters; the eleventh is always 0.
+    # Ten characters take 50 of the 52 bits. As in Redis, the eleventh character is always 0.
     return bytes([_ALPHABET[bits >> (47 - 5 * place) & 31] for place in range(10)]) + b"0"
 
 

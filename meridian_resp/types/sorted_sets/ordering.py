@@ -19,9 +19,9 @@ _MERGED_MEMBERS: Final = 200
 
 
 def in_order(scores: Mapping[bytes, float]) -> Iterator[list[bytes]]:
-    """Yields the sorted order keys, one list per slice. The first lists are empty.
+    """Yields the sorted order keys, one list per slice. Slices that only sort yield [].
 
-    The scores must not change until it is complete.
+    The scores must not change until the iteration ends.
     """
     return _sorted(order_key(score, member) for member, score in scores.items())
 
@@ -38,7 +38,7 @@ def _sorted(keys: Iterator[bytes]) -> Iterator[list[bytes]]:
 
 
 def _untouched_keys(scores: AnyDict[float], touched: Container[bytes]) -> Iterator[bytes]:
-    """Yields the order keys of the members that have not changed when they are reached."""
+    """Yields the order keys of all members, skipping those that are in `touched` by then."""
     for part in parts_of(scores):
         members = list(part)
         while members:
@@ -48,10 +48,11 @@ def _untouched_keys(scores: AnyDict[float], touched: Container[bytes]) -> Iterat
 
 
 class OrderDraft:
-    """The order of a large sorted set while it is built, and while the scores change.
+    """The order of a large sorted set while it is built in slices. Scores may change meanwhile.
 
     Attributes:
-        touched: members that have changed since the beginning, with their scores at that time.
+        touched: members that have changed since the build began, with their original scores (None
+            for new members).
     """
 
     __slots__ = ("_order", "_parts", "touched")

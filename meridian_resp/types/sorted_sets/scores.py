@@ -19,7 +19,7 @@ _INVERTED = bytes(range(255, -1, -1))
 
 
 def order_key(score: float, member: bytes) -> bytes:
-    """The order key of a member. Both zeros are equal.
+    """The order key of a member. The scores 0.0 and -0.0 give the same key.
 
     The sign bit of a positive number is set, and all bits of a negative one are inverted.
     """

@@ -116,7 +116,7 @@ def _read_call(
 
 
 def _read_option(call: Call, option: bytes, values: list[bytes]) -> None:
-    """Reads an option with its values, of which some may be missing."""
+    """Reads an option with its values. Raises CommandError if values are missing or invalid."""
     if not values or (option == b"WEIGHTS" and len(values) < len(call.keys)):
         raise CommandError(SYNTAX)
     if option == b"WEIGHTS":
@@ -148,7 +148,7 @@ def _combined(call: Call) -> Steps[SortedSet]:
     score_of = call.combination.scoring(call.sources)
     for part in in_parts(chain.from_iterable(call.combination.candidates(call.sources))):
         scores = {one: score_of(one) for one in part if one not in result.scores}
-        # Both zeros are stored as 0.
+        # -0.0 is stored as 0.0.
         result.apply({one: score or 0.0 for one, score in scores.items() if score is not None})
         if 0 < call.limit <= len(result):
             break

@@ -1,7 +1,7 @@
 """The value of a sorted set: a dictionary of scores, and the members in their order.
 
 The order is a list of order keys (see `scores`). A small set builds it when a command needs it,
-and drops it at the next change, which is cheaper than to keep it. A large one keeps it in a
+and drops it at the next change, which is cheaper than updating it. A large one keeps it in a
 `SortedList`. The first command that needs the order waits while that list is built in slices.
 """
 
@@ -69,7 +69,8 @@ class SortedSet(Collection):
         self.scores: AnyDict[float] = {} if scores is None else scores
         self.content_bytes = sum(map(len, self.scores))
         self.changes = None
-        # Redis never turns a skip list back into a listpack, so the peaks decide the encoding.
+        # Redis never turns a skip list back into a listpack, so the encoding depends on the
+        # highest member count and the longest member so far.
         self.count = self._count_peak = self._slots = len(self.scores)
         self._length_peak = max(map(len, self.scores), default=0)
         #: None if it has to be built.
@@ -80,7 +81,7 @@ class SortedSet(Collection):
         self._access: ElementAccess | None = None
 
     def apply(self, change: Mapping[bytes, float | None] | int) -> None:
-        """Sets the scores of members; None removes one. An integer removes that rank."""
+        """Applies a mapping of members to scores (None removes), or pops the member at a rank."""
         if isinstance(change, int):
             self._pop(change)
         else:

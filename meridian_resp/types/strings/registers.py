@@ -41,7 +41,7 @@ _SEED: Final = 0xADC83B19
 
 
 def is_dense(value: bytes) -> bool:
-    """Raises CommandError if the string is not a HyperLogLog."""
+    """Returns whether a HyperLogLog is dense. Raises CommandError for any other string."""
     if value.startswith(_DENSE) and len(value) == _DENSE_BYTES:
         return True
     if value.startswith(_SPARSE) and len(value) >= _HEADER_BYTES:
@@ -53,7 +53,8 @@ def decode(value: bytes) -> bytearray:
     """Returns the registers. Raises CommandError if the string is invalid."""
     body = value[_HEADER_BYTES:]
     if is_dense(value):
-        # Base64 splits bytes into groups of six bits, in C, but takes the highest bits first.
+        # Base64 is a fast way to split bytes into groups of six bits. It takes the highest bits
+        # first, so the input and the result are reversed.
         digits = binascii.b2a_base64(body[::-1], newline=False)
         return bytearray(digits.translate(_FROM_BASE64)[::-1])
     registers, at, codes = bytearray(REGISTERS), 0, iter(body)
@@ -81,7 +82,7 @@ def encode(registers: bytearray, *, must_be_dense: bool) -> bytes:
 
 
 def add(registers: bytearray, elements: list[bytes]) -> bool:
-    """Returns whether a register has changed."""
+    """Adds elements to the registers; returns whether a register has changed."""
     has_changed = False
     for element in elements:
         rest, index = divmod(_murmur_hash(element), REGISTERS)
