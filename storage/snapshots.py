@@ -175,7 +175,7 @@ class Snapshots:
                 raise WriteRefusedError(f"partition {log.group} has changed during the flush")
             yield Checkpoint(state, _inputs(pin.version, state.slots))
         finally:
-            pin.release()
+            await self._installer.unpin(pin)
 
     async def count_error(self, log: GroupLog) -> KeyCounts:
         """Counts the keys of a group; returns what must be added to its estimated counts.
@@ -230,7 +230,7 @@ class Snapshots:
             async with self._worker():
                 return dict((await self._compactor.merge(job)).digest)
         finally:
-            pin.release()
+            await self._installer.unpin(pin)
             await self.remove(written)
 
     async def find_lost_slots(self) -> Slots:

@@ -195,6 +195,13 @@ class TableSet:
         self._versions.install(version)
         for number in levels.keys() - version.numbers():
             self.damage.tables.pop(table_name(number), None)
+        return self.retire_unused(levels)
+
+    def retire_unused(self, levels: dict[int, int]) -> list[str]:
+        """Moves the tables that no layout needs to `retired`; returns their file names.
+
+        `levels` has their former levels by number, for the statistics.
+        """
         gone, self._unreferenced = self._unreferenced, []
         for number in gone:
             table = self._tables.pop(number)

@@ -121,8 +121,13 @@ class Installer:
             on_installed()
             tables = self._tables
             self._store.install_tables(tables.sources(), tables.system_records())
-        await self.unlink(names)
-        await self._release_retired()
+        await self._remove_retired(names)
+
+    async def unpin(self, pin: Pin) -> None:
+        """Releases a pin, and removes the tables that only it needed. Cannot be cancelled."""
+        pin.release()
+        with trio.CancelScope(shield=True):
+            await self._remove_retired(self._tables.retire_unused({}))
 
     async def unlink(self, names: list[str]) -> None:
         """Removes unused files. If that fails, they take up space until the next start."""
@@ -130,12 +135,16 @@ class Installer:
             with contextlib.suppress(OSError):
                 await self._run_blocking(self._store.files.unlink, name)
 
-    async def _release_retired(self) -> None:
-        """Releases replaced tables, one megabyte of their mappings at a time."""
+    async def _remove_retired(self, names: list[str]) -> None:
+        """Unmaps replaced tables, one megabyte at a time, and then removes their files.
+
+        In the other order, the kernel would free their disk blocks in the server's thread.
+        """
         retired, self._tables.retired = self._tables.retired, []
         while retired:
             for _ in retired.pop().release_slices():
                 await trio.lowlevel.checkpoint()
+        await self.unlink(names)
 
     async def _append(self, edit: VersionEdit) -> ManifestState:
         while True:

@@ -144,6 +144,7 @@ def main(arguments: Sequence[str] = ()) -> int:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     gc.disable()
+    gc.freeze()
     os.nice(NICENESS)
     # Results go to the original stdout. Any other output goes to stderr, so it cannot corrupt
     # them.
@@ -168,7 +169,9 @@ def main(arguments: Sequence[str] = ()) -> int:
             body = _read(decode_head(head)[0])
             if body is None:
                 return 0
-            _write(output, _answer(body, wait, shares))
+            answer = _answer(body, wait, shares)
+            gc.collect()  # the traceback of an error can keep inputs mapped
+            _write(output, answer)
             if _is_large():
                 return 0
     except (ParentGoneError, BrokenPipeError):

@@ -144,9 +144,9 @@ class Table:
             self.metadata, self.problem = metadata, error
             if damage is not None:
                 damage.note_harmless(error)
-        self._may_contain: Callable[[bytes], bool] | None = (
-            self._probe_first if self._filter.length else None
-        )
+        #: None until the first lookup. It must not be a method of this object: with a reference
+        #: cycle, the file would stay mapped and keep its disk space after it was removed.
+        self._may_contain: Callable[[bytes], bool] | None = None
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the record of a key, or None if the table has none.
@@ -155,8 +155,8 @@ class Table:
             CorruptionError: the block is damaged.
             ClosedError: the table is closed.
         """
-        may_contain = self._may_contain
-        if may_contain is not None and not may_contain(key):
+        may_contain = self._may_contain or self._load_filter()
+        if not may_contain(key):
             self.negatives += 1
             return None
         index = bisect_right(self._separators, key) - 1
@@ -171,7 +171,7 @@ class Table:
             record = block.get(key)
             if record is not None:
                 return record
-        if may_contain is not None:
+        if may_contain is not _no_filter:
             self.false_positives += 1
         return None
 
@@ -249,9 +249,7 @@ class Table:
             self._require(not entries or last < block_separator, offset, "separator too low")
             self._require(block_separator <= keys[0], offset, "separator too high")
             self._require(min(map(len, block.records())) >= 9, offset, "record too short")
-            if self._may_contain is not None:
-                missed = not all(map(self._may_contain, keys))
-                self._require(not missed, offset, "the filter misses a key")
+            self._require(all(map(self.may_contain, keys)), offset, "the filter misses a key")
             entries += len(keys)
             last = keys[-1]
         self._require(entries == self.metadata.entries, None, "the number of entries differs")
@@ -275,12 +273,12 @@ class Table:
 
     def may_contain(self, key: bytes) -> bool:
         """Returns whether the table may have the key, or had it before it was damaged."""
-        return self._may_contain is None or self._may_contain(key)
+        return (self._may_contain or self._load_filter())(key)
 
     def close(self) -> None:
         """Releases the map. Later calls fail, and a running scan fails at its next block."""
         self._data = None
-        self._may_contain = self._refuse
+        self._may_contain = _closed_filter
 
     def release_slices(self) -> Generator[None, None, None]:
         """Removes an unused table from the page table of this process, in small steps.
@@ -363,19 +361,15 @@ class Table:
             raise CorruptionError(self.name, offset, detail)
         return stored
 
-    def _probe_first(self, key: bytes) -> bool:
-        """Loads the filter at the first lookup and uses it directly from then on."""
+    def _load_filter(self) -> Callable[[bytes], bool]:
+        self._may_contain = _no_filter
         try:
-            self._may_contain = open_filter(self._section(self._filter))
+            if self._filter.length:
+                self._may_contain = open_filter(self._section(self._filter))
         except CorruptionError as error:
-            self._may_contain = None
             if self._damage is not None:
                 self._damage.note_harmless(error)
-            return True
-        return self._may_contain(key)
-
-    def _refuse(self, key: bytes) -> bool:
-        raise ClosedError
+        return self._may_contain
 
     def _check_metadata(self, section: Section, expected: TableMetadata | None) -> TableMetadata:
         found = decode_metadata(self._section(section)).with_size(len(self.data))
@@ -499,6 +493,14 @@ class KnownDamage:
         if error.name not in self.harmless:
             self.harmless[error.name] = error
             logger.warning("%s. No data is lost, but reads are slower", error)
+
+
+def _no_filter(key: bytes) -> bool:
+    return True
+
+
+def _closed_filter(key: bytes) -> bool:
+    raise ClosedError
 
 
 def _map(files: FileSystem, name: str) -> Mapped:
