@@ -392,11 +392,7 @@ class ControlPlane:
         state.bootstrap.set_members(members, state.now)
         state.log.set_members(members, state.now)
         self._rebalancing.check_soon()
-        peers: set[NodeId] = set()
-        for partition in () if state.map is None else state.map.partitions.values():
-            if state.own_id in (nodes := partition.nodes()):
-                peers |= nodes
-        self.heartbeats.set_members(members, peers - {state.own_id}, state.now)
+        self.heartbeats.set_members(members, state.now)
 
     def _on_membership_output(self, output: swim_events.Output) -> None:
         state, outbox = self.state, self.state.outbox

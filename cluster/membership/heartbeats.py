@@ -6,7 +6,7 @@ packet, so it also carries the epoch of the sender's map.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from attrs import frozen
 
@@ -36,13 +36,11 @@ class Heartbeats:
         self._targets: tuple[NodeId, ...] = ()
         self.send_at = now
 
-    def set_members(
-        self, members: Iterable[MemberView], replica_peers: Collection[NodeId], now: float
-    ) -> None:
+    def set_members(self, members: Iterable[MemberView], now: float) -> None:
         present = {m.node: m for m in members if m.status is not MemberStatus.LEFT}
         self._endpoints = {node: member.endpoint for node, member in present.items()}
-        self._targets = heartbeat_targets(self._own, present, replica_peers)
-        sources = heartbeat_sources(self._own, present, replica_peers)
+        self._targets = heartbeat_targets(self._own, present)
+        sources = heartbeat_sources(self._own, present)
         for node in self._detector.watched():
             if node not in sources:
                 self._detector.unwatch(node)

@@ -113,13 +113,13 @@ class World:
             node.events.clear()
 
     def start_heartbeats(self) -> None:
-        """Let every node send heartbeats to as many peers as a node with replicas has.
+        """Let every node send its heartbeats.
 
         They are counted and not carried, since they mean nothing to these cores.
         """
         ids = [node.node for node in self.nodes]
         for node in self.nodes:
-            targets = heartbeat_targets(node.node, ids, ids)
+            targets = heartbeat_targets(node.node, ids)
             packet = Packet(None, node.node, 0, (Heartbeat(),))
             size = len(encode(packet)) + HEADERS_BYTES
             self._beat(node.machine, len(targets) * size)

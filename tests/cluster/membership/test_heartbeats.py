@@ -23,7 +23,7 @@ def view(node: NodeId, status: MemberStatus = MemberStatus.ALIVE) -> MemberView:
 def started(*statuses: MemberStatus) -> Heartbeats:
     made = Heartbeats(OWN, PhiOptions(), 0.0)
     others = [view(node, status) for node, status in zip(NODES[1:], statuses, strict=False)]
-    made.set_members([view(OWN), *others], (), 0.0)
+    made.set_members([view(OWN), *others], 0.0)
     return made
 
 
@@ -64,9 +64,9 @@ def test_no_peer_is_dead_right_after_a_pause_of_this_process() -> None:
 
 def test_a_returning_node_starts_without_suspicion() -> None:
     heartbeats = started(MemberStatus.ALIVE)
-    heartbeats.set_members([view(OWN)], (), 50.0)
+    heartbeats.set_members([view(OWN)], 50.0)
     assert heartbeats.readings(50.0) == {}
     heartbeats.receive(NODES[1], 51.0)
     back = evolve(view(NODES[1]), generation=Generation(2, 9))
-    heartbeats.set_members([view(OWN), back], (), 100.0)
+    heartbeats.set_members([view(OWN), back], 100.0)
     assert heartbeats.readings(100.0)[NODES[1]].level is Level.ALIVE
