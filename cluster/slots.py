@@ -64,11 +64,14 @@ class SlotSet(Value, frozen=True):
     @staticmethod
     def parse(text: str) -> SlotSet:
         """Parses the output of `str`, such as `0-99 200`. Raises `ValueError` for other text."""
-        slots: list[int] = []
+        spans = []
         for word in text.split():
-            first, _, last = word.partition("-")
-            slots.extend(range(int(first), int(last or first) + 1))
-        return SlotSet.of(slots)
+            start, _, end = word.partition("-")
+            first, last = int(start), int(end or start)
+            if not 0 <= first <= last < SLOT_COUNT:
+                raise ValueError(f"not a slot or a range of slots: {word}")
+            spans.append(SlotSet.span(first, last))
+        return SlotSet.union(spans)
 
     def __len__(self) -> int:
         return sum(last - first + 1 for first, last in self.ranges)

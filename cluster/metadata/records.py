@@ -186,6 +186,8 @@ class RecordFold:
 
     def _add_entries(self, record: Record) -> None:
         saved = _checked(record, SavedEntries)
+        if not saved.entries:
+            raise MetadataRecordError(record.kind, "no entries")
         self._begin(saved.cluster)
         first, log = saved.entries[0].index, self._log
         if not log.first_index <= first <= log.last_index + 1:

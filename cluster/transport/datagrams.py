@@ -76,9 +76,11 @@ class Datagrams:
         if not addresses:
             self._dropped += 1
             return False
+        is_ipv6 = self._socket.family == socket.AF_INET6
+        address = next((one for one in addresses if (":" in one) == is_ipv6), addresses[0])
         sealed = self._sealer.seal(payload)
         try:
-            self._socket.sendto(sealed, (addresses[0], endpoint.port))
+            self._socket.sendto(sealed, (address, endpoint.port))
         except OSError as failure:
             # A full buffer, no route, or an ICMP error for an earlier datagram.
             logger.debug("A datagram to %s was dropped: %s", endpoint, failure)

@@ -55,3 +55,9 @@ def test_invalid_slots_are_refused(slot: int) -> None:
 def test_a_span_holds_both_ends() -> None:
     assert list(SlotSet.span(3, 5)) == [3, 4, 5]
     assert str(SlotSet.span(3, 5)) == "3-5"
+
+
+@pytest.mark.parametrize("text", ["16384", "9-1", "0-" + "9" * 30])
+def test_invalid_ranges_are_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="not a slot"):
+        SlotSet.parse(text)

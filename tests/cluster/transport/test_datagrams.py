@@ -71,6 +71,13 @@ def test_what_can_not_be_sent_is_dropped_and_counted(
     assert pair[0].datagrams.statistics().dropped == 1
 
 
+def test_a_name_with_an_ipv6_address_first_is_reached_by_ipv4(
+    pair: tuple[Node, Node], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pair[0].datagrams._names, "find", lambda host: ("::1", "127.0.0.1"))
+    assert pair[0].datagrams.send(Endpoint("a.example", pair[1].endpoint.port), b"x")
+
+
 def test_a_datagram_that_is_too_long_is_dropped(pair: tuple[Node, Node]) -> None:
     assert not pair[0].datagrams.send(pair[1].endpoint, bytes(70_000))
 
