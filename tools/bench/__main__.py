@@ -257,13 +257,13 @@ def add_servers(command: argparse.ArgumentParser) -> None:
         "--redis-server",
         default="redis-server",
         metavar="PATH|HOST:PORT",
-        help="program to start (default: redis-server) or a running server",
+        help="program to start (default: redis-server) or a running server with no real data",
     )
     add(
         "--meridian",
         default="",
         metavar="HOST:PORT",
-        help="a running Meridian; by default one is started from this installation",
+        help="a running Meridian whose keys may be overwritten; by default one is started",
     )
     add("--server-core", type=core, default=server_core, help=f"default {server_core}")
     add(

@@ -215,8 +215,8 @@ class _Run:
         self._wait_for_compactions()
 
     def _wait_for_compactions(self) -> None:
-        """Waits up to ten minutes for compactions, which would distort the baseline latency."""
-        for _ in range(300):
+        """Waits up to a second per megabyte, because compactions would distort the baseline."""
+        for _ in range(self._settings.megabytes // 2):
             before = self._cpu_seconds()
             time.sleep(2)
             if self._cpu_seconds() - before < 0.1 + 0.03 * len(self._nodes):
