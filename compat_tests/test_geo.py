@@ -139,3 +139,9 @@ def test_options_that_do_not_fit(both: Both) -> None:
         both.do("GEORADIUS", key, 200, 37, -1, "km")
         both.do("GEORADIUSBYMEMBER", key, "none", -1, "km")
         both.do("GEORADIUSBYMEMBER", key, "Palermo", -1, "km")
+
+
+def test_shapes_larger_than_the_earth(both: Both) -> None:
+    both.do("GEOADD", "k", *SICILY)
+    for shape in (("BYRADIUS", "inf"), ("BYBOX", "1e200", 1), ("BYBOX", "inf", "inf")):
+        both.do("GEOSEARCH", "k", "FROMLONLAT", 15, 37, *shape, "m", "ASC")

@@ -28,6 +28,7 @@ Duration = tuple["Runnable", int, float]
 #: Commands that always run on the gated path.
 _NEVER_PLAIN: Final = frozenset(
     {"quit", "reset", "consistency", "exec", "multi", "monitor", "select", "auth", "hello"}
+    | {"subscribe", "psubscribe", "ssubscribe"}
 )
 
 

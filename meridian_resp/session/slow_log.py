@@ -105,7 +105,7 @@ def cut_arguments(arguments: list[bytes]) -> list[bytes]:
 REDACTED: Final = b"(redacted)"
 #: Options whose values are never shown.
 _SECRET_PARAMETERS: Final = frozenset(
-    {b"requirepass", b"masterauth", b"masteruser", b"cluster-secret"}
+    {b"requirepass", b"masterauth", b"primaryauth", b"masteruser", b"user", b"cluster-secret"}
 )
 
 

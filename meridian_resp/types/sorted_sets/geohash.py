@@ -214,7 +214,7 @@ class Box:
     def __init__(self, center: Point, width_m: float, height_m: float) -> None:
         self.center = center
         self.half_width, self.half_height = width_m / 2, height_m / 2
-        self.reach = math.sqrt(self.half_width**2 + self.half_height**2)
+        self.reach = math.hypot(self.half_width, self.half_height)
 
     def distance_to(self, point: Point) -> float | None:
         if _latitude_distance_m(point, self.center) > self.half_height:
@@ -256,6 +256,8 @@ def _bounds(shape: Shape) -> Area:
     """A part of the map that contains a shape. Parallels are shorter near the poles."""
     longitude, latitude = shape.center
     north = shape.half_height / EARTH_RADIUS_M / _RADIAN
+    if math.isinf(north):
+        return Area(-north, -north, north, north)
     widest = latitude - north if latitude < 0 else latitude + north
     east = shape.half_width / EARTH_RADIUS_M / math.cos(widest * _RADIAN) / _RADIAN
     return Area(longitude - east, latitude - north, longitude + east, latitude + north)

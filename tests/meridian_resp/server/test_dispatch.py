@@ -457,3 +457,9 @@ def test_a_turn_ends_after_16_mb_of_appends(is_plain: bool) -> None:
     server.step()
     assert client.take() == b"".join(b":%d\r\n" % (300_010 + 10 * n) for n in range(200))
     assert server.node.keyspace.state.long_bytes == 0
+
+
+@pytest.mark.parametrize("name", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
+def test_a_subscription_restricts_the_rest_of_its_pipeline(name: str) -> None:
+    server, client = server_and_client()
+    assert b"-ERR Can't execute 'set'" in server.ask(client, f"{name} c", "SET a 1")

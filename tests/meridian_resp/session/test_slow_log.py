@@ -86,6 +86,7 @@ def test_an_entry_is_always_small(arguments: list[bytes]) -> None:
         ("hello 3 auth u", "hello 3 auth (redacted)"),
         ("config set requirepass x hz 10", "config set requirepass (redacted) hz 10"),
         ("CONFIG SET hz 10 MasterAuth x", "CONFIG SET hz 10 MasterAuth (redacted)"),
+        ("config set primaryauth x", "config set primaryauth (redacted)"),
         ("config get requirepass", "config get requirepass"),
         ("config set cluster-secret x", "config set cluster-secret (redacted)"),
         ("config set requirepass", "config set requirepass"),
