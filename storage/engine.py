@@ -404,7 +404,6 @@ class Engine:
                     compactions=sum(buckets),
                     compaction_seconds=self._durations.seconds(level),
                     compaction_buckets=buckets,
-                    bloom_probes=negatives + false_positives,
                     bloom_negatives=negatives,
                     bloom_false_positives=false_positives,
                 )

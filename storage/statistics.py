@@ -24,8 +24,7 @@ class LevelStatistics:
         compaction_seconds: their total duration.
         compaction_buckets: number of compactions per bucket of `COMPACTION_BUCKETS_S`, not
             cumulative.
-        bloom_probes: lookups of missing keys that used a Bloom filter.
-        bloom_negatives: such lookups that the filter answered correctly.
+        bloom_negatives: lookups of missing keys that the filter answered correctly.
         bloom_false_positives: such lookups that read a block because of a false positive.
     """
 
@@ -36,7 +35,6 @@ class LevelStatistics:
     compactions: int = 0
     compaction_seconds: float = 0.0
     compaction_buckets: tuple[int, ...] = (0,) * (len(COMPACTION_BUCKETS_S) + 1)
-    bloom_probes: int = 0
     bloom_negatives: int = 0
     bloom_false_positives: int = 0
 

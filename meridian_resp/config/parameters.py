@@ -299,7 +299,8 @@ class Parameters:
     )
     compaction_workers: int = integer(
         "compaction-workers", 1, 0, 64, Section.STORAGE,
-        "Processes that write and merge tables. With 0 the server does it itself, in slices.",
+        "With 0 the server writes and merges tables itself, in slices. With any other value, it"
+        " starts up to three processes: for flushes, compactions and partition snapshots.",
         change=Change.NEVER,
     )
     compression: Compression = choice(

@@ -191,7 +191,7 @@ def _bloom_filters(levels: Sequence[LevelStatistics]) -> Iterator[Metric]:
     )
     probes = CounterMetricFamily(
         "meridian_bloom_probes_total",
-        "Lookups in Bloom filters by result (negative, positive, false_positive).",
+        "Lookups of missing keys in Bloom filters, by result (negative, false_positive).",
         labels=("level", "result"),
     )
     for level in levels:
@@ -201,7 +201,6 @@ def _bloom_filters(levels: Sequence[LevelStatistics]) -> Iterator[Metric]:
         if absent:
             rate.add_metric((label,), false / absent)
         probes.add_metric((label, "negative"), level.bloom_negatives)
-        probes.add_metric((label, "positive"), level.bloom_probes - absent)
         probes.add_metric((label, "false_positive"), false)
     yield rate
     yield probes

@@ -34,7 +34,15 @@ from storage.errors import ClosedError, StorageError, WorkerError
 
 START_TIMEOUT_S = 30.0
 JOBS_WAITING_MAX = 64
-_WORKER_PACKAGES = ("storage", "attr", "attrs", "crc32c", "zstandard")
+_WORKER_PACKAGES = (
+    "storage",
+    "attr",
+    "attrs",
+    "crc32c",
+    "msgspec",
+    "sortedcontainers",
+    "zstandard",
+)
 _START_WORKER = """\
 import os, sys
 sys.path += sys.argv.pop(1).split(os.pathsep)

@@ -65,7 +65,6 @@ STORAGE = StorageStatistics(
             compactions=3,
             compaction_seconds=1.5,
             compaction_buckets=(1, 2, *[0] * (len(COMPACTION_BUCKETS_S) - 1)),
-            bloom_probes=100,
             bloom_negatives=30,
             bloom_false_positives=10,
         ),
@@ -164,7 +163,7 @@ def test_false_positive_rate_is_that_of_absent_keys() -> None:
     found = samples()
     assert found["meridian_bloom_false_positive_rate", "0"] == 0.25
     assert ("meridian_bloom_false_positive_rate", "1") not in found
-    assert found["meridian_bloom_probes_total", "0", "positive"] == 60
+    assert found["meridian_bloom_probes_total", "0", "negative"] == 30
 
 
 def test_sources_are_read_once_per_collection() -> None:
