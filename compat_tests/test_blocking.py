@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from compat_tests.both import wait_until
@@ -324,6 +324,7 @@ CHANGES = st.one_of(
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.one_of(WAITS, CHANGES)), max_size=30))
+@settings(suppress_health_check=list(HealthCheck))  # each example resets the servers itself
 def test_random_histories(both: Both, steps: list[tuple[int, tuple[Argument, ...]]]) -> None:
     """After each command the same clients have got the same replies. Each waits for one key."""
     both.do("FLUSHALL")

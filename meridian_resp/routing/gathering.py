@@ -5,6 +5,7 @@ Each part is atomic and has the consistency level of the command. The whole is n
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from cluster.metadata.values import MapPartition
-    from meridian_resp.routing.forwarding import Forwarding
+    from meridian_resp.routing.forwarding import Forwarding, Request
     from meridian_resp.routing.replicas import Replicas
     from meridian_resp.routing.routing import Routing
     from meridian_resp.session.registry import CommandSpec
@@ -91,11 +92,6 @@ class Gathering:
         whole = PendingReply()
 
         def join() -> None:
-            while pending:
-                request = pending.pop()
-                if not request.is_settled:
-                    request.on_settled = join
-                    return
             replies = {slot: request.parts[0] for slot, request in requests.items()}
             try:
                 _raise_errors(list(replies.values()), is_write=is_write)
@@ -104,7 +100,7 @@ class Gathering:
                 reply = error(failure.text)
             session.replies.settle(whole, reply)
 
-        join()
+        _call_when_settled(pending, join)
         return whole
 
     # --- all keys ---
@@ -249,6 +245,15 @@ class Gathering:
             if number in self._partitions and 2 * copies > len(self._partitions[number].voters):
                 session.written[number] = 0
         return copies
+
+
+def _call_when_settled(pending: list[Request], function: Callable[[], None]) -> None:
+    while pending:
+        request = pending.pop()
+        if not request.is_settled:
+            request.on_settled = partial(_call_when_settled, pending, function)
+            return
+    function()
 
 
 def _raise_errors(replies: list[bytes], *, is_write: bool) -> None:

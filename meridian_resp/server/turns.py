@@ -117,7 +117,7 @@ class Turns:
         """Executes the commands before a protocol error, returns the error and closes the
         connection.
         """
-        session.input_failure = failure
+        session.input_failure = failure.with_traceback(None)  # its frames refer to the session
         if failure.commands:
             self.execute(session, failure.commands)
         self._end_input(session)

@@ -53,7 +53,9 @@ class PendingReply(bytes):
             self.parts = [reply]
         self.is_settled = True
         if self.on_settled is not None:
-            self.on_settled()
+            # The callback may refer to this object, and old cycles are never collected.
+            on_settled, self.on_settled = self.on_settled, None
+            on_settled()
 
     @property
     def reply(self) -> bytes | None:

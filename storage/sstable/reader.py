@@ -333,7 +333,8 @@ class Table:
             problem = CorruptionError(self.name, offset, error.detail)
         if self._damage is not None:
             self._damage.note(problem)
-        raise problem
+        # Not `problem` itself: its traceback would keep this table mapped.
+        raise CorruptionError(self.name, offset, problem.detail)
 
     def _section(self, section: Section) -> bytes:
         """Returns the bytes of a section, from the map or else from the file itself."""

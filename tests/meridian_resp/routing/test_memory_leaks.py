@@ -1,0 +1,74 @@
+"""A server never collects old reference cycles, so each cycle that it drops is a memory leak."""
+
+from __future__ import annotations
+
+import gc
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from tests.harness import collection_model
+from tests.harness.joined_servers import KEYS, JoinedServers
+
+KEY, OTHER = f"{{{KEYS[1]}}}a", f"{{{KEYS[1]}}}b"
+ELEMENTS = " ".join(map(str, range(1000, 1200)))
+WRITES = [f"{name} {KEY} {ELEMENTS}" for name in ("SADD", "RPUSH", "HSET", "ZADD")]
+
+
+@contextmanager
+def no_dropped_cycles() -> Iterator[None]:
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        yield
+        gc.collect()
+        kinds = [f"{type(one).__module__}.{type(one).__name__}" for one in gc.garbage]
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+    assert not Counter(
+        k for k in kinds if k.startswith(("meridian_resp.", "cluster.", "storage."))
+    )
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    collection_model.use_small_limits(monkeypatch)
+
+
+@pytest.mark.parametrize("via", [1, 4])
+async def test_commands_and_clients(
+    servers: JoinedServers, autojump_clock: Clock, via: int
+) -> None:
+    with no_dropped_cycles():
+        client = servers.connect(via)
+        for write in WRITES:
+            await client.ask(write, f"COPY {KEY} {OTHER}", f"SORT {KEY}", f"DEL {KEY} {OTHER}")
+        await client.ask("MSET a 1 b 2 c 3", "MGET a b c", "KEYS *", "SCAN 0", "WAIT 1 10")
+        await client.ask("WATCH a", "MULTI", "INCR a", "LPOP a", "EXEC", f"BLPOP {KEY} 0.01")
+        await client.ask("EVAL redis.call('lpop',KEYS[1]) 1 a", "FLUSHALL", "SUBSCRIBE c")
+        await client.write(b"*x\r\n")
+        client = servers.connect(via)
+        client.send(f"BLPOP {KEY} 0")
+        await trio.sleep(0.1)
+        client.socket.reset()
+        await trio.sleep(1)
+
+
+async def test_lost_connections_and_leaderships(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    with no_dropped_cycles():
+        await servers.ask(4, WRITES[0])
+        servers.isolate(1)
+        for via in (1, 4):
+            servers.connect(via).send("MSET a 1 b 2 c 3", "KEYS *", f"BLPOP {OTHER} 1")
+        await trio.sleep(3)
+        servers.disconnect(1)
+        servers.heal()
+        await trio.sleep(10)
+        assert await servers.ask(1, f"SCARD {KEY}") == 200
