@@ -441,9 +441,9 @@ class Transfers:
     def _may_reclaim(self) -> bool:
         """Returns whether the space of dropped copies may be freed now.
 
-        Running transfers have priority, unless space is short. Also, every group whose only voter
-        is this node must have its copy, because such a group may still adopt records that belong
-        to no group.
+        Running transfers have priority, unless space is short. Freeing also waits while a group
+        has this node as its only voter and has no copy yet. Its new copy may take over keys that
+        were stored before the node formed a cluster, and freeing would delete those keys.
         """
         state = self._state
         alone = [g for g in state.groups.values() if g.target.reported == (state.name,)]

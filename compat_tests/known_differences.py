@@ -80,7 +80,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     KnownDifference(
         "set-encoding",
         "OBJECT ENCODING of a set of integers after SDIFFSTORE, or SPOP with a count",
-        "SDIFFSTORE may store a hashtable; SPOP of most members may make an intset of a hashtable",
+        "SDIFFSTORE may store a hashtable; SPOP of most members may turn one into an intset",
         "SDIFFSTORE stores an intset; a hashtable stays one until the set is loaded from disk",
         "Redis' encoding depends on the algorithm that it chooses. The members are the same.",
     ),
@@ -104,7 +104,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "ZRANGEBYLEX, ZREVRANGEBYLEX, ZRANGE BYLEX, ZREMRANGEBYLEX, ZLEXCOUNT of a large sorted "
         "set whose members have different scores",
         "a range that depends on the random levels of its skip list",
-        "the range that both find in small sorted sets",
+        "the range that Redis would return if the sorted set were small",
         "Redis documents the result as unspecified.",
     ),
     KnownDifference(
@@ -351,8 +351,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "cluster-several-slots",
         "MGET, MSET, DEL, UNLINK, EXISTS, TOUCH with keys of several slots; KEYS, SCAN, RANDOMKEY",
         "CROSSSLOT; the last three cover one node",
-        "cover the whole cluster and are atomic per slot only. As in Redis with cluster-redirects "
-        "yes",
+        "cover the whole cluster and are atomic per slot only. With cluster-redirects yes, they "
+        "behave as in Redis",
         "Clients without cluster support can use them.",
     ),
     KnownDifference(

@@ -3,7 +3,7 @@
 Reads and writes are synchronous calls from the reactor's task. Slow work is done by the tasks that
 `run` starts:
 
-    groups     writes the committed positions of replicated partitions
+    groups     writes the commit indexes of replicated partitions
     syncer     fsyncs the log by policy, calls `on_synced`; rewrites after a failed sync
     keeper     preallocates log segments, seals memtables, allows writes again after errors
     flusher    turns sealed segments into level-0 tables

@@ -132,7 +132,7 @@ def encode_entry(
 
 
 def encode_committed(positions: Mapping[int, int]) -> bytes:
-    """Returns the record of committed positions, by group."""
+    """Returns the record of commit indexes, by group."""
     body = b"".join([_POSITION.pack(group, index) for group, index in positions.items()])
     return HEADER.pack(HEADER_BYTES + len(body), EntryKind.COMMITTED, 0, 0, 0, 0) + body
 

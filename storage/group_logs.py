@@ -1,19 +1,19 @@
 """The logs of all groups of a node, and their records in the write-ahead log.
 
 Entries are appended when they are created or received, and applied when they are committed. So an
-entry can be in one segment, but in the memtable of a later one. The *position* of a group is the
-index up to which its entries are committed and applied. Three rules ensure that each entry is in a
-table or in a segment that is replayed at a start:
+entry can be in one segment, but in the memtable of a later one. The *position* of a group is its
+commit index; all entries up to it are applied. Three rules ensure that each entry is in a table or
+in a segment that is replayed at a start:
 
-* A segment begins with the committed positions of all groups, and the entries not applied yet.
-* A flush also writes each group's state (`GroupState`) to the manifest, as of the seal.
-* The table replaces the segment only when the beginning of the next segment is fsynced.
+* A segment begins with the positions of all groups, and the entries not applied yet.
+* A flush also writes to the manifest the `GroupState` of each group at the time when the memtable
+  was sealed.
+* The new table replaces the flushed segment only when the next segment's first record is fsynced.
 
-Recovery reads the states from the manifest, and then replays the segments. A segment's first
-record has the commit positions at the time of the seal. Entries up to these positions belong to
-the previous segment's memtable.
+Recovery reads the states from the manifest, and then replays the segments. Entries up to the
+positions in a segment's first record belong to the previous segment's memtable.
 
-The log also records when a group is created, dropped or split. Commit positions are replayed by
+The log also records when a group is created, dropped or split. Positions are replayed by
 ascending group number, so a split is applied before any entry of the groups that it creates.
 """
 
@@ -220,7 +220,7 @@ class GroupLogs:
 
     def _replay_position(self, number: int, index: int, offset: int, memtable: Memtable) -> None:
         log = self.logs.get(number)
-        # After a failed sync, a segment may begin with groups that are created further on.
+        # After a failed sync, a segment's first record may name groups that later records create.
         if log is None or offset <= log.offset:
             return
         if index > log.last:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from storage.store import Store
 
 
-#: Minimum time between two records of committed positions.
+#: Minimum time between two records of commit indexes.
 POSITIONS_INTERVAL_S: Final = 0.25
 _EFFECTS: Final = int(EntryKind.EFFECTS)
 
@@ -144,14 +144,14 @@ class Groups:
         return self.backlog.read(positions, bytes_max)
 
     async def run(self) -> None:
-        """Writes committed positions until cancelled."""
+        """Writes commit indexes until cancelled."""
         while True:
             await self._wakeup.wait()
             self.write_positions()
             await trio.sleep(POSITIONS_INTERVAL_S)
 
     def write_positions(self) -> None:
-        """Logs the committed positions that have changed. Recovery applies up to them."""
+        """Logs the commit indexes that have changed. Recovery applies up to them."""
         if self._store.group_logs.unwritten:
             with suppress(StorageError):
                 self.mark()

@@ -93,7 +93,7 @@ class Memtable:
             self.group_elements(entries)
 
     def group_elements(self, entries: Sequence[tuple[bytes, bytes]]) -> None:
-        """Groups element keys by collection. A sample of the batch selects the shards.
+        """Groups element keys by collection, in the shards where a sample of `entries` has some.
 
         Without this, the next scan would have to examine every element of a large collection.
         """
@@ -152,8 +152,8 @@ class Memtable:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yields (key, record) of `[start, end)` in order.
 
-        Writes may happen during the scan. It yields all keys that exist when their shard is
-        reached, and possibly newer ones, each with its record of that time or a newer one.
+        Writes may happen during the scan. It sees all writes that were made before it reached the
+        key's shard, and may see later ones.
         """
         if start >= end:
             return
@@ -190,8 +190,9 @@ class Memtable:
         """Improves the memory estimate with a sample (0.3 ms for any number of records).
 
         The sample has records from both ends of each shard, that is the oldest and newest keys.
-        Their mean length is used, or that of all puts if it is higher. The result is too low only
-        if there are a few long records in between, and then by at most the size of a log segment.
+        The estimate uses the larger of two mean lengths: that of the sample, and that of all puts.
+        It is too low only if the sample misses a few long records. The error is then at most the
+        size of a log segment.
         """
         shards = list(self.layers())
         most = max(1, _SAMPLE_RECORDS // (2 * len(shards) or 1))

@@ -2,7 +2,7 @@
 
     record := flags u8 | version u64 | [expiry u64] | [generation varint] | [vector] | payload
     vector := count varint | (actor varint | term varint | sequence varint) * count
-    flags  := bits 0-3 type | 10 tombstone | 20 has expiry | 40 has generation | 80 has vector
+    flags  := 0x0F type | 0x10 tombstone | 0x20 has expiry | 0x40 has generation | 0x80 has vector
 
 `version` is a timestamp of a hybrid logical clock: 48 bits of milliseconds since 1970 and a 16-bit
 counter. `expiry` is absolute, in milliseconds since 1970. A plain string is `struct.pack(">BQ", 0,

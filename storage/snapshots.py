@@ -56,8 +56,8 @@ if TYPE_CHECKING:
     from storage.store import Store
     from storage.table_set import TableSet
 
-#: If more of the log is unflushed, `make` flushes first. That is cheaper than sending a long log
-#: tail after the snapshot.
+#: If the unflushed log is longer than this, `make` flushes first. That is cheaper than sending a
+#: long log tail after the snapshot.
 _TAIL_BYTES_MAX: Final = 4 << 20
 #: Limits the sorting in `_is_in_memory`, which might never end while other partitions add keys.
 _SORT_STEPS_MAX: Final = 100
@@ -254,8 +254,8 @@ class Snapshots:
     async def make(self, log: GroupLog) -> PartitionSnapshot:
         """Writes a snapshot of the group's flushed records. Call `remove` after sending it.
 
-        Later entries are in the log (`Groups.read_tail`), which is fsynced because the receiver
-        may discard its own log.
+        The receiver gets later entries from this node's log (`Groups.read_tail`). This method
+        fsyncs that log first, because the receiver may discard its own copies of these entries.
         """
         await self._sync()
         is_tail_long = self._store.log.appended_offset - self._flushed_offset > _TAIL_BYTES_MAX
@@ -353,8 +353,8 @@ class Snapshots:
         """Atomically replaces this node's records in the group's slots with a snapshot.
 
         The group has a new log afterwards. Until then, and after an error, the old copy is
-        complete. A crash leaves one or the other. Meanwhile, the caller neither appends entries to
-        the group nor applies any, and no other group has these slots.
+        complete. A crash leaves one or the other. During the call, the caller must not append or
+        apply entries of the group, and no other group may have these slots.
         """
         group_logs = self._store.group_logs
         keys = key_ranges(snapshot.state.slots)
@@ -502,7 +502,7 @@ class Snapshots:
         return False
 
     async def _has_records(self, table: TableMetadata, keys: Sequence[KeyRange]) -> bool:
-        """Returns whether a table may have records in key ranges, and does not just span them."""
+        """Returns whether a table has a record in these ranges. True for any damaged table."""
         if table.number in self._tables.damaged_numbers():
             return True
         for part in keys:
@@ -532,7 +532,7 @@ def _read_lost_slots(files: FileSystem, table: TableMetadata) -> Slots:
         lost = [(part.start, part.end) for part in loss.ranges]
 
     def slot(key: bytes) -> int:
-        # A bound of one byte is before the first key of its slot.
+        # A one-byte bound 0xNN sorts before all keys of slot 0xNN00, so use the slot before it.
         return min(
             max(0, int.from_bytes(key[:2].ljust(2, b"\0")) - (len(key) < 2)), SLOT_COUNT - 1
         )

@@ -9,8 +9,8 @@ The cluster is formed when its metadata log has committed an entry. A node is in
 cluster and one metadata log, also across crashes. Nodes that cannot reach each other may form
 separate clusters, unless `members_min` is the number of all nodes.
 
-Until then, CLUSTER ADDSLOTS and SET-CONFIG-EPOCH change the node's durable *claim*, which becomes
-part of the initial cluster map.
+On an unformed node, CLUSTER ADDSLOTS and SET-CONFIG-EPOCH change the node's durable *claim*, which
+becomes part of the initial cluster map.
 """
 
 from __future__ import annotations

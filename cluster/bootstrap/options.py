@@ -12,7 +12,8 @@ class BootstrapOptions:
     Attributes:
         stable_s: how long membership must be unchanged before a node proposes.
         candidate_delay_s: each candidate waits this much longer than the one before it.
-        claims_timeout_s: nodes that have not sent their claims by then are left out.
+        claims_timeout_s: how long the proposer waits for each node to report the slots that it
+            claims. Nodes that do not answer are left out.
         prepare_timeout_s: the proposer aborts unless all members have prepared by then.
         resend_s: interval between repeated messages of the proposer.
         incomplete_s: how long a participant refuses proposals that omit a node it knows.

@@ -1,5 +1,7 @@
 """The coordinator of the two-phase commit: collects claims, then sends prepare and commit.
 
+A *claim* has the slots and the config epoch that an operator has assigned to an unformed node.
+
 The proposer saves nothing before its commit record, so an earlier crash aborts the proposal
 (presumed abort). If two nodes propose at the same time, the one with the higher id withdraws.
 """
@@ -190,7 +192,10 @@ class Proposer:
         return is_configured or bool(self._requests) or len(durable.claim.slots) == SLOT_COUNT
 
     def _are_enough(self, others: int) -> bool:
-        """Returns whether these nodes are enough. Missing ones could form a cluster, too."""
+        """Returns whether this node may form a cluster with this many others.
+
+        With fewer than `members_min` nodes, the missing ones could form a second cluster.
+        """
         return others + 1 >= self._state.options.members_min or self._may_form_alone()
 
     def _collect_claims(self) -> None:

@@ -1,7 +1,7 @@
 """Changes that the leader of the metadata log proposes by itself.
 
 * It adds live nodes that belong to no cluster.
-* It records the address, the metadata and the newest start of each member.
+* It records the address, the metadata and the newest generation of each member.
 * It chooses the voters.
 """
 

@@ -22,8 +22,9 @@ def spread_partitions(
     Args:
         members: those that may store data.
         old: the current placements; empty for a new partition.
-        pinned: preferred leaders that must stay, all among `members`. Such a partition gets no
-            replicas in a datacenter that is preferred to its leader's (see `would_lead`).
+        pinned: by partition, a preferred leader that must not change. It is one of `members`.
+            A pinned partition gets no replicas in a datacenter that would take the leadership
+            from that node (see `would_lead`).
     """
     home = current.home_datacenter
     datacenter_of = {member.node: member.datacenter for member in members}

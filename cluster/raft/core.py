@@ -1,7 +1,8 @@
 """One member of a Raft group, as a state machine without I/O.
 
 It follows the extended Raft paper (Ongaro and Ousterhout, 2014), with pre-vote and leadership
-transfer from Ongaro's thesis. Numbers in parentheses in this package are sections of the paper.
+transfer from the Raft thesis (Ongaro, 2014).
+
 The interface resembles etcd's `RawNode`: the caller passes events to `handle`, and `take` returns
 a `Ready` with what to save, send and apply.
 
@@ -320,7 +321,7 @@ def _has_news(state: GroupState) -> bool:
 
 
 def _receive(state: GroupState, message: messages.Message) -> None:
-    """Compares terms (5.1), then dispatches a message of the current term."""
+    """Compares terms (Raft paper §5.1), then dispatches a message of the current term."""
     if message.term > state.term and _is_disruptive(state, message):
         return
     if message.term > state.term and not _is_hypothetical(message):
@@ -335,7 +336,7 @@ def _receive(state: GroupState, message: messages.Message) -> None:
 
 
 def _is_disruptive(state: GroupState, message: messages.Message) -> bool:
-    """Returns whether this vote request would disrupt a healthy leader (6)."""
+    """Returns whether this vote request would disrupt a healthy leader (Raft paper §6)."""
     if not isinstance(message, messages.VoteRequest) or message.is_transfer:
         return False
     if message.source == state.leader:
@@ -351,7 +352,7 @@ def _is_hypothetical(message: messages.Message) -> bool:
 
 
 def _answer_old_term(state: GroupState, message: messages.Message) -> None:
-    """Sends the current term to a stale leader or candidate (5.1)."""
+    """Sends the current term to a stale leader or candidate (Raft paper §5.1)."""
     if isinstance(message, messages.VoteRequest):
         state.send(
             messages.VoteReply(

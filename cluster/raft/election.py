@@ -1,4 +1,4 @@
-"""Elections (5.2, 5.4.1), with pre-vote (thesis 9.6) and transfer (thesis 3.10)."""
+"""Elections (Raft paper §5.2, §5.4.1), with pre-vote and transfer (Raft thesis §9.6, §3.10)."""
 
 from __future__ import annotations
 

@@ -21,9 +21,9 @@ class EntryKind(enum.IntEnum):
     COMMAND = 0
     """Data for the state machine."""
     EMPTY = 1
-    """The first entry of a leader. It commits the entries of earlier terms (5.4.2)."""
+    """The first entry of a leader. It commits the entries of earlier terms (Raft paper §5.4.2)."""
     CONFIGURATION = 2
-    """A new configuration. It takes effect when it is appended (6)."""
+    """A new configuration. It takes effect when it is appended (Raft paper §6)."""
 
 
 class Entry(Value, frozen=True):
@@ -48,7 +48,7 @@ class Entry(Value, frozen=True):
 
 
 class HardState(Value, frozen=True):
-    """The persistent state besides the log (figure 2).
+    """The persistent state besides the log (Raft paper, figure 2).
 
     `commit` only saves work after a restart. It may be outdated, but never exceeds the saved log.
     """

@@ -1,4 +1,4 @@
-"""The follower's side of log replication (5.3, 7).
+"""The follower's side of log replication (Raft paper §5.3, §7).
 
 All messages handled here come from the leader of the current term.
 """
@@ -18,7 +18,7 @@ from cluster.raft.state import GroupState
 
 
 def follow(state: GroupState, leader: NodeId) -> None:
-    """Accepts the sender as leader. A candidate becomes a follower (5.2)."""
+    """Accepts the sender as leader. A candidate becomes a follower (Raft paper §5.2)."""
     assert state.role is not Role.LEADER, f"two leaders in term {state.term}: {leader}"
     if state.role is not Role.FOLLOWER or state.leader != leader:
         assert state.leader in (None, leader), (state.leader, leader)
@@ -27,7 +27,7 @@ def follow(state: GroupState, leader: NodeId) -> None:
 
 
 def take_append(state: GroupState, message: AppendRequest) -> None:
-    """Appends the entries if the logs match before them (figure 2, AppendEntries)."""
+    """Appends the entries if the logs match before them (Raft paper, figure 2, AppendEntries)."""
     follow(state, message.source)
     log = state.log
     if message.previous_index < log.commit:
@@ -87,7 +87,7 @@ def take_heartbeat(state: GroupState, message: Heartbeat) -> None:
 
 
 def take_snapshot(state: GroupState, message: SnapshotRequest) -> None:
-    """Installs a snapshot, unless the log already contains its last entry (7)."""
+    """Installs a snapshot, unless the log already contains its last entry (Raft paper §7)."""
     follow(state, message.source)
     log, snapshot = state.log, message.snapshot
     if snapshot.index > log.commit:

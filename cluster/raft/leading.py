@@ -1,7 +1,7 @@
-"""The leader: proposals, commits, membership changes and timers (5.3, 5.4, 6).
+"""The leader: proposals, commits, membership changes and timers (Raft paper §5.3, §5.4, §6).
 
 A leader never changes or removes an entry of its log (Leader Append-Only). It commits by counting
-replicas only for entries of its own term (5.4.2).
+replicas only for entries of its own term (Raft paper §5.4.2).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from cluster.raft.state import GroupState
 
 
 def lead(state: GroupState) -> None:
-    """Becomes leader and appends an empty entry, which commits those of earlier terms (8)."""
+    """Becomes leader and appends an empty entry to commit earlier entries (Raft paper §8)."""
     state.become_leader()
     append(state, kind=EntryKind.EMPTY)
 
@@ -108,7 +108,7 @@ def _reason_against_command(state: GroupState) -> Refusal | None:
 
 
 def change_membership(state: GroupState, change: ChangeMembership) -> None:
-    """Appends a new configuration, which takes effect immediately (6).
+    """Appends a new configuration, which takes effect immediately (Raft paper §6).
 
     The previous configuration and an entry of this term must be committed. Otherwise two leaders
     could derive configurations with disjoint majorities from the same one.
@@ -137,7 +137,7 @@ def count_own_entries(state: GroupState) -> None:
 
 
 def advance_commit(state: GroupState) -> None:
-    """Commits up to the last entry of this term that a majority has acknowledged (5.4.2)."""
+    """Commits up to the last entry of this term that a majority has acknowledged."""
     index = state.matched()
     if index <= state.log.commit or state.log.term_at(index) != state.term:
         return
@@ -149,7 +149,7 @@ def advance_commit(state: GroupState) -> None:
         target = leave_joint(state.configuration)
         append(state, kind=EntryKind.CONFIGURATION, configuration=target)
     elif not state.configuration.is_voter(state.node):
-        # A removed leader announces the commit before it steps down (6).
+        # A removed leader announces the commit before it steps down (Raft paper §6).
         for node in state.others():
             send_pending(state, node)
         state.become_follower(state.term, None)

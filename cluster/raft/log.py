@@ -101,7 +101,10 @@ class RaftLog:
         return self._stable.term_at(index)
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Returns whether a log with this last entry is at least as up-to-date as ours (5.4.1)."""
+        """Returns whether a log with this last entry is at least as up-to-date as ours.
+
+        See the Raft paper, §5.4.1.
+        """
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def entries(self, low: int, bytes_max: int) -> Sequence[Entry]:
@@ -150,7 +153,7 @@ class RaftLog:
     def last_possible_match(self, index: int, term: int) -> tuple[int, int]:
         """Returns the last (index, term) that can match a log with `term` at `index`.
 
-        Terms never decrease along a log, so entries of later terms are skipped (end of 5.3).
+        Terms never decrease along a log, so entries of later terms are skipped (Raft paper §5.3).
         """
         index = min(index, self.last_index)
         while index > 0:

@@ -1,7 +1,7 @@
 """Computes membership changes and tracks the configurations in the log.
 
 Adding or removing one voter takes one step, because old and new majorities overlap. Larger changes
-use joint consensus (6). Learners do not vote, so they change in one step.
+use joint consensus (Raft paper §6). Learners do not vote, so they change in one step.
 
 The newest configuration in the log is in effect, committed or not. docs/protocols/raft.md explains
 why this differs from etcd.

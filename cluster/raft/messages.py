@@ -1,7 +1,7 @@
 """The messages between the members of a group. These structs are also the wire format.
 
 `term` is the sender's current term, with one exception: a pre-vote request and the reply that
-grants it carry the term that the candidate would start (thesis 9.6).
+grants it carry the term that the candidate would start (Raft thesis §9.6).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from cluster.raft.entries import Entry, Snapshot
 
 
 class VoteRequest(Value, frozen=True, kw_only=True, tag=1):
-    """RequestVote of figure 2.
+    """RequestVote (Raft paper, figure 2).
 
     Attributes:
         is_pre: a pre-vote, which changes no state on either side.
@@ -41,7 +41,7 @@ class VoteReply(Value, frozen=True, kw_only=True, tag=2):
 
 
 class AppendRequest(Value, frozen=True, kw_only=True, tag=3):
-    """Entries that follow (`previous_index`, `previous_term`) (figure 2, AppendEntries)."""
+    """AppendEntries (Raft paper, figure 2). The entries follow the one at `previous_index`."""
 
     source: NodeId
     target: NodeId
@@ -57,7 +57,7 @@ class AppendReply(Value, frozen=True, kw_only=True, tag=4):
 
     On success, `index` is the last entry known to match the leader's log. On rejection, it is the
     request's `previous_index`. The hint is then the follower's last entry that could match, so
-    that the leader can skip a term per round trip (end of 5.3).
+    that the leader can skip a term per round trip (Raft paper §5.3).
     """
 
     source: NodeId
@@ -87,7 +87,10 @@ class HeartbeatReply(Value, frozen=True, kw_only=True, tag=6):
 
 
 class SnapshotRequest(Value, frozen=True, kw_only=True, tag=7):
-    """InstallSnapshot (7). The receiver passes it to its core when the data has arrived."""
+    """InstallSnapshot (Raft paper §7).
+
+    The receiver passes it to its core when the data has arrived.
+    """
 
     source: NodeId
     target: NodeId
@@ -96,7 +99,7 @@ class SnapshotRequest(Value, frozen=True, kw_only=True, tag=7):
 
 
 class TimeoutNow(Value, frozen=True, kw_only=True, tag=8):
-    """Makes the target of a leadership transfer campaign immediately (thesis 3.10)."""
+    """Makes the target of a leadership transfer campaign immediately (Raft thesis §3.10)."""
 
     source: NodeId
     target: NodeId

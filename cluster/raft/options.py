@@ -10,16 +10,16 @@ from cluster.errors import OptionError
 @attrs.frozen(kw_only=True)
 class RaftOptions:
     election_timeout_s: float = 1.0
-    """A follower campaigns after a random time of 1 to 2 timeouts without a leader (5.2)."""
+    """A follower campaigns after a random time of 1 to 2 timeouts without a leader."""
     heartbeat_interval_s: float = 0.15
     """Time between two heartbeats of the leader."""
     is_pre_vote: bool = True
-    """Check that an election can be won before raising the term (thesis 9.6)."""
+    """Check that an election can be won before raising the term (Raft thesis §9.6)."""
     is_check_quorum: bool = True
-    """A leader steps down if no majority replies for an election timeout (thesis 6.2).
+    """A leader steps down if no majority replies for an election timeout (Raft thesis §6.2).
 
-    Followers deny votes for that long after they heard from the leader (6); this is the leader's
-    lease.
+    Followers deny votes for that long after they heard from the leader (Raft paper §6); this is
+    the leader's lease.
     """
     append_bytes_max: int = 1 << 20
     """Size of the entries in one message. A larger entry is sent alone."""

@@ -1,6 +1,6 @@
 """Majorities for commits and elections.
 
-A joint configuration needs a majority of both sets of voters (6).
+A joint configuration needs a majority of both sets of voters (Raft paper §6).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Raft is safe only if the caller handles each `Ready` in this order:
 
-1. Send `messages` at any time. Leader and followers may write in parallel (thesis 10.2.1).
+1. Send `messages` at any time. Leader and followers may write in parallel (Raft thesis §10.2.1).
 2. Save `snapshot`, `entries` and `hard_state`, in this order or atomically. Make them visible in
    the `StableLog`, then report `Saved(number)`.
 3. Only then send `messages_after_save`.

@@ -45,7 +45,7 @@ def send_append(state: GroupState, node: NodeId, *, is_empty_allowed: bool) -> b
 
 
 def send_snapshot(state: GroupState, node: NodeId) -> bool:
-    """Sends the newest snapshot (7), unless the member was silent since the last quorum check."""
+    """Sends the newest snapshot, unless the member was silent since the last quorum check."""
     progress = state.progress[node]
     if not progress.is_recently_active:
         return False

@@ -1,8 +1,8 @@
 """The state of one member, and its changes of role.
 
 `election`, `following`, `leading` and `replication` are functions on this state, and `core`
-dispatches to them. Only the `become_x` methods change term, leader and role (figure 4). Output is
-collected in lists until the core builds a `Ready`.
+dispatches to them. Only the `become_x` methods change term, leader and role (Raft paper,
+figure 4). Output is collected in lists until the core builds a `Ready`.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class GroupState:
 
     @property
     def configuration(self) -> Configuration:
-        """The newest configuration in the log (6)."""
+        """The newest configuration in the log (Raft paper §6)."""
         return self.history.current
 
     @property
@@ -71,18 +71,18 @@ class GroupState:
         """Whether this node is a voter and is not installing a snapshot.
 
         A removed voter may campaign until its removal is committed, because it may have the only
-        complete log (thesis 4.2.2). Its own vote does not count.
+        complete log (Raft thesis §4.2.2). Its own vote does not count.
         """
         return self.log.snapshot is None and self.history.may_need(self.node, self.log.commit)
 
     def has_heard_leader(self) -> bool:
-        """Returns whether the leader's lease forbids voting for another node (6, thesis 6.2)."""
+        """Returns whether the leader's lease forbids voting for another node (Raft paper §6)."""
         if self.role is Role.LEADER:
             return True
         return self.now < self.lease_until
 
     def become_follower(self, term: int, leader: NodeId | None) -> None:
-        """Becomes a follower. A higher term clears the vote (5.1).
+        """Becomes a follower. A higher term clears the vote (Raft paper §5.1).
 
         A higher term alone does not reset the election timer. Otherwise a node that cannot win
         could keep all others from campaigning.
@@ -103,7 +103,7 @@ class GroupState:
         self.restart_election_timer()
 
     def become_candidate(self) -> None:
-        """Starts a new term and votes for itself (5.2)."""
+        """Starts a new term and votes for itself (Raft paper §5.2)."""
         assert self.role is not Role.LEADER
         self.term, self.vote = self.term + 1, self.node
         self._leave_role(Role.CANDIDATE)
@@ -128,7 +128,7 @@ class GroupState:
         self.role = role
 
     def restart_election_timer(self) -> None:
-        """Draws a new random timeout, so that split votes do not repeat (5.2)."""
+        """Draws a new random timeout, so that split votes do not repeat (Raft paper §5.2)."""
         timeout = self.options.election_timeout_s
         self.timer = self.now + timeout * (1.0 + self.random.random())
 
@@ -165,7 +165,7 @@ class GroupState:
         )
 
     def is_own_term_committed(self) -> bool:
-        """Whether an entry of this term is committed, and so those of all earlier terms (8)."""
+        """Whether an entry of this term is committed, and so all earlier ones (Raft paper §8)."""
         return self.log.term_at(self.log.commit) == self.term
 
     def send(self, message: Message) -> None:

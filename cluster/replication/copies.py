@@ -1,8 +1,8 @@
 """Creates and drops the copies of partitions on this node, and installs snapshots.
 
 No two copies on a node share a slot. A node that gives up a log first saves the log's last term
-and index (`Group.floor`), so the node never votes for a candidate that lacks an entry which it has
-acknowledged.
+and index (`Group.floor`), so it never votes for a candidate that lacks an entry which this node
+has acknowledged.
 """
 
 from __future__ import annotations
@@ -107,9 +107,10 @@ def _first_states(
 def _inherited_states(
     state: NodeState, former: list[GroupLog], states: dict[int, GroupState]
 ) -> dict[int, GroupState]:
-    """Gives the records of copies from a former cluster to the partitions with their slots.
+    """Returns the states of new partitions that take over keys from this node's former cluster.
 
-    A node with keys joins no cluster. It founds one alone, with the slots of its copies.
+    A node that still has keys cannot join another cluster. It can only form a new one alone. Each
+    new partition then takes over the stored keys of its slots.
     """
     inherited = {}
     for log in former:

@@ -50,7 +50,11 @@ def take_replicate(state: NodeState, link: Link, message: Replicate) -> None:
 
 
 def _take_entries(state: NodeState, link: Link, data: bytes) -> None:
-    """Accepts the next entry of each group that follows this link, in the entry's term."""
+    """Accepts entries for the groups whose leader is the peer on this link.
+
+    An entry must have its group's current term and next index. Otherwise the group stops
+    following that leader.
+    """
     groups, logs, entries = state.groups, state.logs, state.entries
     offset, size = 0, len(data)
     while offset < size:

@@ -166,7 +166,8 @@ class Replicator:
         """Follow a new map. Copies are opened and created at once; later ticks do the rest.
 
         Args:
-            adopted: becomes the data of the first partitions, if this node is their only voter.
+            adopted: the keys that this node stored before it formed a cluster. The initial
+                partitions take them over, if this node is their only voter.
         """
         state = self.state
         layout = Layout(cluster_map, state.name)
@@ -405,8 +406,9 @@ class Replicator:
             needs: how many voters must have appended the tick, for each group that the command
                 has used. -n means that n voters must have fsynced it. This method takes ownership
                 of the list.
-            via: the peer that gets the reply. If its acknowledgement is enough, the other replicas
-                get the tick up to `commit_delay_s` later, together with the next ones.
+            via: the peer that forwarded the request. If the reply needs only this peer's
+                acknowledgement, only this peer gets the tick at once. The other replicas get it
+                with later ticks, within `commit_delay_s`.
         """
         state = self.state
         is_local = not state.options.is_fsync_always

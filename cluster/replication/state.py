@@ -33,8 +33,8 @@ from storage.entry_format import KeyCounts
 from storage.errors import StorageError
 from storage.group_log import GroupLog
 
-#: A review compares all groups with the map. This is the pause between reviews, per group. A group
-#: takes about 15 us, so reviews use at most 5 % CPU.
+#: A review compares all groups with the map. The pause between reviews is this time multiplied by
+#: the number of groups. A group takes about 15 us, so reviews use at most 5 % CPU.
 _REVIEW_PAUSE_S = 300e-6
 
 
@@ -69,7 +69,7 @@ class NodeState:
     tick: int = 1
     """Number of the tick that is running."""
     fsynced_tick: int = 0
-    """Newest tick whose own entries are fsynced."""
+    """Newest tick for which this node has fsynced the entries that it created."""
 
     groups: dict[int, Group] = attrs.field(factory=dict)
     copies: dict[int, Group] = attrs.field(factory=dict)
@@ -152,7 +152,7 @@ class NodeState:
     saved_number: int = 0
 
     def find(self, number: int) -> Group | None:
-        """Returns this node's part in a group; None if the cluster can have no such group."""
+        """Returns a group's state, created if needed; None if the map rules out this number."""
         group, layout = self.groups.get(number), self.layout
         if group is not None or layout is None:
             return group
@@ -163,7 +163,8 @@ class NodeState:
         if record is not None and record.cluster == layout.cluster:
             group.term, group.vote, group.floor = record.term, record.vote, record.floor
             group.is_recovering = record.boot not in (CLEAN, self.boot)
-        # Even without a record: the old directory may predate this node's membership.
+        # `set_backs` counts how often this node was restored from an older data directory. Check
+        # it even without a record: that directory may be from before the node joined the group.
         group.is_recovering |= layout.set_backs > (record.set_backs if record else 0)
         self.groups[number] = group
         return group
@@ -202,7 +203,7 @@ class NodeState:
         return groups
 
     def is_occupied(self, number: int, slots: SlotSet) -> bool:
-        """Whether a copy of a group must wait until another one is split or dropped."""
+        """Whether a new copy must wait: another has some of its slots, or a drop is pending."""
         taken = {other: group.slots for other, group in self.copies.items()} | self.installing
         taken.pop(number, None)
         return bool(self.dropping) or any((slots & other).ranges for other in taken.values())
@@ -256,7 +257,7 @@ class NodeState:
         )
 
     def save(self, group: Group) -> None:
-        """Saves term, vote and boot with the next journal record."""
+        """Saves term, vote and boot id with the next journal record."""
         self.unsaved[group] = None
 
     def send_after_save(self, link: Link | None, message: Message) -> None:

@@ -83,13 +83,13 @@ class ReportReply(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class ClaimsRequest(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """Asks for the receiver's claims, before the sender proposes a new cluster."""
+    """Asks which slots the receiver claims, before the sender proposes a new cluster."""
 
     call: int
 
 
 class ClaimsReply(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """The claims of an unformed node. With `has_data`, it forms a cluster of its own."""
+    """The slots that an unformed node claims. A node with `has_data` forms its own cluster."""
 
     call: int
     claim: Claim

@@ -2,8 +2,8 @@
 
 The cache of a database has two generations per shard (database.py). A pointer moves over all
 shards: it evicts the keys in `cold`, then `hot` becomes `cold`. The number of keys that a tick
-evicts grows with the excess. Evicting a whole shard at once took 7 ms with two million keys, and
-one key per kilobyte of excess took 62 ms after the limit was lowered (2026-11).
+evicts grows with the excess, up to a maximum. Without that maximum, a tick took 62 ms after the
+limit was lowered. Evicting a whole shard at once took 7 ms with two million keys (2026-11).
 
 A collection is in memory as a whole. If a collection too large for the cache were evicted, each
 command would load it again. So a few oversized collections (above a quarter of the limit) are

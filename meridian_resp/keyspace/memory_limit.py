@@ -85,8 +85,8 @@ class MemoryLimit:
     def choose_evictions(self) -> list[Place]:
         """Returns the keys to evict. The caller must delete them, and then commit the tick."""
         state = self._state
-        # Write the changes first. This updates `deleted_bytes`, and it needs the changed keys in
-        # `hot`, from which `_choose` may move them.
+        # `write_changes` must run first. It updates `deleted_bytes`. It also expects the changed
+        # keys in the cache's `hot` generation, and `_choose` may move them to `cold`.
         state.write_changes()
         total = self._used_bytes
         added, self._bytes_before = total - self._bytes_before, total
@@ -112,7 +112,7 @@ class MemoryLimit:
                 database.forget_deleted(key)
 
     def forget_earlier(self) -> Generator[None, None, None]:
-        """Removes the keys that were deleted before there was a limit, in slices between ticks."""
+        """Removes from the cache the keys deleted before the limit was set. Runs between ticks."""
         for database in list(self._state.all_databases):
             for hot, cold in zip(database.hot, database.cold, strict=True):
                 for key in [key for part in (hot, cold) for key in part if part[key] is ABSENT]:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 #: The garbage collector counts containers, not their items. Long work can fill a few lists with a
-#: million items, which one collection would then visit at once. So a collection is forced after
+#: million items, which the collector would then visit at once. So it is forced to run after
 #: this many ticks.
 _COLLECTION_PERIOD_TICKS: Final = 4
 

@@ -53,7 +53,7 @@ logger = logging.getLogger(__name__)
 
 #: Maximum time of consecutive ticks before other Trio tasks may run.
 _YIELD_AFTER_S: Final = 0.002
-#: A collection is forced after this many new elements. The garbage collector counts containers,
+#: Garbage collection is forced after this many new elements. The collector counts containers,
 #: not their items, so it might otherwise first visit a new list when the list has a million
 #: elements, which takes 40 ms.
 _NEW_ELEMENTS_MAX: Final = 10_000

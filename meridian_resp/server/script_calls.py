@@ -34,8 +34,8 @@ NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 WAITS: Final = "ERR This command must wait, which is not possible in a script"
 
-#: Scripts faster than this are not reported to SLOWLOG while dispatch uses its plain path, because
-#: the threshold of SLOWLOG is then always higher.
+#: Dispatch uses its plain path (dispatch.py) only while the SLOWLOG threshold is at least this
+#: high. So on that path, a faster script need not be reported.
 _SLOW_S: Final = 0.001
 
 

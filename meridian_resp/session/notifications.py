@@ -1,8 +1,8 @@
 """Keyspace notifications: messages about changes of keys (`notify-keyspace-events`).
 
 The `CommandSpec` of a command has the names of its events. Deletion, expiry and creation have the
-same events for all commands. While notifications are enabled, all commands run on the gated path,
-which records the running command in the context.
+same events for all commands. While notifications are enabled, all commands run on the gated path
+(server/dispatch.py), which records the running command in the context.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Notifications:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._events = KeyspaceEvents(0)
-        # Testing the flag would take a microsecond for each read of a missing key.
+        # Caches `KEY_MISS in self._events`, which would cost a microsecond per missing key.
         self._publishes_misses = False
 
     @property

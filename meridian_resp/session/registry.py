@@ -94,9 +94,12 @@ class Keys:
     begin at the argument index `first`, or after the word `keyword`, which is searched from
     `keyword_from` on.
 
-    Usually the keys are a range: `last` is relative to the first key, or negative from the end,
-    with `step` and `limit`. If `count_at` is set, the argument at that offset from the beginning
-    holds the number of keys, and the keys follow it.
+    Usually the keys are a range. `last` is the offset of the last key from the first; a negative
+    value counts from the end of the arguments. `step` and `limit` are `keystep` and `limit` of a
+    key specification in Redis.
+
+    `count_at` is for commands with a `numkeys` argument. That argument is at the index
+    `first + count_at`, and the keys follow it.
 
     `search` is for keys that no such rule describes. It returns the indexes of the keys. COMMAND
     shows these specifications as unknown.

@@ -25,7 +25,7 @@ FORWARDED: Final = "forwarded"
 #: A command, a number of calls, and the seconds that each has taken so far.
 Duration = tuple["Runnable", int, float]
 
-#: Commands that always run on the gated path.
+#: Commands that always run on the gated path (server/dispatch.py).
 _NEVER_PLAIN: Final = frozenset(
     {"quit", "reset", "consistency", "exec", "multi", "monitor", "select", "auth", "hello"}
     | {"subscribe", "psubscribe", "ssubscribe"}

@@ -6,6 +6,8 @@ work and produces a third of the level-0 tables. RocksDB has `min_write_buffer_n
 this. Here, only memtables with little remaining data are delayed, so that together they need no
 more memory than one full memtable. The price is a longer log: it takes more disk space, and more
 has to be replayed at a start.
+
+A *seal* (`Seal`) is a sealed memtable together with its range of the log.
 """
 
 from __future__ import annotations
@@ -29,7 +31,8 @@ REST_S_MAX: Final = 60.0
 _OVERWRITES_MIN: Final = 2
 #: Smaller memtables are flushed quickly in any case.
 _PUTS_MIN: Final = 8192
-#: A memtable with a longer record is not condensed: encoding it would block the event loop.
+#: A memtable with a longer record does not count as overwritten. The server would have to encode
+#: that record for the flush worker (condensing.py), which would block the event loop.
 _RECORD_BYTES_MAX: Final = 1 << 16
 
 

@@ -19,8 +19,8 @@ If a process dies between writing an edit (or renaming CURRENT) and the sync, th
 reads the edit from the page cache and treats it as valid. `settle` makes it durable before any
 file is removed because of it.
 
-An invalid record after the durable mark is a torn write and is ignored; before the mark it is
-damage. These bytes are on disk; see docs/formats/manifest.md.
+An invalid record beyond the durable length is a torn write and is ignored. Within that length it
+is damage. These bytes are on disk; see docs/formats/manifest.md.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@
     copy := offset u64 | crc32c u32, which starts from the checksum of the file's header
 
 At the end of a log, a torn write looks the same as a durable record that was damaged later. The
-mark distinguishes them: records before it must be intact, records after it may be incomplete. The
-mark is written after each sync, without a sync of its own. The page cache survives a killed
+mark distinguishes them: records before its offset must be intact, later ones may be incomplete.
+The mark is written after each sync, without a sync of its own. The page cache survives a killed
 process, and the next sync makes the mark durable as well.
 
 Both copies are in the first sector of the file. If writing the mark is interrupted, one of them is

@@ -1,4 +1,4 @@
-"""`meridian-bench cluster`: the cost of each consistency level in a cluster, beside etcd.
+"""`meridian-bench cluster`: the cost of each consistency level in a cluster, compared with etcd.
 
 All nodes run on this machine, and all clients connect to the first one. Each row has two runs. The
 first sends as fast as the cluster replies, for throughput and CPU time. The second sends at half

@@ -1,4 +1,4 @@
-"""`meridian-bench patterns`: locks, waiting workers and a full cache, beside redis-server."""
+"""`meridian-bench patterns`: locks, waiting workers and a full cache, compared with Redis."""
 
 from __future__ import annotations
 

@@ -61,7 +61,8 @@ def slots_reply(picture: ClusterPicture) -> Reply:
     """Returns ranges in the order of slots, each with its leader and its other live voters.
 
     redis-py takes the role of a node from its first appearance, and sends SCAN, FLUSHALL and
-    SCRIPT LOAD only to masters. So a leader is not listed as a replica before its own first range.
+    SCRIPT LOAD only to masters. So a node that leads any range is omitted from all ranges before
+    the first one that it leads.
     """
     holders = {node.node: _holder(node) for node in picture.nodes}
     failed = {node.node for node in picture.nodes if node.is_failed}
