@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tools.bench import compare, growth, idle, mixed, report
+import attrs
+
+from tools.bench import compare, growth, idle, mixed, redis_benchmark, report
 
 CONNECTIONS = 10_000
 QUICK_CONNECTIONS = 500
@@ -54,7 +56,23 @@ def measure(settings: compare.Settings, *, quick: bool) -> str:
         extra=settings.meridian_options,
     )
     sections = growth_sections(growth.measure(growth_settings))
+    if not quick and settings.driver != compare.OWN:
+        # One short round, because further pops would find their collections empty.
+        every = attrs.evolve(
+            settings, tests=redis_benchmark.TESTS, value_bytes=3, requests=50_000, rounds=1
+        )
+        sections += "\n" + default_tests_section(compare.compare(every))
     return page(comparison, idle_result, mixed_result, quick=quick) + "\n" + sections
+
+
+def default_tests_section(result: compare.Comparison) -> str:
+    cells = [["test", "P", "redis CPU us/op", "meridian CPU us/op", "meridian / redis"]]
+    for row in result.rows:
+        redis, meridian = row.redis.cpu_us, row.meridian.cpu_us
+        if redis and meridian:
+            figures = map("{:.2f}".format, (redis, meridian, meridian / redis))
+            cells.append([row.test.upper(), str(row.pipeline), *figures])
+    return section("The default tests of redis-benchmark", report.head(result), cells)
 
 
 def growth_sections(result: growth.GrowthResult) -> str:
