@@ -6,10 +6,11 @@ The collection reports each key that is added or removed.
 
 from __future__ import annotations
 
+import gc
 import random
 import zlib
 from bisect import bisect_left
-from collections.abc import Collection, Generator, Iterable, Mapping
+from collections.abc import Collection, Generator, Mapping
 from itertools import islice
 from typing import Final
 
@@ -21,6 +22,7 @@ WALK_MAX: Final = 1000
 BUCKET_KEYS: Final = 32
 #: Keys that are put into buckets in one slice.
 FILLED_AT_ONCE: Final = 2000
+_VISITED_KEYS_MAX: Final = 100_000
 
 
 def has_holes(count: int, slots: int) -> bool:
@@ -29,6 +31,16 @@ def has_holes(count: int, slots: int) -> bool:
     Each removed key leaves a hole that every iteration must pass.
     """
     return 8 * count + WALK_MAX < slots
+
+
+def _list_of(keys: Collection[bytes]) -> list[bytes]:
+    """Hides a long list from the garbage collector, whose visit takes 55 ms per million keys."""
+    if len(keys) <= _VISITED_KEYS_MAX:
+        return list(keys)
+    gc.collect(1)  # so that only old objects are frozen, which the server never collects
+    listed = list(keys)
+    gc.freeze()
+    return listed
 
 
 class ElementAccess:
@@ -107,8 +119,8 @@ class RandomDraw:
 
     __slots__ = ("_keys", "_removed")
 
-    def __init__(self, keys: Iterable[bytes]) -> None:
-        self._keys = list(keys)
+    def __init__(self, keys: Collection[bytes]) -> None:
+        self._keys = _list_of(keys)
         self._removed: set[bytes] = set()
 
     def add(self, key: bytes) -> None:
@@ -153,7 +165,7 @@ class ScanBuckets:
         bits = (len(keys) // BUCKET_KEYS).bit_length()
         self._shift = 32 - bits
         self._buckets: list[list[bytes]] = [[] for _ in range(1 << bits)]
-        self._pending = iter(list(keys))
+        self._pending = iter(_list_of(keys))
         self.is_complete = False
 
     def fill(self) -> Generator[None, None, None]:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database, KeyspaceState, Place
     from meridian_resp.keyspace.jobs import Steps
 
-_FREED_ELEMENTS: Final = 2000
+_FREED_ELEMENTS: Final = 1000
 #: If more than this many collections wait to be freed in slices, the oldest one is freed at once.
 _DISCARDED_MAX: Final = 16
 

@@ -20,6 +20,7 @@ from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.values import is_living
 from storage.keys import (
+    PREFIX_BYTES,
     SLOT_COUNT,
     SYSTEM_PREFIX,
     after_prefix,
@@ -55,14 +56,16 @@ def _walk_part(
     database: Database, start: bytes, end: bytes
 ) -> Iterator[tuple[bytes, bytes, int, bool]]:
     state = database.state
-    wanted = database.keyspace_id
+    wanted = database.keyspace_id.to_bytes(4)
     now_ms = state.now_ms
     for key, record in database.scan(start, end):
         flags = record[0]
-        if keyspace_id_of(key) != wanted or flags & TOMBSTONE:
+        if key[2:PREFIX_BYTES] != wanted or flags & TOMBSTONE:
             yield key, b"", -1, False
             continue
-        user_key = user_key_of(key)
+        user_key = key[PREFIX_BYTES:-2]
+        if 0 in user_key:  # only such keys are escaped
+            user_key = user_key_of(key)
         if flags & HAS_EXPIRY and (expiry_of(record) or 0) <= now_ms:
             database.expire(user_key)
             yield key, user_key, -1, False

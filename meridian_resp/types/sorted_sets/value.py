@@ -235,7 +235,8 @@ class SortedSet(Collection):
         if self._access is not None and self._access.free(count):
             return True
         if self._order:
-            del self._order[-count // 4 :]
+            for _ in range(min(count // 4, len(self._order))):
+                self._order.pop()
             return True
         self._order, self._draft = [], None
         return free_items(self.scores, count)
