@@ -4,15 +4,15 @@ Each start of a node draws a nonce, and the leader of the metadata log records i
 journal keeps the nonces of earlier starts. If the map records a nonce that the journal lacks, this
 directory has lost writes and votes. The process then stops, until an operator decides.
 
-Only other nodes can reveal this, so a restarted node waits:
+An old copy also has an old map. So a restarted node asks the other members before it resumes:
 
-* It votes when all live voters have confirmed that their maps are not newer than its own. If only
-  some members answer, it votes after `confirm_s`.
-* If its address has changed, it first checks that no process with its id answers at the old one.
-  Only then may the leader record its start. Otherwise a copy of the only voter would displace its
-  original.
-* It serves when the map has its new nonce. It also serves if no member answers for `confirm_s`, or
-  if the log has no leader for `leaderless_s` although this node votes.
+* It starts to vote once all live voters have confirmed that their maps are not newer than its own.
+  If only some members answer, it starts to vote after `confirm_s`.
+* If its address has changed, it may be a copy of a node that is still running. So it checks that
+  no process with its id answers at the old address. Only then may the leader record its start.
+  Without this check, a copy of a cluster's only voter could replace the running voter.
+* It starts to serve once the map has its new nonce. Two timeouts also end this wait: `confirm_s`
+  if no member answers, and `leaderless_s` if the node already votes but no leader is elected.
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.

@@ -57,9 +57,9 @@ from storage.filenames import CURRENT
 logger = logging.getLogger("meridian")
 
 #: Collect only the young generations: the data is in objects that the collector does not visit,
-#: and a full collection of a large heap would block all clients. The threshold is 1000 objects,
-#: because each may be a block of forty keys: collections of 5000 took 7 to 11 ms during KEYS
-#: (2026-11-25).
+#: and a full collection of a large heap would block all clients. The first threshold is low to
+#: keep each pause short, since one object can be a table block with forty keys. With a threshold
+#: of 5000, the collector paused the server for 7 to 11 ms during KEYS (2026-11-25).
 _GC_THRESHOLDS = (1000, 4, 1_000_000_000)
 #: How long the reactor may have to wait for the interpreter lock while another thread opens tables
 #: or syncs files. Clients would notice Python's default of 5 ms.

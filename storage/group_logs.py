@@ -55,7 +55,7 @@ _EFFECTS: Final = int(EntryKind.EFFECTS)
 
 
 def value_name(group: int) -> str:
-    """Returns the name of the manifest's value for a group."""
+    """Returns the name under which the manifest stores a group's state."""
     return f"{_VALUE_NAME}{group}"
 
 
@@ -153,7 +153,7 @@ class GroupLogs:
         return encode_payload([encode_committed(positions), *waiting])
 
     def take_states(self) -> dict[str, bytes]:
-        """Returns the manifest's values of the groups that have changed since the last call."""
+        """Returns the group states that changed since the last call, encoded for the manifest."""
         states = {}
         for number in self._changed:
             log = self.logs.get(number)

@@ -1,7 +1,8 @@
 """Replicated groups on a storage engine: appends entries, and applies them when committed.
 
 This is the `GroupStore` of `cluster/replication`. The logs of all groups are in the engine's one
-write-ahead log; group_logs.py describes how they survive a restart.
+write-ahead log; group_logs.py describes how they survive a restart. An entry is *waiting* from its
+append until it is applied.
 """
 
 from __future__ import annotations
@@ -94,9 +95,9 @@ class Groups:
     def append(self, logs: Sequence[GroupLog], entries: Sequence[bytes]) -> None:
         """Writes the entries as one record, then adds `entries[i]` to `logs[i]`.
 
-        The size of waiting entries is not limited here, because a new leader needs another entry
-        to commit them. Instead, the leader of a group refuses commands above a limit of
-        `GroupLog.waiting_bytes`.
+        This method does not limit the waiting entries: a new leader must always be able to append
+        one more, in order to commit the earlier ones. Instead, the leader accepts no commands
+        while `GroupLog.waiting_bytes` is too high.
 
         Raises:
             StorageError: nothing was written, and the logs have not changed.
@@ -157,7 +158,7 @@ class Groups:
                 self.mark()
 
     def mark(self) -> None:
-        """Writes a record of positions, so that the next flush covers all that is applied.
+        """Logs the commit indexes now, so that the next flush covers all applied entries.
 
         Raises:
             StorageError: nothing was written.

@@ -1,12 +1,13 @@
 """The store: log, memtables and tables as one sorted map, without tasks.
 
-`engine.py` adds the tasks that sync, flush and compact. Only the reactor's task uses the store.
+`engine.py` adds the tasks that sync, flush and compact, and the *keeper*, a task that reserves
+(preallocates) the next log segment. Only the reactor's task uses the store.
 Background jobs only read immutable files. Their results are put to use by the `install_*` methods.
 
 Life of a write: `commit` encodes the batch, appends it to the log as one record, then stores its
-entries in the memtable. If the append fails, nothing has changed. When the segment is full or the
-memtable's memory bound is reached, and the next segment is reserved, both are sealed: the memtable
-becomes a read-only source, which a worker later turns into a level-0 table.
+entries in the memtable. If the append fails, nothing has changed. When either the segment or the
+memtable is full, both are sealed as soon as the next segment is reserved. A sealed memtable is
+read-only, and a worker later turns it into a level-0 table.
 
 With replication, `append` and `apply` are two steps, and the log also has entries that may never
 be applied (group_logs.py). Without replication, a segment and its memtable always have the same
@@ -59,7 +60,8 @@ if TYPE_CHECKING:
 _COALESCE_BYTES = 1 << 18
 #: A batch whose first record is longer than this is coalesced before encoding, to save memory.
 _LONG_RECORD_BYTES = 1 << 13
-#: Shorter records always fit: a segment can grow to 4 GB, but counts as full at 2 GB or less.
+#: A record up to this size fits into any segment that is not full. Such a segment has at most 2 GB
+#: and can grow to 4 GB.
 _UNCHECKED_BYTES_MAX = 1 << 30
 _ALWAYS = FsyncPolicy.ALWAYS
 
@@ -77,8 +79,9 @@ class Seal:
         header: the segment's header.
         end_offset: end of its valid records.
         memtable: read-only.
-        groups: the manifest's values for groups that have changed.
-        has_entries: the segment has log entries, and only the memtable tells which are committed.
+        groups: encoded states of the groups that have changed, to be saved in the manifest.
+        has_entries: the segment has replicated entries, some of which may be uncommitted. So the
+            flush must read the memtable instead of the segment.
         contents: statistics of the memtable, after the flusher has computed them.
     """
 
@@ -399,7 +402,7 @@ class Store:
         self.rebuild_view()
 
     def log_state(self, seals: Sequence[Seal]) -> LogState:
-        """Returns the log state for the manifest when `seals` are left to flush."""
+        """Returns the log state for the manifest, given the seals that are still unflushed."""
         headers = [seal.header for seal in seals]
         if self.log.writer is not None:
             headers.append(self.log.writer.header)

@@ -1,7 +1,7 @@
 """A participant of the two-phase commit: prepares one proposal and queries its outcome.
 
-A voter that has committed runs the metadata log, and may not know that the log has committed an
-entry. So it aborts in two cases only:
+Once a voter has committed the proposal, it runs the metadata log. From then on, the cluster may
+form at any time without this voter learning of it. So the voter aborts in two cases only:
 
 * So many other voters have aborted that no majority is left.
 * Its log has no entry, and less than a majority of the voters was alive for `abort_s`.
@@ -209,7 +209,7 @@ class Participant:
         has_log = state.durable.committed is not None
         state.save(RecordKind.BOOTSTRAP_ABORTED, cluster)
         if has_log:
-            # This does not wait for the record: the log must acknowledge no entry from now on.
+            # Stop the log at once, before the abort is durable: it must acknowledge nothing more.
             state.log.abort(state.now)
         state.broadcast(initial, BootstrapAbort(cluster))
         state.outbox.log(logging.WARNING, f"Bootstrap of cluster {cluster} aborted: {reason}")

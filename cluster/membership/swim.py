@@ -161,9 +161,10 @@ class Swim:
         self._renew(now)
 
     def set_starts(self, starts: Mapping[NodeId, int], now: float) -> None:
-        """Sets the nonces of the generations that the cluster map has registered; 0 allows any.
+        """Sets each member's expected nonce, which the cluster map records when a node starts.
 
-        Starts an exchange with each member that is known here with another generation.
+        A nonce of 0 matches any generation. If the membership table has a different nonce for a
+        member, this node exchanges tables with that member.
         """
         local, now = self._local, self._advance(now)
         local.starts = starts

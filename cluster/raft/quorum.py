@@ -11,7 +11,8 @@ from collections.abc import Callable, Collection, Mapping
 from cluster.identity import NodeId
 from cluster.raft.configuration import Configuration
 
-#: The value of an empty set of voters, which does not limit the other set.
+#: Result of `reached_by_majority` for an empty set of voters. It exceeds every log index, so in a
+#: joint configuration only the other set matters.
 UNBOUNDED = (1 << 63) - 1
 
 

@@ -17,8 +17,8 @@ class Group:
     """This node's part in a group. Without a copy of the data, it only votes.
 
     Invariants (`check_invariants`): a leader follows no link; at most one of `matched` and
-    `follows` is set; `in_sync` is a part of `receivers`; outside of a tick's messages, `next` is
-    the index after the log's last.
+    `follows` is set; `in_sync` is a part of `receivers`; `next` is `log.last + 1`, except while
+    the replica catches up or a tick's entries wait to be appended.
     """
 
     number: int
@@ -157,9 +157,9 @@ class Group:
     def is_serving(self) -> bool:
         """Whether this node may run commands for the partition.
 
-        All writes of earlier leaders are applied by then. After a failed hand-over, this leader's
-        own entries may not be applied yet. If the server has dropped its cache, it must wait for
-        them.
+        If so, all writes of earlier leaders are applied, but this leader's own may not be. That
+        matters after a failed hand-over: a server that has dropped its cache must wait until these
+        writes are applied, because reads from storage would miss them.
         """
         return 0 < self.first <= self.log.applied and self.successor is None
 

@@ -34,10 +34,16 @@ def has_holes(count: int, slots: int) -> bool:
 
 
 def _list_of(keys: Collection[bytes]) -> list[bytes]:
-    """Hides a long list from the garbage collector, whose visit takes 55 ms per million keys."""
+    """Returns the keys as a list.
+
+    A long list is hidden from the garbage collector with `gc.freeze`, because traversing it would
+    take 55 ms per million keys.
+    """
     if len(keys) <= _VISITED_KEYS_MAX:
         return list(keys)
-    gc.collect(1)  # so that only old objects are frozen, which the server never collects
+    # `gc.freeze` affects all objects, so collect young garbage first. Freezing old objects is
+    # harmless, because the server never collects the oldest generation.
+    gc.collect(1)
     listed = list(keys)
     gc.freeze()
     return listed
@@ -155,8 +161,8 @@ class ScanBuckets:
     The cursor depends on the keys only. So a key that exists during a whole scan is returned, even
     if the value was dropped from memory in between.
 
-    Buckets have the keys with the same first bits, and are sorted when they are read. Until `fill`
-    ends, they may contain duplicates and removed keys.
+    The first bits of the CRC select a bucket. A bucket is sorted when it is read. Until `fill`
+    ends, buckets may contain duplicates and removed keys.
     """
 
     __slots__ = ("_buckets", "_pending", "_shift", "is_complete")

@@ -109,7 +109,9 @@ class NumberedDatabases:
         return frozenset(database.keyspace_id for database in self.databases)
 
     def forget_undivided(self) -> None:
-        """Gives database 0 a new keyspace id, and leaves its records to the partitions.
+        """Empties database 0 after a single server has become a cluster node.
+
+        The partitions now own its records under the old keyspace id, so it gets a new id.
 
         Raises:
             StorageError: the log could not be written, and nothing has changed.
@@ -143,7 +145,9 @@ class NumberedDatabases:
             self.libraries = libraries
 
     def commit_libraries(self, libraries: Mapping[str, bytes]) -> None:
-        """Replaces the libraries of a cluster node, whose ticks commit only partitions.
+        """Replaces the libraries, and appends the change to the log at once.
+
+        Cluster nodes use this instead of `set_libraries`, because they never commit `self.batch`.
 
         Raises:
             StorageError: the log could not be written, and nothing has changed.

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 class Entry:
     """A key that is not a plain string: it expires, is a collection, or does not exist.
 
-    `expire_at_ms` is absolute (Unix, milliseconds), 0 for never. `generation` is that of the
-    records of the elements, 0 if there are none.
+    `expire_at_ms` is absolute (Unix, milliseconds), 0 for never. If a collection has one record
+    per element, `generation` identifies these records. Otherwise it is 0.
     """
 
     kind: int

@@ -119,7 +119,7 @@ class Gathering:
         gather = by_name.get(spec.name, self._flush)
 
         async def work() -> Reply:
-            """Starts a read again after a split. A write repeats only its missing parts."""
+            """Retries after a split: a read in all partitions, a write where it has not run."""
             current = partitions
             for _ in range(_ATTEMPTS_MAX):
                 try:
@@ -219,8 +219,8 @@ class Gathering:
     ) -> int:
         """Waits until this many replicas have all writes of a client; returns how many do.
 
-        The leader counts as a replica. The result is 0 if the leader changed after a write that no
-        majority is known to have acknowledged, because that write may be lost.
+        The leader counts as a replica. The result is 0 if a write may have been lost. This is the
+        case if the leader changed before a majority was known to have the write.
         """
         copies = 0
         with trio.move_on_after(timeout_s):

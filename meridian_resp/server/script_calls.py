@@ -34,8 +34,8 @@ NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 WAITS: Final = "ERR This command must wait, which is not possible in a script"
 
-#: Dispatch uses its plain path (dispatch.py) only while the SLOWLOG threshold is at least this
-#: high. So on that path, a faster script need not be reported.
+#: While `Conditions.is_plain` is true, the SLOWLOG threshold is at least this high. Scripts that
+#: take less time can then skip the SLOWLOG check.
 _SLOW_S: Final = 0.001
 
 

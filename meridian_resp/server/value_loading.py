@@ -1,7 +1,8 @@
 """Loads all values into memory, which `maxmemory` requires.
 
-Runs once after the start, and after each change of the limit. Keys above the limit are evicted, or
-stay on disk with `noeviction`. A small limit thus needs no more memory than it allows.
+Runs once after the start, and after each change of the limit. When the limit is reached, keys are
+evicted while loading continues. With `noeviction`, loading stops and the other keys stay on disk.
+So loading stays within the limit, however much data is on disk.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class ValueLoading:
         self._wakeup = Wakeup()
 
     def wake(self) -> None:
-        """Requests loading all values if `maxmemory` is set. Values in the cache cost little."""
+        """Requests loading all values if `maxmemory` is set. This is cheap if they are cached."""
         if self._keyspace.memory_limit.bytes_max:
             self._wakeup.ring()
 

@@ -16,7 +16,7 @@ offset on in older segments. Until this has succeeded, appending is impossible. 
 again and the log continues in a new segment.
 
 After each sync, the durable offset is written to the open segment (durable_mark.py). The next sync
-makes this mark durable. When the log is idle, it needs one more sync.
+makes this mark durable. So after the last write, one extra sync runs just for the mark.
 
 Segments are preallocated long before they are needed. So a full disk is noticed while there is
 still room in the current segment. The bytes are described in docs/formats/wal.md.
@@ -309,8 +309,8 @@ class WriteAheadLog:
     def forget_durable(self) -> bool:
         """Drops some copies of records that are durable now; returns whether there are more.
 
-        Appends drop two copies each, so copies remain only if few appends followed many. Dropping
-        a second's worth of copies at once would block the event loop for 2 ms.
+        Usually `append` drops them, two per call. This method drops those left over after a burst
+        of writes. Dropping a second's worth of copies at once would block the event loop for 2 ms.
         """
         copies, ends, synced = self._copies, self._copy_ends, self.synced_offset
         for _ in range(min(_FORGOTTEN_AT_ONCE, len(ends))):

@@ -64,9 +64,9 @@ def at_rest(server: Server) -> Iterator[None]:
     """Pauses a server that was started here (SIGSTOP) while another one is measured on its core.
 
     Otherwise its periodic tasks would affect the latencies of the other server: p99 of
-    redis-server was 0.57 ms instead of 0.51 ms (2026-11-30). Child processes, which flush data or
-    rewrite a log, are not paused: no process could stop them if this one were killed in the
-    meantime.
+    redis-server was 0.57 ms instead of 0.51 ms (2026-11-30). The server's children, which flush
+    data or rewrite a log, keep running. If they were paused and the benchmark were killed, they
+    would stay paused forever.
     """
     if not server.is_ours or server.pid is None:
         yield
