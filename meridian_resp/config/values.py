@@ -38,8 +38,8 @@ SEEDS_MAX = 64
 #: Placeholder for a choice of many words. `--help` lists the words in the text instead.
 LONG_CHOICE = "WORD"
 
-# As Redis' string2ll: no sign but minus, no leading zeros, no spaces.
-_INTEGER = re.compile(r"0|-?[1-9][0-9]*")
+# As Redis' string2ll: no sign but minus, no leading zeros, no spaces, at most 19 digits.
+_INTEGER = re.compile(r"0|-?[1-9][0-9]{0,18}")
 _MEMORY = re.compile(r"([0-9]+)([a-z]*)", re.IGNORECASE)
 _MEMORY_UNITS = {
     "": 1, "b": 1,

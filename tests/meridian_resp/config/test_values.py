@@ -80,6 +80,8 @@ def test_integers_beyond_64_bits_are_not_numbers() -> None:
     assert parse_integer(str(INT64_MAX)) == INT64_MAX
     with pytest.raises(ValueRefusedError, match="couldn't be parsed"):
         parse_integer(str(INT64_MAX + 1))
+    with pytest.raises(ValueRefusedError, match="couldn't be parsed"):
+        parse_integer("9" * 5000)
 
 
 def test_bounds_are_named() -> None:
