@@ -13,8 +13,9 @@ from cluster.metadata.values import MapMember
 from cluster.requests import Done
 from cluster.transport.messages import NodeStateReply, NodeStateRequest
 
-#: Longer than gossip usually needs to declare a crashed member dead.
-TIMEOUT_S = 15.0
+#: Longer than gossip usually needs to declare a crashed member dead. Together with the last pause,
+#: it must stay below `NodeLimits.request_timeout_s`, or the client gets a generic timeout instead.
+TIMEOUT_S = 13.0
 _FIRST_PAUSE_S = 0.01
 _PAUSE_MAX_S = 0.5
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cluster.metadata.commands import SetSetting
 from cluster.metadata.libraries import OUTDATED, command_for, libraries_of
+from cluster.options import NodeLimits
 from cluster.requests import AnnounceEpoch
 from tests.cluster.control.calm_world import formed, map_of
 
@@ -22,6 +23,8 @@ def test_all_live_members_have_an_announced_change() -> None:
     assert "no spaces" in world.refused(live[1], SetSetting("library a", ""))
 
 
-def test_an_epoch_that_does_not_arrive_is_an_error() -> None:
+def test_a_missing_epoch_is_reported_before_the_request_times_out() -> None:
     world = formed()
+    began = world.network.now
     assert "does not use it yet" in world.refused(world.machines[0], AnnounceEpoch(1000))
+    assert world.network.now - began < NodeLimits().request_timeout_s - 1
