@@ -9,6 +9,7 @@ from functools import partial
 
 import trio
 
+from cluster.identity import Endpoint
 from cluster.transport.network import listen_failure
 from meridian_resp.commands.cluster.meridian_documents import unserved
 from meridian_resp.commands.cluster.meridian_values import JsonObject
@@ -24,6 +25,7 @@ logger = logging.getLogger("meridian")
 
 #: How long a starting node waits for all partitions to have a leader before it is ready.
 _LEADERS_S = 60.0
+_ADDRESS_MISSING = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 _SLOW_COMMANDS_MAX = 10
 _CLIENT_NAME_BYTES_MAX = 64
 
@@ -34,12 +36,13 @@ async def serve_http(
     """Serves the HTTP pages on every `http-bind` address until cancelled.
 
     Raises:
-        OSError: an address can't be listened on.
+        OSError: a required address can't be listened on.
     """
     settings = node.settings
     activity = Activity()
     sources = _sources(node, activity)
     hosts = settings.http_bind or settings.bind or ("127.0.0.1",)
+    bound: list[str] = []
     async with trio.open_nursery() as nursery:
         for host in hosts:
             name = host.removeprefix("-").replace("*", "")
@@ -48,6 +51,8 @@ async def serve_http(
                     http_endpoint.serve, name or "0.0.0.0", settings.http_port, sources
                 )
             except OSError as failure:
+                if host.startswith("-") and failure.errno in _ADDRESS_MISSING:
+                    continue
                 place = f"for HTTP on {name or '0.0.0.0'} port {settings.http_port}"
                 named = listen_failure(
                     failure, place, port_option="http-port", address_option="http-bind"
@@ -58,7 +63,12 @@ async def serve_http(
                     task_status.started()
                     return
                 raise named from None
-        logger.info("Status page: http://%s:%d/", reachable_host(hosts), settings.http_port)
+            bound.append(host)
+        if not bound:
+            logger.warning("No metrics and status: this machine has no address of http-bind")
+            task_status.started()
+            return
+        logger.info("Status page: http://%s/", Endpoint(reachable_host(bound), settings.http_port))
         task_status.started()
         began_s = trio.current_time()
         while True:

@@ -11,6 +11,7 @@ import trio
 
 from compat_tests.ports import free_port
 from meridian_resp.config.sources import Origin, Provenance
+from meridian_resp.server import http_endpoint
 from meridian_resp.server.http_wiring import serve_http
 from storage.errors import CorruptionError
 from tests.harness.failing_files import FailWhile
@@ -87,3 +88,44 @@ async def test_unreadable_tables_make_the_node_unhealthy(
             assert b"1 commands have failed because data could not be read" in body
             assert b"table_0000000003.sst" in body
             nursery.cancel_scope.cancel()
+
+
+@pytest.fixture
+def only_ipv6_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simulates a machine whose only address is ::1."""
+
+    async def serve(host: str, *_: object, task_status: trio.TaskStatus[None]) -> None:
+        if host != "::1":
+            raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+        task_status.started()
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(http_endpoint, "serve", serve)
+
+
+@pytest.mark.usefixtures("only_ipv6_loopback")
+@pytest.mark.parametrize(
+    ("addresses", "message"),
+    [
+        (("::1",), "Status page: http://[::1]:7402/"),
+        (("-192.0.2.1", "::1"), "Status page: http://[::1]:7402/"),
+        (("-192.0.2.1",), "No metrics and status"),
+    ],
+)
+async def test_the_log_names_the_first_available_address(
+    addresses: tuple[str, ...], message: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "meridian")
+    async with serving(http_port=7402, http_bind=addresses) as server:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(serve_http, server.node)
+            nursery.cancel_scope.cancel()
+    assert message in caplog.text
+
+
+@pytest.mark.usefixtures("only_ipv6_loopback")
+async def test_a_missing_required_address_is_an_error() -> None:
+    async with serving(http_port=7402, http_bind=("192.0.2.1",)) as server:
+        with pytest.raises(ExceptionGroup) as raised:
+            await serve_http(server.node)
+    assert "for HTTP on 192.0.2.1" in str(raised.value.exceptions[0])
