@@ -269,7 +269,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "documentation",
-        "COMMAND DOCS, CLIENT HELP and the other HELP subcommands",
+        "COMMAND DOCS, the notes in COMMAND INFO, CLIENT HELP and the other HELP subcommands",
         "texts of the Redis project",
         "its own texts",
         "Names, arity, flags, key positions, since and group are the same.",

@@ -41,12 +41,12 @@ CACHING_REFUSED = (
 TRACKING_REFUSED = "ERR client tracking is not supported by this version of Meridian"
 
 HELP = (
-    ("CACHING (YES|NO)", "Set whether the next command's keys are tracked (OPTIN, OPTOUT)."),
-    ("GETREDIR", "Id of the client that tracking messages go to, -1 when tracking is off."),
+    ("CACHING (YES|NO)", "Return an error, because client-side caching is not supported."),
+    ("GETREDIR", "Return -1: client-side caching is not supported."),
     ("GETNAME", "Name of this connection."),
     ("ID", "Id of this connection."),
     ("INFO", "Properties of this connection."),
-    ("KILL <ip:port>", "Close the connection made from <ip:port>."),
+    ("KILL <ip:port>", "Disconnect the client with this address."),
     (
         "KILL <option> <value> [<option> <value> [...]]",
         "Close all connections that match all filters:\n"
@@ -68,17 +68,17 @@ HELP = (
     (
         "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]\n"
         "         [OPTIN] [OPTOUT] [NOLOOP]",
-        "Switch client-side caching on or off.",
+        "Client-side caching is not supported: ON returns an error, OFF does nothing.",
     ),
-    ("TRACKINGINFO", "State of client-side caching for this connection."),
-    ("NO-EVICT (ON|OFF)", "Exclude this connection from client eviction."),
+    ("TRACKINGINFO", "State of client-side caching, which is always off."),
+    ("NO-EVICT (ON|OFF)", "Set a flag without effect: clients are never evicted."),
 )
 
 
 @command(
     "CLIENT", arity=-2, group=Group.CONNECTION, since="2.4.0",
     summary="Container for commands about client connections.",
-    complexity="Depends on subcommand.",
+    complexity="That of the subcommand",
 )  # fmt: skip
 def client(context: Context, arguments: list[bytes]) -> Reply:
     """CLIENT without one of its subcommands."""
@@ -184,7 +184,7 @@ def client_reply(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "NO-EVICT", container="client", arity=3, flags=OWN | Flag.ADMIN, group=Group.CONNECTION,
-    since="7.0.0", summary="Excludes this connection from client eviction.",
+    since="7.0.0", summary="Sets a flag without effect: clients are never evicted.",
     complexity="O(1)", categories=["@connection"],
     arguments=[
         Argument("enabled", "oneof", arguments=(
@@ -201,7 +201,7 @@ def client_no_evict(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "CACHING", container="client", arity=3, flags=OWN, group=Group.CONNECTION, since="6.0.0",
-    summary="Sets whether the keys of the next command are tracked.", complexity="O(1)",
+    summary="Returns an error, because client-side caching is not supported.", complexity="O(1)",
     categories=["@connection"],
     arguments=[
         Argument("mode", "oneof", arguments=(
@@ -217,8 +217,8 @@ def client_caching(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "TRACKING", container="client", arity=-3, flags=OWN, group=Group.CONNECTION, since="6.0.0",
-    summary="Switches client-side caching on or off.",
-    complexity="O(1). Some options may introduce additional complexity.",
+    summary="Client-side caching is not supported: ON returns an error, OFF does nothing.",
+    complexity="O(1)",
     categories=["@connection"],
     arguments=[
         Argument("status", "oneof", arguments=(
@@ -242,7 +242,7 @@ def client_tracking(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "TRACKINGINFO", container="client", arity=2, flags=OWN, group=Group.CONNECTION,
-    since="6.2.0", summary="State of client-side caching for this connection.",
+    since="6.2.0", summary="State of client-side caching, which is always off.",
     complexity="O(1)", categories=["@connection"],
 )  # fmt: skip
 def client_trackinginfo(context: Context, arguments: list[bytes]) -> Reply:
@@ -256,7 +256,7 @@ def client_trackinginfo(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "GETREDIR", container="client", arity=2, flags=OWN, group=Group.CONNECTION, since="6.0.0",
-    summary="Id of the client that tracking messages go to.", complexity="O(1)",
+    summary="Returns -1: client-side caching is not supported.", complexity="O(1)",
     categories=["@connection"],
 )  # fmt: skip
 def client_getredir(context: Context, arguments: list[bytes]) -> Reply:

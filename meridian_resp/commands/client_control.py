@@ -47,7 +47,7 @@ def _client_type(word: bytes) -> bytes:
 @command(
     "LIST", container="client", arity=-2, flags=CONTROL, group=Group.CONNECTION, since="2.4.0",
     summary="Properties of client connections.",
-    complexity="O(N) where N is the number of client connections",
+    complexity="O(N) for N connected clients",
     categories=["@connection"], tips=["nondeterministic_output"],
     history=[
         ("2.8.12", "Clients have an `id`."),
@@ -162,7 +162,7 @@ def _kill_filter(arguments: list[bytes]) -> KillFilter:
 @command(
     "KILL", container="client", arity=-3, flags=CONTROL, group=Group.CONNECTION, since="2.4.0",
     summary="Closes the connections of clients.",
-    complexity="O(N) where N is the number of client connections",
+    complexity="O(N) for N connected clients",
     categories=["@connection"],
     history=[
         ("2.8.12", "Filters by name and value."),
@@ -244,8 +244,8 @@ def client_pause(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "UNPAUSE", container="client", arity=2, flags=CONTROL, group=Group.CONNECTION,
-    since="6.2.0", summary="Ends a pause.",
-    complexity="O(N) Where N is the number of paused clients", categories=["@connection"],
+    since="6.2.0", summary="Ends a CLIENT PAUSE.",
+    complexity="O(N) for N waiting clients", categories=["@connection"],
 )  # fmt: skip
 def client_unpause(context: Context, arguments: list[bytes]) -> Reply:
     """CLIENT UNPAUSE."""
@@ -256,7 +256,7 @@ def client_unpause(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "UNBLOCK", container="client", arity=-3, flags=CONTROL, group=Group.CONNECTION,
     since="5.0.0", summary="Ends the blocking command of another client.",
-    complexity="O(log N) where N is the number of client connections",
+    complexity="O(1)",
     categories=["@connection"],
     arguments=[
         Argument("client-id", "integer"),

@@ -113,7 +113,7 @@ def echo(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "AUTH", arity=-2, flags=HANDSHAKE, group=Group.CONNECTION, since="1.0.0",
     summary="Authenticates the connection.",
-    complexity="O(N) where N is the number of passwords of the user",
+    complexity="O(N) for N passwords",
     categories=["@connection"],
     arguments=[Argument("username", optional=True, since="6.0.0"), Argument("password")],
     history=[("6.0.0", "A user name can be given before the password.")],

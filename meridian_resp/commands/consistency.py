@@ -58,7 +58,8 @@ def refusal_of_level(context: Context, level: str) -> str | None:
 @command(
     "CONSISTENCY", arity=-1, flags=Flag.LOADING | Flag.STALE | Flag.FAST,
     group=Group.CONNECTION, since="0.1.0",
-    summary="Returns or sets the connection's consistency level, or runs one command at another.",
+    summary="Returns or sets the connection's consistency level, or runs one command at a given"
+    " level.",
     complexity="O(1), or that of the command it runs",
     categories=["@connection"],
     arguments=[

@@ -25,8 +25,8 @@ CONDITION: Final = Argument(
 )  # fmt: skip
 NO_CONDITIONS: Final = frozenset[bytes]()
 CONDITIONS: Final = frozenset({b"NX", b"XX", b"GT", b"LT"})
-ADDED_CONDITIONS: Final = (("7.0.0", "Added options: `NX`, `XX`, `GT` and `LT`."),)
-ADDED_MINUS_TWO: Final = (("2.8.0", "Added the -2 reply."),)
+ADDED_CONDITIONS: Final = (("7.0.0", "First version with `NX`, `XX`, `GT` and `LT`."),)
+ADDED_MINUS_TWO: Final = (("2.8.0", "A missing key gives -2."),)
 NX_ALONE: Final = "ERR NX and XX, GT or LT options at the same time are not compatible"
 GT_OR_LT: Final = "ERR GT and LT options at the same time are not compatible"
 

@@ -50,7 +50,7 @@ TYPE_REPLIES: Final = {kind: b"+%b\r\n" % name.encode() for kind, name in TYPE_N
 @command(
     "DEL", arity=-2, flags=Flag.WRITE, group=Group.GENERIC, since="1.0.0",
     summary="Deletes keys.",
-    complexity="O(N) where N is the number of keys: one record each, however large the value.",
+    complexity="O(N) where N is the number of keys. The size of the values does not matter.",
     keys=[ALL_DELETED], categories=["@keyspace"], arguments=[KEYS], tips=SUMMED_UP,
 )  # fmt: skip
 @command(
@@ -80,10 +80,10 @@ def delete(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "EXISTS", arity=-2, flags=FAST_LOOK, group=Group.GENERIC, since="1.0.0",
-    summary="Counts how many of the keys exist; a repeated one counts repeatedly.",
+    summary="Counts how many of the keys exist. A key given twice counts twice.",
     complexity="O(N) where N is the number of keys.",
     keys=[ALL_LOOKED_AT], categories=["@keyspace"], arguments=[KEYS], tips=SUMMED_UP,
-    history=[("3.0.3", "Accepts multiple `key` arguments.")],
+    history=[("3.0.3", "Several keys in one call.")],
 )  # fmt: skip
 @command(
     "TOUCH", arity=-2, flags=FAST_LOOK, group=Group.GENERIC, since="3.2.1",
@@ -146,7 +146,7 @@ def rename(context: Context, arguments: list[bytes]) -> Reply:
     arguments=[KEY, NEW_KEY],
     history=[(
         "3.2.0",
-        "The command no longer returns an error when source and destination names are the same.",
+        "Renaming a key to itself is not an error.",
     )],
     event=rename_events,
 )  # fmt: skip

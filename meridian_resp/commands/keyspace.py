@@ -37,8 +37,8 @@ FLUSH_ARGUMENT: Final = Argument(
     arguments=(word("async", since="4.0.0"), word("sync", since="6.2.0")),
 )  # fmt: skip
 FLUSH_HISTORY: Final = (
-    ("4.0.0", "Added the `ASYNC` flushing mode modifier."),
-    ("6.2.0", "Added the `SYNC` flushing mode modifier."),
+    ("4.0.0", "First version with `ASYNC`."),
+    ("6.2.0", "First version with `SYNC`."),
 )
 FLUSH_TIPS: Final = ("request_policy:all_shards", "response_policy:all_succeeded")
 
@@ -49,7 +49,7 @@ _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
 @command(
     "SCAN", arity=-2, flags=Flag.READONLY, group=Group.GENERIC, since="2.8.0",
     summary="Returns some of the keys, and the cursor for the next call.",
-    complexity="O(1) for every call. O(N) for a complete walk, where N is the number of keys.",
+    complexity="O(1) per call and O(N) per full scan, where N is the number of keys.",
     categories=["@keyspace"],
     arguments=[
         integer("cursor"),
@@ -57,7 +57,7 @@ _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
         integer("count", "COUNT", optional=True),
         Argument("type", token="TYPE", optional=True, since="6.0.0"),
     ],
-    history=[("6.0.0", "Added the `TYPE` subcommand.")],
+    history=[("6.0.0", "First version with `TYPE`.")],
     tips=["nondeterministic_output", "request_policy:special"],
 )  # fmt: skip
 def scan_keys(context: Context, arguments: list[bytes]) -> Reply:

@@ -37,19 +37,11 @@ NO_FREQUENCY: Final = (
     "when switching between policies at runtime LRU and LFU data will take some time to adjust."
 )
 HELP: Final = (
-    ("ENCODING <key>",
-     "Return the kind of internal representation used in order to store the value\n"
-     "associated with a <key>."),
-    ("FREQ <key>",
-     "Return the access frequency index of the <key>. The returned integer is\n"
-     "proportional to the logarithm of the recent access frequency of the key."),
-    ("IDLETIME <key>",
-     "Return the idle time of the <key>, that is the approximated number of\n"
-     "seconds elapsed since the last access to the key."),
-    ("REFCOUNT <key>",
-     "Return the number of references of the value associated with the specified\n"
-     "<key>."),
-)  # fmt: skip
+    ("ENCODING <key>", "The representation that Redis would choose for the value."),
+    ("FREQ <key>", "Return an error, because access frequency is not tracked."),
+    ("IDLETIME <key>", "Seconds since the key was last written."),
+    ("REFCOUNT <key>", "The reference count that Redis would report."),
+)
 
 
 @command(
@@ -87,8 +79,8 @@ def encoding_of(value: bytes | Collection, settings: Settings) -> str:
 
 @command(
     "REFCOUNT", container="object", arity=3, flags=Flag.READONLY, group=Group.GENERIC,
-    since="2.2.3", summary="Returns the number of references to the value: 1, as values are not"
-    " shared, but for the small integers that Redis shares.",
+    since="2.2.3", summary="Returns the reference count that Redis would report: 2147483647 for"
+    " the integers 0 to 9999, otherwise 1.",
     complexity="O(1)", keys=[SUBJECT], categories=["@keyspace"], arguments=[KEY], tips=VARYING,
 )  # fmt: skip
 def object_refcount(context: Context, arguments: list[bytes]) -> Reply:
@@ -104,8 +96,8 @@ def object_refcount(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "IDLETIME", container="object", arity=3, flags=Flag.READONLY, group=Group.GENERIC,
-    since="2.2.3", summary="Returns the seconds since the key was last written; reading it is not"
-    " recorded.",
+    since="2.2.3", summary="Returns the seconds since the key was last written. Reads do not"
+    " reset this time.",
     complexity="O(1)", keys=[SUBJECT], categories=["@keyspace"], arguments=[KEY], tips=VARYING,
 )  # fmt: skip
 def object_idletime(context: Context, arguments: list[bytes]) -> Reply:

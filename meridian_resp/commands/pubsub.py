@@ -82,7 +82,7 @@ def _subscribe(context: Context, topics: Topics, arguments: list[bytes]) -> Repl
 
 @command(
     "UNSUBSCRIBE", arity=-1, flags=SUBSCRIBING, group=Group.PUBSUB, since="2.0.0",
-    summary="Ends subscriptions to channels: to these, or to all.", complexity=EACH,
+    summary="Unsubscribes from the given channels, or from all.", complexity=EACH,
     arguments=[Argument("channel", optional=True, multiple=True)],
 )  # fmt: skip
 def unsubscribe(context: Context, arguments: list[bytes]) -> Reply:
@@ -92,7 +92,7 @@ def unsubscribe(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "PUNSUBSCRIBE", arity=-1, flags=SUBSCRIBING, group=Group.PUBSUB, since="2.0.0",
-    summary="Ends subscriptions to patterns: to these, or to all.",
+    summary="Unsubscribes from the given patterns, or from all.",
     complexity="O(N) where N is the number of patterns.",
     arguments=[Argument("pattern", "pattern", optional=True, multiple=True)],
 )  # fmt: skip
@@ -103,7 +103,7 @@ def punsubscribe(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SUNSUBSCRIBE", arity=-1, flags=SUBSCRIBING, group=Group.PUBSUB, since="7.0.0",
-    summary="Ends subscriptions to shard channels: to these, or to all.", complexity=EACH,
+    summary="Unsubscribes from the given shard channels, or from all.", complexity=EACH,
     keys=[SHARD_CHANNELS], arguments=[Argument("shardchannel", optional=True, multiple=True)],
 )  # fmt: skip
 def sunsubscribe(context: Context, arguments: list[bytes]) -> Reply:
@@ -151,7 +151,7 @@ def _publish(context: Context, arguments: list[bytes], *, is_for_shard: bool) ->
 
 @command(
     "PUBSUB", arity=-2, group=Group.PUBSUB, since="2.8.0",
-    summary="Container for commands that show subscriptions.", complexity="Depends on subcommand.",
+    summary="Container for commands that show subscriptions.", complexity="That of the subcommand",
 )  # fmt: skip
 def pubsub(context: Context, arguments: list[bytes]) -> Reply:
     """PUBSUB without one of its subcommands."""
@@ -188,7 +188,8 @@ def _topics(topics: Topics, arguments: list[bytes]) -> Reply:
 
 @command(
     "NUMSUB", container="pubsub", arity=-2, flags=ASKING, group=Group.PUBSUB, since="2.8.0",
-    summary="Counts the subscribers of channels, without those of patterns.", complexity=EACH,
+    summary="Counts the subscribers of channels. Pattern subscriptions do not count.",
+    complexity=EACH,
     arguments=[Argument("channel", optional=True, multiple=True)],
 )  # fmt: skip
 def pubsub_numsub(context: Context, arguments: list[bytes]) -> Reply:

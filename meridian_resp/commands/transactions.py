@@ -54,7 +54,7 @@ def multi(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "EXEC", arity=1, flags=FRAME | Flag.SKIP_SLOWLOG, group=Group.TRANSACTIONS, since="1.2.0",
     summary="Runs the queued commands atomically.",
-    complexity="Depends on the commands in the transaction",
+    complexity="That of all queued commands together",
     categories=["@transaction"],
 )  # fmt: skip
 def execute(context: Context, arguments: list[bytes]) -> Reply:
@@ -96,7 +96,7 @@ def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
 @command(
     "DISCARD", arity=1, flags=QUICK, group=Group.TRANSACTIONS, since="2.0.0",
     summary="Discards the queued commands of a transaction.",
-    complexity="O(N), when N is the number of queued commands",
+    complexity="O(N) for N commands in the queue",
     categories=["@transaction"],
 )  # fmt: skip
 def discard(context: Context, arguments: list[bytes]) -> Reply:
@@ -110,7 +110,7 @@ def discard(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "WATCH", arity=-2, flags=QUICK, group=Group.TRANSACTIONS, since="2.2.0",
     summary="Makes the next EXEC fail if one of these keys changes.",
-    complexity="O(1) for every key.",
+    complexity="O(N) for N keys",
     keys=[Keys(("RO",), last=-1)], categories=["@transaction"], arguments=[KEYS],
 )  # fmt: skip
 def watch(context: Context, arguments: list[bytes]) -> Reply:

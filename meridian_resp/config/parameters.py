@@ -71,10 +71,10 @@ from meridian_resp.config.values import (
 _MEGABYTE = 1024 * 1024
 _REDIS_VALUE_BYTES_MAX = 512 * _MEGABYTE
 
-_NO_SAMPLES = "keys are not compared by samples, see maxmemory-policy"
+_NO_SAMPLES = "eviction uses neither samples nor access counters; see maxmemory-policy"
 _ALWAYS_LOGGED = "every write is logged; appendfsync says when the log is fsynced"
 _FREED_IN_SLICES = "values are always freed in small slices"
-_ENCODING = "Meridian has its own encodings; only the reply of OBJECT ENCODING follows this"
+_ENCODING = "Meridian has its own encodings; the option changes only the reply of OBJECT ENCODING"
 _ENCODING_UNUSED = "Meridian has its own encodings"
 
 
@@ -91,8 +91,8 @@ class Parameters:
     )
     bind: tuple[str, ...] = row(
         "bind", AddressesType(), ("127.0.0.1",), Section.NETWORK,
-        "Addresses to listen on for clients. `*` means all IPv4 and `::*` all IPv6 addresses. An"
-        " address with a `-` in front may be missing on this machine.",
+        "Addresses to listen on for clients. `*` means all IPv4 and `::*` all IPv6 addresses."
+        " An address with a `-` in front is skipped if this machine does not have it.",
         redis_default=("*", "-::*"),
     )
     http_port: int = integer(
@@ -102,7 +102,7 @@ class Parameters:
     )
     http_bind: tuple[str, ...] = row(
         "http-bind", AddressesType(), ("127.0.0.1",), Section.NETWORK,
-        "Addresses to listen on for HTTP.", change=Change.NEVER,
+        "Addresses to listen on for HTTP, in the same notation as bind.", change=Change.NEVER,
     )
     unixsocket: str = path(
         "unixsocket", "", Section.NETWORK,
@@ -126,7 +126,8 @@ class Parameters:
     )
     timeout_s: int = integer(
         "timeout", 0, 0, INT32_MAX, Section.NETWORK,
-        "Close the connection of a client that is idle for this time; 0 never does.", unit="s",
+        "Close the connection of a client that is idle for this time; 0 disables the timeout.",
+        unit="s",
     )
 
     # Security
@@ -195,9 +196,9 @@ class Parameters:
             pubsub=BufferLimit(32 * _MEGABYTE, 8 * _MEGABYTE, 60),
         ),
         Section.LIMITS,
-        "Replies that may wait for a client that does not read them, by class of client. The"
-        " connection is closed at once above the hard size, and after some seconds above the soft"
-        " size. 0 means no limit.",
+        "Limit for the unread replies of a client, by class of client. The connection is closed"
+        " at once above the hard size, and after the given seconds above the soft size. 0 means"
+        " no limit.",
     )
 
     # Reactor
@@ -240,8 +241,9 @@ class Parameters:
     appendfsync: AppendFsync = choice(
         "appendfsync", AppendFsync.EVERYSEC, Section.DURABILITY,
         "When the log is fsynced: before each reply (always), every second (everysec), or when"
-        " the kernel decides (no). A power failure then loses nothing, about a second of writes,"
-        " or more. A crash of the process loses no acknowledged write with any of them.",
+        " the kernel decides (no). A power failure loses no acknowledged write (always), about"
+        " a second of writes (everysec), or more (no). A crash of the process loses no"
+        " acknowledged write with any of them.",
         change=Change.HOOK,
     )
     save: tuple[SavePoint, ...] = row(
@@ -272,8 +274,9 @@ class Parameters:
 
     memtable_size_mb: int = integer(
         "memtable-size-mb", 64, 1, 2048, Section.STORAGE,
-        "Size of a log segment, and so of the memtable that is flushed as one table. maxmemory"
-        " lowers it to 1/20 of that limit, but not below 4 MB.",
+        "Size of a log segment, and so of the memtable that is flushed as one table. If"
+        " maxmemory is set, the size is capped at 1/20 of maxmemory or 4 MB, whichever is"
+        " larger.",
         unit="MB", change=Change.NEVER,
     )
     sealed_memtables_max: int = integer(
@@ -283,8 +286,8 @@ class Parameters:
     )
     block_cache_size_mb: int = integer(
         "block-cache-size-mb", 256, 0, 1 << 20, Section.STORAGE,
-        "Memory for cached table blocks. maxmemory lowers it to 1/64 of that limit, but not"
-        " below 4 MB.",
+        "Memory for cached table blocks. If maxmemory is set, the size is capped at 1/64 of"
+        " maxmemory or 4 MB, whichever is larger.",
         unit="MB", change=Change.NEVER,
     )
     compaction_style: CompactionStyle = choice(
@@ -294,7 +297,7 @@ class Parameters:
     )
     compaction_throughput_mb: int = integer(
         "compaction-throughput-mb", 0, 0, 1 << 20, Section.STORAGE,
-        "Limit for the writes of compactions. Set it if reads are slow while they run; 0 means no"
+        "Limit for the writes of compactions. Set it if compactions slow down reads; 0 means no"
         " limit.", unit="MB/s", change=Change.HOOK,
     )
     compaction_workers: int = integer(
@@ -426,8 +429,9 @@ class Parameters:
     )
     gossip_bind: str = row(
         "gossip-bind", AddressType("ADDRESS"), "", Section.CLUSTER,
-        "Address to listen on for other nodes; the first address of bind if empty. If that means"
-        " all addresses, protected-mode limits it to this machine unless there is a secret.",
+        "Address to listen on for other nodes; the first address of bind if empty."
+        " protected-mode replaces a wildcard address with loopback, unless a password,"
+        " cluster-secret or cluster-announce-ip is set.",
         change=Change.NEVER,
     )
     seeds: tuple[str, ...] = row(
@@ -474,7 +478,7 @@ class Parameters:
     machine: str = row(
         "machine", NameType("NAME"), "", Section.CLUSTER,
         "Machine within the rack. Replicas are placed on different machines if possible. If"
-        " empty, the host name, so that nodes on one machine are recognised.",
+        " empty, the host name is used.",
         change=Change.NEVER,
     )
     node_name: str = row(
@@ -506,18 +510,19 @@ class Parameters:
     replication_backlog_mb: int = integer(
         "replication-backlog-mb", 1024, 0, 1 << 30, Section.CLUSTER,
         "Total size of the log segments that are kept for lagging replicas. A replica that lags"
-        " further needs a snapshot. maxmemory lowers it to that limit, but not below 4 MB.",
+        " further needs a snapshot. If maxmemory is set, the size is capped at maxmemory or 4"
+        " MB, whichever is larger.",
         unit="MB", change=Change.NEVER,
     )
     transfer_throughput_mb: int = integer(
         "transfer-throughput-mb", 100, 0, 1 << 20, Section.CLUSTER,
-        "Limit for the copies of partitions that this node sends and receives, per second. 0 means"
-        " no limit.", unit="MB",
+        "Megabytes per second at which this node may send and receive copies of partitions. 0"
+        " means no limit.", unit="MB",
     )
     repair_interval_s: int = integer(
         "repair-interval", 7 * 86400, 0, 1 << 30, Section.CLUSTER,
-        "How often the copies of each partition are read and compared. A copy that is damaged or"
-        " differs is replaced. 0 means only by meridian-ctl repair.", unit="s",
+        "How often the copies of each partition are read and compared. A copy that is damaged"
+        " or differs is replaced. With 0, only meridian-ctl repair compares them.", unit="s",
     )
     auto_rebalance: bool = switch(
         "auto-rebalance", True, Section.CLUSTER,
@@ -532,7 +537,7 @@ class Parameters:
     )
     partition_size_max_bytes: int = memory(
         "partition-size-max", 1024 * _MEGABYTE, _MEGABYTE, Section.CLUSTER,
-        "A partition that is larger on disk is split in two, which copies no data.",
+        "Size on disk above which a partition is split in two. A split copies no data.",
         change=Change.NEVER,
     )
     cluster_redirects: bool = switch(
@@ -585,8 +590,8 @@ class Parameters:
 
     hz: int = integer(
         "hz", 10, 0, INT32_MAX, Section.BACKGROUND,
-        "How often background work runs. Values outside of 1 to 500 are set to the nearest of"
-        " these.", unit="1/s", clamp=(1, 500),
+        "How often background work runs. Values are clamped to the range from 1 to 500.",
+        unit="1/s", clamp=(1, 500),
     )
     active_expire_effort: int = integer(
         "active-expire-effort", 1, 1, 10, Section.BACKGROUND,
@@ -621,9 +626,9 @@ class Parameters:
     )
     logfile: str = path(
         "logfile", "", Section.OBSERVABILITY,
-        "Log file; the log goes to standard output if empty. With a redis.conf it is relative to"
-        " dir, if that is given. A file that was moved away is replaced by a new one; SIGHUP opens"
-        " it at once.",
+        "Log file; the log goes to standard output if empty. With a redis.conf it is relative"
+        " to dir, if that is given. If the file is moved away, the server creates a new one;"
+        " SIGHUP makes it do so at once.",
     )
     supervised: Supervision = row(
         "supervised", ChoiceType(Supervision), Supervision.AUTO, Section.OBSERVABILITY,

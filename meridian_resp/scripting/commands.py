@@ -23,9 +23,9 @@ READ: Final = (
     Flag.READONLY | Flag.NOSCRIPT | Flag.STALE | Flag.SKIP_MONITOR | Flag.NO_MANDATORY_KEYS
     | Flag.MOVABLEKEYS | Flag.SCRIPT
 )  # fmt: skip
-COMPLEXITY: Final = "Depends on the script that is executed."
-FUNCTION_COMPLEXITY: Final = "Depends on the function that is executed."
-NOTES: Final = "We cannot tell how the keys will be used so we assume the worst, "
+COMPLEXITY: Final = "That of the script"
+FUNCTION_COMPLEXITY: Final = "That of the function"
+NOTES: Final = "The flags cover all that the Lua code may do: "
 ON_ALL_NODES: Final = ["request_policy:all_nodes", "response_policy:all_succeeded"]
 
 
@@ -40,7 +40,7 @@ def run_arguments(given: str) -> list[Argument]:
 
 
 HELP: Final = (
-    ("DEBUG (YES|SYNC|NO)", "Set the debug mode. There is no debugger."),
+    ("DEBUG (YES|SYNC|NO)", "Not supported: YES and SYNC return an error, NO does nothing."),
     ("EXISTS <sha1> [<sha1> ...]", "Return whether these scripts are in the cache."),
     ("FLUSH [ASYNC|SYNC]", "Remove all scripts from the cache."),
     ("KILL", "End the running script, unless it has written data."),
@@ -116,7 +116,7 @@ def call_function_read_only(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SCRIPT", arity=-2, group=Group.SCRIPTING, since="2.6.0",
-    summary="Container for commands about scripts.", complexity="Depends on subcommand.",
+    summary="Container for commands about scripts.", complexity="That of the subcommand",
 )  # fmt: skip
 def script(context: Context, arguments: list[bytes]) -> Reply:
     """SCRIPT without a valid subcommand."""
@@ -126,7 +126,7 @@ def script(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "LOAD", container="script", arity=3, flags=Flag.NOSCRIPT | Flag.STALE,
     group=Group.SCRIPTING, since="2.6.0", summary="Adds a script to the cache.",
-    complexity="O(N) with N being the length in bytes of the script body.",
+    complexity="O(N) for N bytes of code",
     categories=["@scripting"], tips=ON_ALL_NODES, arguments=[Argument("script")],
 )  # fmt: skip
 def script_load(context: Context, arguments: list[bytes]) -> Reply:
@@ -137,8 +137,7 @@ def script_load(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "EXISTS", container="script", arity=-3, flags=Flag.NOSCRIPT, group=Group.SCRIPTING,
     since="2.6.0", summary="Returns which scripts are in the cache.",
-    complexity="O(N) with N being the number of scripts to check (so checking a single script is "
-    "an O(1) operation).",
+    complexity="O(N) for N digests",
     categories=["@scripting"],
     tips=["request_policy:all_shards", "response_policy:agg_logical_and"],
     arguments=[Argument("sha1", multiple=True)],
@@ -152,9 +151,9 @@ def script_exists(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "FLUSH", container="script", arity=-2, flags=Flag.NOSCRIPT, group=Group.SCRIPTING,
     since="2.6.0", summary="Removes all scripts from the cache.",
-    complexity="O(N) with N being the number of scripts in cache",
+    complexity="O(N) for N cached scripts",
     categories=["@scripting"], tips=ON_ALL_NODES,
-    history=[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
+    history=[("6.2.0", "First version with `ASYNC` and `SYNC`.")],
     arguments=[
         Argument(
             "async", "oneof", optional=True, since="6.2.0",
@@ -187,7 +186,8 @@ def script_kill(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "DEBUG", container="script", arity=3, flags=Flag.NOSCRIPT, group=Group.SCRIPTING,
-    since="3.2.0", summary="Sets the debug mode of scripts.", complexity="O(1)",
+    since="3.2.0", summary="Debugging is not supported: YES and SYNC return an error, NO does"
+    " nothing.", complexity="O(1)",
     categories=["@scripting"],
     arguments=[
         Argument(

@@ -43,14 +43,17 @@ HELP: Final = (
     ("KILL", "End the running function."),
     ("LIST [LIBRARYNAME <pattern>] [WITHCODE]", "Describe the libraries."),
     ("LOAD [REPLACE] <code>", "Create a library."),
-    ("RESTORE <payload> [FLUSH|APPEND|REPLACE]", "Create the libraries of a payload."),
+    (
+        "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
+        "Create libraries from a payload of FUNCTION DUMP.",
+    ),
     ("STATS", "Return the running function and the number of libraries."),
 )
 
 
 @command(
     "FUNCTION", arity=-2, group=Group.SCRIPTING, since="7.0.0",
-    summary="Container for commands about functions.", complexity="Depends on subcommand.",
+    summary="Container for commands about functions.", complexity="That of the subcommand",
 )  # fmt: skip
 def function(context: Context, arguments: list[bytes]) -> Reply:
     """FUNCTION without a valid subcommand."""
@@ -59,7 +62,7 @@ def function(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "FLUSH", container="function", arity=-2, flags=CHANGE, group=Group.SCRIPTING, since="7.0.0",
-    summary="Deletes all libraries.", complexity="O(N) where N is the number of functions deleted",
+    summary="Deletes all libraries.", complexity="O(N) for N functions",
     categories=["@scripting"], tips=ON_ALL, arguments=[MODE],
 )  # fmt: skip
 def function_flush(context: Context, arguments: list[bytes]) -> Outcome:
@@ -74,7 +77,7 @@ def function_flush(context: Context, arguments: list[bytes]) -> Outcome:
 @command(
     "LIST", container="function", arity=-2, flags=Flag.NOSCRIPT, group=Group.SCRIPTING,
     since="7.0.0", summary="Describes the libraries.",
-    complexity="O(N) where N is the number of functions", categories=["@scripting"],
+    complexity="O(N) for N functions", categories=["@scripting"],
     tips=["nondeterministic_output_order"],
     arguments=[
         Argument("library-name-pattern", "string", "LIBRARYNAME", optional=True),
@@ -100,8 +103,8 @@ def function_list(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "DUMP", container="function", arity=2, flags=Flag.NOSCRIPT, group=Group.SCRIPTING,
-    since="7.0.0", summary="Returns all libraries as a payload.",
-    complexity="O(N) where N is the number of functions", categories=["@scripting"],
+    since="7.0.0", summary="Returns all libraries as a payload for FUNCTION RESTORE.",
+    complexity="O(N) for N functions", categories=["@scripting"],
 )  # fmt: skip
 def function_dump(context: Context, arguments: list[bytes]) -> Reply:
     """FUNCTION DUMP."""
@@ -144,7 +147,7 @@ def function_kill(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "LOAD", container="function", arity=-3, flags=ADD, group=Group.SCRIPTING, since="7.0.0",
-    summary="Creates a library.", complexity="O(1) (considering compilation time is redundant)",
+    summary="Creates a library.", complexity="O(N) for N bytes of code",
     categories=["@scripting"], tips=ON_ALL,
     arguments=[
         Argument("replace", "pure-token", "REPLACE", optional=True), Argument("function-code"),
@@ -161,8 +164,8 @@ def function_load(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "RESTORE", container="function", arity=-3, flags=ADD, group=Group.SCRIPTING, since="7.0.0",
-    summary="Creates the libraries of a payload.",
-    complexity="O(N) where N is the number of functions on the payload",
+    summary="Creates libraries from a payload of FUNCTION DUMP.",
+    complexity="O(N) for N bytes of code",
     categories=["@scripting"], tips=ON_ALL,
     arguments=[Argument("serialized-value"), POLICY],
 )  # fmt: skip

@@ -27,8 +27,8 @@ CLUSTER_ROWS: Final[tuple[MetricRow[ClusterReport], ...]] = (
     _Row(
         "meridian_cluster_map_epoch",
         _GAUGE,
-        "Epoch of the cluster map on this node, 0 without one. If nodes differ for long, they"
-        " cannot communicate.",
+        "Epoch of the cluster map on this node, 0 without one. A lasting difference between"
+        " nodes indicates that they cannot communicate.",
         lambda report: report.statistics.control.map_epoch,
     ),
     _Row(

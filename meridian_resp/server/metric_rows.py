@@ -46,7 +46,7 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_replicas_stale_total",
         _COUNTER,
-        "Times that a replica got out of sync, counted by its leader, which then repairs it.",
+        "Times that a replica fell out of sync in a partition that this node leads.",
         lambda server: server.replicas_stale,
     ),
     _Server(
@@ -76,7 +76,8 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_partitions_under_replicated",
         _GAUGE,
-        "Partitions with a leader, of which this node knows that a copy is not in sync.",
+        "Partitions that have a leader and at least one out-of-sync replica, as seen by this"
+        " node.",
         lambda server: server.partitions_under_replicated,
     ),
     _Server(
@@ -94,7 +95,7 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_disk_size_bytes",
         _GAUGE,
-        "Size of that file system, 0 if it cannot be read.",
+        "Size of the file system with the data directory, 0 if it cannot be read.",
         lambda server: server.disk_size_bytes,
     ),
     _Server(
@@ -247,7 +248,8 @@ STORAGE_ROWS: Final[tuple[MetricRow[StorageStatistics], ...]] = (
     _Storage(
         "meridian_wal_archive_waiting",
         _GAUGE,
-        "Log segments that could not be archived yet. Check the archive directory if it is not 0.",
+        "Log segments that could not be archived yet. If there are any, check the archive"
+        " directory.",
         lambda storage: storage.archive_waiting,
     ),
     _Storage(
@@ -355,7 +357,7 @@ STORAGE_ROWS: Final[tuple[MetricRow[StorageStatistics], ...]] = (
     _Storage(
         "meridian_write_delay_seconds",
         _GAUGE,
-        "Pause of writers per tick for back-pressure.",
+        "Time for which back-pressure delays writers in each tick.",
         lambda storage: storage.delay_s,
     ),
     _Storage(

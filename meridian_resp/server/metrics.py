@@ -159,8 +159,8 @@ def _buckets(bounds: Sequence[float], counts: Sequence[int]) -> list[tuple[str, 
 def _durations(commands: Sequence[CommandStatistics]) -> Metric:
     family = HistogramMetricFamily(
         "meridian_request_duration_seconds",
-        "Time from the start of a request's tick, or of the request if it is timed individually, "
-        "to its end.",
+        "Request latency in the server. Most requests are recorded with the duration of the"
+        " tick in which they ran.",
         labels=("method",),
     )
     for command in commands:
@@ -173,7 +173,7 @@ def _durations(commands: Sequence[CommandStatistics]) -> Metric:
 def _compactions(levels: Sequence[LevelStatistics]) -> Metric:
     family = HistogramMetricFamily(
         "meridian_compaction_duration_seconds",
-        "Duration of compactions by output level. Level 0 has the flushes of memtables.",
+        "Duration of compactions by output level. Memtable flushes count as level 0.",
         labels=("level",),
     )
     for level in levels:
@@ -265,7 +265,7 @@ def _error_replies(server: ServerStatistics) -> Metric:
 def _build(server: ServerStatistics) -> Metric:
     family = GaugeMetricFamily(
         "meridian_build_info",
-        "Always 1. The labels have the version, and that of Redis which it is compatible with.",
+        "Always 1. The labels give the version of Meridian and the compatible version of Redis.",
         labels=("version", "redis_version"),
     )
     family.add_metric((server.version, server.redis_version), 1)

@@ -55,9 +55,9 @@ def dump(context: Context, arguments: list[bytes]) -> Reply:
         Argument("frequency", "integer", "FREQ", optional=True, since="5.0.0"),
     ],
     history=[
-        ("3.0.0", "Added the `REPLACE` modifier."),
-        ("5.0.0", "Added the `ABSTTL` modifier."),
-        ("5.0.0", "Added the `IDLETIME` and `FREQ` options."),
+        ("3.0.0", "First version with `REPLACE`."),
+        ("5.0.0", "First version with `ABSTTL`."),
+        ("5.0.0", "First version with `IDLETIME` and `FREQ`."),
     ],
     event="restore",
 )  # fmt: skip

@@ -68,3 +68,15 @@ def test_every_command_is_on_the_page() -> None:
         for shown in command.subcommands or (command,):
             cell = f"`{syntax(shown)}`".replace("|", "\\|")
             assert f"| {cell} |" in page
+
+
+def test_own_commands_have_no_redis_version() -> None:
+    rows = commands_page().splitlines()
+    assert not [row for row in rows if "| 0." in row]
+    assert next(row for row in rows if "`MERIDIAN MAP`" in row).endswith("| Meridian only |")
+
+
+def test_unsupported_features_are_marked() -> None:
+    rows = commands_page().splitlines()
+    for name in ("CLIENT TRACKING", "CLIENT CACHING", "SCRIPT DEBUG"):
+        assert "not supported" in next(row for row in rows if row.startswith(f"| `{name} "))

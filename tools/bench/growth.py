@@ -259,11 +259,11 @@ def tables(result: GrowthResult) -> list[tuple[str, list[str], list[list[str]]]]
         *machine_lines(result.machine),
         result.description,
         f"CPU us per command by number of elements; one client, {PIPELINE} commands per packet",
-        "in commands, # is a random number below the size, % half the size, ? a new number",
+        "in commands, # is a random number below the size, % is half the size, ? is a new number",
     ]
     about_delays = [
-        f"latency of {RATE:,} SET and GET per second beside a command on {sizes[-1]:,} elements",
-        f"one SCAN of {_SCANNED_KEYS:,} keys in the slot of such a hash: {result.scan_ms:.1f} ms",
+        f"latency of {RATE:,} SET and GET per second during a command on {sizes[-1]:,} elements",
+        f"one SCAN of {_SCANNED_KEYS:,} keys in the slot of a large hash: {result.scan_ms:.1f} ms",
     ]
     return [
         ("Size of collections", about_costs, costs),

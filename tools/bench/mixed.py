@@ -247,7 +247,7 @@ def head(result: MixedResult) -> list[str]:
         *machine_lines(result.machine),
         result.description,
         f"{settings.clients} normal clients send {settings.rate:,} requests per second together, "
-        f"SET and GET of 64 bytes; {settings.keys:,} keys after filling, then twice as many",
+        f"SET and GET of 64 bytes; {settings.keys:,} keys after the filling phase",
     ]
 
 

@@ -80,9 +80,8 @@ def head(result: Comparison) -> list[str]:
         *(server_line(server) for server in result.servers),
         f"load: {settings.driver} on {load_core}, {settings.clients} clients, "
         f"{settings.value_bytes}-byte values, {settings.keyspace} keys",
-        f"runs: {settings.requests} requests each, servers in turn, "
-        f"median of {settings.rounds} round{'s' if settings.rounds > 1 else ''} "
-        "(largest maximum, mean of child processes)",
+        f"runs: {settings.requests} requests each, alternating between the servers; "
+        f"median of {settings.rounds} round{'s' if settings.rounds > 1 else ''}",
     ]
 
 

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 
 CHANGE: Final = Flag.ADMIN | Flag.STALE | Flag.NO_ASYNC_LOADING
-COMMITTED: Final = "A round of the metadata log"
+COMMITTED: Final = "A commit to the metadata log"
 NODE_ID: Final = Argument("node-id")
 SLOTS: Final = Argument("slot", "integer", multiple=True)
 SPANS: Final = Argument(
@@ -77,7 +77,7 @@ FORGET_POLL_S: Final = 0.5
         Argument("ip"), integer("port"),
         Argument("cluster_bus_port", "integer", optional=True, since="4.0.0"),
     ],
-    history=[("4.0.0", "Added the optional `cluster_bus_port` argument.")],
+    history=[("4.0.0", "First version with `cluster_bus_port`.")],
 )  # fmt: skip
 def cluster_meet(context: Context, arguments: list[bytes]) -> Outcome:
     """CLUSTER MEET ip port [bus-port].
@@ -262,8 +262,8 @@ def cluster_flushslots(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "SETSLOT", container="cluster", arity=-4, flags=CHANGE, group=Group.CLUSTER, since="3.0.0",
-    summary="Marks a slot, or moves it to a node with its keys.",
-    complexity="O(1); with NODE a round of the metadata log",
+    summary="Marks a slot as importing or migrating, or moves it and its keys to a node.",
+    complexity="O(1); with NODE a commit to the metadata log",
     arguments=[
         integer("slot"),
         Argument("subcommand", "oneof", arguments=(

@@ -43,7 +43,7 @@ HELP: Final = (
     ("ADDSLOTS <slot> [<slot> ...]", "Assign unassigned slots to this node."),
     ("ADDSLOTSRANGE <first> <last> [<first> <last> ...]", "The same for ranges of slots."),
     ("BUMPEPOCH", "Give this node the greatest config epoch."),
-    ("COUNT-FAILURE-REPORTS <node-id>", "1 if membership suspects the node, else 0."),
+    ("COUNT-FAILURE-REPORTS <node-id>", "1 if the node is suspected of having failed, else 0."),
     ("COUNTKEYSINSLOT <slot>", "Number of this node's keys in a slot."),
     ("DELSLOTS <slot> [<slot> ...]", "Unassign these slots, before a cluster is formed."),
     ("DELSLOTSRANGE <first> <last> [<first> <last> ...]", "The same for ranges of slots."),
@@ -51,7 +51,7 @@ HELP: Final = (
     ("FORGET <node-id>", "Remove a node that owns no slots."),
     ("GETKEYSINSLOT <slot> <count>", "Some of this node's keys in a slot."),
     ("FLUSHSLOTS", "Unassign all slots of this node, before a cluster is formed."),
-    ("INFO", "State and numbers."),
+    ("INFO", "State and statistics of the cluster."),
     ("KEYSLOT <key>", "The slot of a key."),
     ("LINKS", "The links between this node and others."),
     ("MEET <ip> <port> [<bus-port>]", "Make contact with a node."),
@@ -65,7 +65,7 @@ HELP: Final = (
     ("SET-CONFIG-EPOCH <epoch>", "Set the config epoch of a node that belongs to no cluster."),
     (
         "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
-        "Mark a slot, or move it to a node with its keys.",
+        "Mark a slot as importing or migrating, or move it and its keys to a node.",
     ),
     ("SHARDS", "Slots with their leader and replicas."),
     ("SLOTS", "Ranges of slots with the nodes that serve them."),
@@ -74,7 +74,7 @@ HELP: Final = (
 
 @command(
     "CLUSTER", arity=-2, group=Group.CLUSTER, since="3.0.0",
-    summary="Container for commands about the cluster.", complexity="Depends on subcommand.",
+    summary="Container for commands about the cluster.", complexity="That of the subcommand",
 )  # fmt: skip
 def cluster(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER without one of its subcommands."""
@@ -106,7 +106,7 @@ def cluster_info(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "NODES", container="cluster", arity=2, flags=Flag.STALE, group=Group.CLUSTER, since="3.0.0",
     summary="One line per node of the cluster.",
-    complexity="O(N) where N is the total number of Cluster nodes", tips=CHANGING,
+    complexity="O(N) for N nodes", tips=CHANGING,
 )  # fmt: skip
 def cluster_nodes(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER NODES."""
@@ -117,10 +117,10 @@ def cluster_nodes(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "SLOTS", container="cluster", arity=2, flags=Flag.STALE, group=Group.CLUSTER, since="3.0.0",
     summary="Ranges of slots with the nodes that serve them.",
-    complexity="O(N) where N is the total number of Cluster nodes", tips=CHANGING,
+    complexity="O(N) for N nodes", tips=CHANGING,
     documentation_flags=("deprecated",), deprecated_since="7.0.0",
     replaced_by="`CLUSTER SHARDS`",
-    history=[("4.0.0", "Added node IDs."), ("7.0.0", "Added further addresses.")],
+    history=[("4.0.0", "Nodes have an id."), ("7.0.0", "Nodes may have further addresses.")],
 )  # fmt: skip
 def cluster_slots(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER SLOTS."""
@@ -130,7 +130,7 @@ def cluster_slots(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "SHARDS", container="cluster", arity=2, flags=Flag.STALE, group=Group.CLUSTER, since="7.0.0",
     summary="Slots with their leader and replicas.",
-    complexity="O(N) where N is the total number of cluster nodes", tips=CHANGING,
+    complexity="O(N) for N nodes", tips=CHANGING,
 )  # fmt: skip
 def cluster_shards(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER SHARDS."""
@@ -160,7 +160,7 @@ def cluster_myshardid(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "KEYSLOT", container="cluster", arity=3, flags=Flag.STALE, group=Group.CLUSTER,
     since="3.0.0", summary="The slot of a key.",
-    complexity="O(N) where N is the number of bytes in the key", arguments=[Argument("key")],
+    complexity="O(N) for a key of N bytes", arguments=[Argument("key")],
 )  # fmt: skip
 def cluster_keyslot(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER KEYSLOT key."""
@@ -192,7 +192,7 @@ def _count(database: Database, slot: int) -> Generator[None, None, Reply]:
 @command(
     "GETKEYSINSLOT", container="cluster", arity=4, flags=Flag.STALE | Flag.LONG,
     group=Group.CLUSTER, since="3.0.0", summary="Some of this node's keys in a slot.",
-    complexity="O(N) where N is the number of requested keys", tips=CHANGING,
+    complexity="O(N) for N keys in the reply", tips=CHANGING,
     arguments=[SLOT, Argument("count", "integer")],
 )  # fmt: skip
 def cluster_getkeysinslot(context: Context, arguments: list[bytes]) -> Outcome:
@@ -241,7 +241,7 @@ def cluster_replicas(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "LINKS", container="cluster", arity=2, flags=Flag.STALE, group=Group.CLUSTER, since="7.0.0",
     summary="The links between this node and others.",
-    complexity="O(N) where N is the total number of Cluster nodes", tips=CHANGING,
+    complexity="O(N) for N nodes", tips=CHANGING,
 )  # fmt: skip
 def cluster_links(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER LINKS."""
@@ -250,7 +250,7 @@ def cluster_links(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "COUNT-FAILURE-REPORTS", container="cluster", arity=3, flags=QUESTION, group=Group.CLUSTER,
-    since="3.0.0", summary="Whether membership suspects a node.",
+    since="3.0.0", summary="Returns 1 if a node is suspected of having failed, else 0.",
     complexity="O(1)", tips=CHANGING, arguments=[NODE_ID],
 )  # fmt: skip
 def cluster_count_failure_reports(context: Context, arguments: list[bytes]) -> Reply:

@@ -43,7 +43,7 @@ def readonly(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "READWRITE", arity=1, flags=ANY_TIME, group=Group.CLUSTER, since="3.0.0",
-    summary="Takes READONLY back.", complexity="O(1)", categories=["@connection"],
+    summary="Undoes READONLY.", complexity="O(1)", categories=["@connection"],
 )  # fmt: skip
 def readwrite(context: Context, arguments: list[bytes]) -> Reply:
     """READWRITE."""

@@ -65,7 +65,7 @@ HELP = (
 @command(
     "MERIDIAN", arity=-2, group=Group.CLUSTER, since="0.1.0",
     summary="Container for commands that manage a cluster.",
-    complexity="Depends on subcommand.",
+    complexity="That of the subcommand",
 )  # fmt: skip
 def meridian(context: Context, arguments: list[bytes]) -> Reply:
     """MERIDIAN without one of its subcommands."""
@@ -86,7 +86,7 @@ def meridian_cluster_status(context: Context, arguments: list[bytes]) -> Later:
 @command(
     "NODES", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER,
     since="0.1.0", summary="All known nodes, as JSON.",
-    complexity="O(N+P) where N is the number of nodes and P that of partitions",
+    complexity="O(N+P) where N is the number of nodes and P the number of partitions",
 )  # fmt: skip
 def meridian_nodes(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN NODES."""
@@ -96,7 +96,7 @@ def meridian_nodes(context: Context, arguments: list[bytes]) -> Later:
 @command(
     "RING", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER,
     since="0.1.0", summary="The load of each member and its target share, as JSON.",
-    complexity="O(N+P) where N is the number of nodes and P that of partitions",
+    complexity="O(N+P) where N is the number of nodes and P the number of partitions",
 )  # fmt: skip
 def meridian_ring(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN RING."""
@@ -116,7 +116,7 @@ def meridian_map(context: Context, arguments: list[bytes]) -> Later:
 @command(
     "PLAN", container="meridian", arity=2, flags=QUESTION, group=Group.CLUSTER, since="0.1.0",
     summary="What MERIDIAN COMMIT would change now, as JSON.",
-    complexity="O(P*N) where N is the number of nodes and P that of partitions",
+    complexity="O(P*N) where N is the number of nodes and P the number of partitions",
 )  # fmt: skip
 def meridian_plan(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN PLAN. Planning runs in a thread, while clients are served."""

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 CHANGE: Final = Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_MULTI
-COMMITTED: Final = "A round of the metadata log"
+COMMITTED: Final = "A commit to the metadata log"
 NODE: Final = Argument("node")
 _NO_EPOCH: Final = "ERR an epoch must be a positive integer; MERIDIAN PLAN shows it"
 _NO_LOSS_EPOCH: Final = "ERR an epoch must be a positive integer; MERIDIAN LOSS shows it"
@@ -148,7 +148,7 @@ def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
     "ACCEPT-LOSS", container="meridian", arity=-4, flags=CHANGE, group=Group.CLUSTER,
     since="0.1.0",
     summary="Removes permanently lost nodes, and accepts the data loss that LOSS showed.",
-    complexity="A request to each member, and a round of the metadata log",
+    complexity="A request to each member, and a commit to the metadata log",
     arguments=[Argument("epoch", "integer"), Argument("node", multiple=True)],
 )  # fmt: skip
 def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
@@ -160,7 +160,8 @@ def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
 @command(
     "ACCEPT-OLD-COPY", container="meridian", arity=3, flags=CHANGE, group=Group.CLUSTER,
     since="0.1.0",
-    summary="Lets a node start from an older copy of its data directory, without later writes.",
+    summary="Lets a node start from an older copy of its data directory, which lacks later"
+    " writes.",
     complexity=COMMITTED, arguments=[NODE],
 )  # fmt: skip
 def meridian_accept_old_copy(context: Context, arguments: list[bytes]) -> Later:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 ACL_FLAGS = Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
-USERS_COST = "O(N). Where N is the number of configured users."
+USERS_COST = "O(1)"
 
 HELP = (
     (
@@ -35,7 +35,7 @@ HELP = (
 
 @command(
     "ACL", arity=-2, group=Group.SERVER, since="6.0.0",
-    summary="Container for commands about access control.", complexity="Depends on subcommand.",
+    summary="Container for commands about access control.", complexity="That of the subcommand",
 )  # fmt: skip
 def acl(context: Context, arguments: list[bytes]) -> Reply:
     """ACL without one of its subcommands."""
@@ -72,8 +72,7 @@ def acl_list(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "GETUSER", container="acl", arity=3, flags=ACL_FLAGS | Flag.ADMIN, group=Group.SERVER,
     since="6.0.0", summary="The permissions of a user.",
-    complexity="O(N). Where N is the number of password, command and pattern rules that the "
-               "user has.",
+    complexity="O(N) for N passwords",
     history=[
         ("6.2.0", "Patterns of channels."),
         ("7.0.0", "Selectors; patterns are given as one text instead of a list."),
@@ -99,7 +98,7 @@ def acl_getuser(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "CAT", container="acl", arity=-2, flags=ACL_FLAGS, group=Group.SERVER, since="6.0.0",
     summary="Names of all categories, or of the commands in one.",
-    complexity="O(1) since the categories and commands are a fixed set.",
+    complexity="O(1)",
     arguments=[Argument("categoryname", optional=True)],
 )  # fmt: skip
 def acl_cat(context: Context, arguments: list[bytes]) -> Reply:

@@ -22,7 +22,7 @@ _WILDCARDS = frozenset(b"*?[")
 ADMINISTRATION = Flag.ADMIN | Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
 
 HELP = (
-    ("GET <pattern>", "Parameters that match the glob-like <pattern>, with their values."),
+    ("GET <pattern>", "Names and values of the parameters that match a pattern."),
     ("SET <directive> <value>", "Give a parameter another value."),
     ("RESETSTAT", "Set the statistics that INFO reports to zero."),
     ("REWRITE", "Write the current settings to the configuration file."),
@@ -32,7 +32,7 @@ HELP = (
 @command(
     "CONFIG", arity=-2, group=Group.SERVER, since="2.0.0",
     summary="Container for commands about the server's settings.",
-    complexity="Depends on subcommand.",
+    complexity="That of the subcommand",
 )  # fmt: skip
 def config(context: Context, arguments: list[bytes]) -> Reply:
     """CONFIG without one of its subcommands."""
@@ -42,7 +42,7 @@ def config(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "GET", container="config", arity=-3, flags=ADMINISTRATION, group=Group.SERVER,
     since="2.0.0", summary="Values of parameters.",
-    complexity="O(N) when N is the number of configuration parameters provided",
+    complexity="O(N) for N parameters",
     history=[("7.0.0", "Several patterns in one call.")],
     arguments=[
         Argument("parameter", "block", multiple=True, arguments=(Argument("parameter"),)),
@@ -62,8 +62,8 @@ def config_get(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SET", container="config", arity=-4, flags=ADMINISTRATION, group=Group.SERVER,
-    since="2.0.0", summary="Changes parameters: all that are named, or none.",
-    complexity="O(N) when N is the number of configuration parameters provided",
+    since="2.0.0", summary="Changes parameters. If one is refused, none changes.",
+    complexity="O(N) for N parameters",
     history=[("7.0.0", "Several parameters in one call.")],
     tips=["request_policy:all_nodes", "response_policy:all_succeeded"],
     arguments=[

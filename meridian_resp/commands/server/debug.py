@@ -73,7 +73,7 @@ HELP = (
     ("DIGEST", "A hex digest of all data. Equal data gives equal digests on any node."),
     ("DIGEST-VALUE <key> [<key> ...]", "Hex digests of the values of keys."),
     ("ERROR <string>", "Return an error with this text, for tests of clients."),
-    ("LOG <message>", "Write <message> to the server's log."),
+    ("LOG <message>", "Log a message."),
     ("OBJECT <key>", "How the value of a key is represented."),
     (
         "PROTOCOL <type>",
@@ -98,7 +98,7 @@ HELP = (
         "SET-DISABLE-DENY-SCRIPTS <0|1>",
         "With 1, scripts may call commands that are otherwise refused to them.",
     ),
-    ("SLEEP <seconds>", "Block the server for this many seconds. Decimals allowed."),
+    ("SLEEP <seconds>", "Block the server for this many seconds, such as 0.5."),
 )
 
 
@@ -107,7 +107,8 @@ HELP = (
     flags=(
         Flag.ADMIN | Flag.NOSCRIPT | Flag.LOADING | Flag.STALE | Flag.PROTECTED | Flag.LONG
     ),
-    summary="Holds commands for tests.", complexity="Depends on subcommand.",
+    summary="Runs a subcommand for tests; DEBUG HELP lists them.",
+    complexity="That of the subcommand",
     documentation_flags=["syscmd"],
 )  # fmt: skip
 def debug(context: Context, arguments: list[bytes]) -> Outcome:

@@ -59,7 +59,7 @@ HELP = (
 @command(
     "COMMAND", arity=-1, flags=ASKING_ABOUT, group=Group.SERVER, since="2.8.13",
     summary="Descriptions of all commands.",
-    complexity="O(N) where N is the total number of Redis commands",
+    complexity="O(N) for N supported commands",
     categories=["@connection"], tips=ORDER,
 )  # fmt: skip
 def command_(context: Context, arguments: list[bytes]) -> Reply:
@@ -82,7 +82,7 @@ def command_count(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "INFO", container="command", arity=-2, flags=ASKING_ABOUT, group=Group.SERVER,
     since="2.8.13", summary="Descriptions of the commands named, or of all.",
-    complexity="O(N) where N is the number of commands to look up",
+    complexity="O(N) for N commands in the reply",
     categories=["@connection"], tips=ORDER,
     history=[("7.0.0", "Without a name it describes all commands.")], arguments=[NAMES],
 )  # fmt: skip
@@ -98,7 +98,7 @@ def command_info(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "DOCS", container="command", arity=-2, flags=ASKING_ABOUT, group=Group.SERVER,
     since="7.0.0", summary="Documentation of the commands named, or of all.",
-    complexity="O(N) where N is the number of commands to look up",
+    complexity="O(N) for N commands in the reply",
     categories=["@connection"], tips=ORDER, arguments=[NAMES],
 )  # fmt: skip
 def command_docs(context: Context, arguments: list[bytes]) -> Reply:
@@ -115,7 +115,7 @@ def command_docs(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "LIST", container="command", arity=-2, flags=ASKING_ABOUT, group=Group.SERVER,
     since="7.0.0", summary="Names of commands.",
-    complexity="O(N) where N is the total number of Redis commands",
+    complexity="O(N) for N supported commands",
     categories=["@connection"], tips=ORDER,
     arguments=[
         Argument("filterby", "oneof", token="FILTERBY", optional=True, arguments=(
@@ -155,7 +155,7 @@ def _filtered(specs: Iterator[CommandSpec], kind: bytes, wanted: str) -> Iterato
 @command(
     "GETKEYS", container="command", arity=-4, flags=ASKING_ABOUT, group=Group.SERVER,
     since="2.8.13", summary="Keys among the arguments of a command.",
-    complexity="O(N) where N is the number of arguments to the command",
+    complexity="O(N) for N arguments",
     categories=["@connection"],
 )  # fmt: skip
 def command_getkeys(context: Context, arguments: list[bytes]) -> Reply:
@@ -166,7 +166,7 @@ def command_getkeys(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "GETKEYSANDFLAGS", container="command", arity=-4, flags=ASKING_ABOUT, group=Group.SERVER,
     since="7.0.0", summary="Keys among the arguments of a command, with their access flags.",
-    complexity="O(N) where N is the number of arguments to the command",
+    complexity="O(N) for N arguments",
     categories=["@connection"],
 )  # fmt: skip
 def command_getkeysandflags(context: Context, arguments: list[bytes]) -> Reply:

@@ -46,7 +46,7 @@ HELP = (
 
 @command(
     "LATENCY", arity=-2, group=Group.SERVER, since="2.8.13",
-    summary="Container for commands about latency.", complexity="Depends on subcommand.",
+    summary="Container for commands about latency.", complexity="That of the subcommand",
 )  # fmt: skip
 def latency(context: Context, arguments: list[bytes]) -> Reply:
     """LATENCY without one of its subcommands."""
@@ -134,8 +134,7 @@ def latency_doctor(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "HISTOGRAM", container="latency", arity=-2, flags=ADMINISTRATION, group=Group.SERVER,
     since="7.0.0", summary="Returns cumulative latency histograms of commands.",
-    complexity="O(N) where N is the number of commands with latency information being "
-               "retrieved.",
+    complexity="O(N) for N histograms in the reply",
     tips=PER_NODE, arguments=[Argument("command", optional=True, multiple=True)],
 )  # fmt: skip
 def latency_histogram(context: Context, arguments: list[bytes]) -> Reply:

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 PER_SHARD = ["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]
-ALLOCATOR_COST = "Depends on how much memory is allocated, could be slow"
 #: MEMORY DOCTOR warns if more than this share of memory is outside caches and buffers.
 OVERHEAD_SHARE_MAX: Final = 0.75
 #: MEMORY DOCTOR warns above this number of sealed memtables. A few are normal, because they wait
@@ -40,7 +39,7 @@ SMALL_PROCESS_BYTES: Final = 200 << 20
 
 HELP = (
     ("DOCTOR", "A readable report on memory use."),
-    ("MALLOC-STATS", "Statistics of the allocator."),
+    ("MALLOC-STATS", "A notice that allocator statistics are not supported."),
     ("PURGE", "Return free memory to the operating system."),
     ("STATS", "Memory use by purpose."),
     (
@@ -52,7 +51,7 @@ HELP = (
 
 @command(
     "MEMORY", arity=-2, group=Group.SERVER, since="4.0.0",
-    summary="Container for commands about memory.", complexity="Depends on subcommand.",
+    summary="Container for commands about memory.", complexity="That of the subcommand",
 )  # fmt: skip
 def memory(context: Context, arguments: list[bytes]) -> Reply:
     """MEMORY without one of its subcommands."""
@@ -62,7 +61,7 @@ def memory(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "USAGE", container="memory", arity=-3, flags=Flag.READONLY, group=Group.SERVER,
     since="4.0.0", summary="Estimated bytes that a key and its value take in memory.",
-    complexity="O(N) where N is the number of samples.", keys=[Keys(("RO",), first=2)],
+    complexity="O(1)", keys=[Keys(("RO",), first=2)],
     arguments=[
         Argument("key", "key", key_spec_index=0),
         Argument("count", "integer", token="SAMPLES", optional=True),
@@ -168,7 +167,8 @@ def doctor_report(*, used: int, machine: int, known: int, sealed_memtables: int)
 
 @command(
     "MALLOC-STATS", container="memory", arity=2, group=Group.SERVER, since="4.0.0",
-    summary="Statistics of the allocator.", complexity=ALLOCATOR_COST, tips=PER_SHARD,
+    summary="A notice that allocator statistics are not supported.",
+    complexity="O(1)", tips=PER_SHARD,
 )  # fmt: skip
 def memory_malloc_stats(context: Context, arguments: list[bytes]) -> Reply:
     """MEMORY MALLOC-STATS: Python's allocator has no statistics; the reply is that of Redis."""
@@ -178,7 +178,7 @@ def memory_malloc_stats(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "PURGE", container="memory", arity=2, group=Group.SERVER, since="4.0.0",
     summary="Returns free memory to the operating system.",
-    complexity=ALLOCATOR_COST,
+    complexity="O(N) for a heap of N bytes",
     tips=["request_policy:all_shards", "response_policy:all_succeeded"],
 )  # fmt: skip
 def memory_purge(context: Context, arguments: list[bytes]) -> Reply:

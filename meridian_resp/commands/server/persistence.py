@@ -58,7 +58,7 @@ def _warn_about_dumps(context: Context) -> None:
     "SAVE", arity=1, group=Group.SERVER, since="1.0.0",
     flags=Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_ASYNC_LOADING | Flag.NO_MULTI | Flag.LONG,
     summary="Writes all data into tables and waits until it is done. Writes no RDB file.",
-    complexity="O(N) where N is the total number of keys in all databases",
+    complexity="O(N) for N records in memtables",
 )  # fmt: skip
 def save(context: Context, arguments: list[bytes]) -> Outcome:
     """SAVE; other clients are served at the same time."""

@@ -118,7 +118,7 @@ def _timeout_s(given: bytes) -> float:
 
 @command(
     "LOLWUT", arity=-1, flags=Flag.READONLY | Flag.FAST, group=Group.SERVER, since="5.0.0",
-    summary="A figure, and the version.", complexity="",
+    summary="Returns a drawing and the server's version.", complexity="",
     arguments=[Argument("version", "integer", token="VERSION", optional=True)],
 )  # fmt: skip
 def lolwut(context: Context, arguments: list[bytes]) -> Reply:

@@ -21,17 +21,17 @@ USUAL_COUNT = 10
 HELP = (
     (
         "GET [<count>]",
-        "The newest <count> entries (default: 10, -1 means all). An entry is made of:\n"
-        "id, Unix time, duration in microseconds, arguments, client address, client name",
+        "The newest <count> entries (10 if omitted, all with -1). Each entry has:\nid, Unix"
+        " time, duration in microseconds, arguments, client address, client name",
     ),
-    ("LEN", "Number of entries."),
-    ("RESET", "Forget all entries."),
+    ("LEN", "Number of entries in the slow log."),
+    ("RESET", "Empty the slow log."),
 )
 
 
 @command(
     "SLOWLOG", arity=-2, group=Group.SERVER, since="2.2.12",
-    summary="Container for commands about the slow log.", complexity="Depends on subcommand.",
+    summary="Container for commands about the slow log.", complexity="That of the subcommand",
 )  # fmt: skip
 def slowlog(context: Context, arguments: list[bytes]) -> Reply:
     """SLOWLOG without one of its subcommands."""
@@ -41,7 +41,7 @@ def slowlog(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "GET", container="slowlog", arity=-2, flags=ADMINISTRATION, group=Group.SERVER,
     since="2.2.12", summary="The newest slow commands.",
-    complexity="O(N) where N is the number of entries returned",
+    complexity="O(N) for N entries in the reply",
     tips=["request_policy:all_nodes", "nondeterministic_output"],
     history=[("4.0.0", "Entries include the client's address and name.")],
     arguments=[Argument("count", "integer", optional=True)],
@@ -69,7 +69,7 @@ def slowlog_get(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "LEN", container="slowlog", arity=2, flags=ADMINISTRATION, group=Group.SERVER,
-    since="2.2.12", summary="Number of entries.", complexity="O(1)",
+    since="2.2.12", summary="Number of entries in the slow log.", complexity="O(1)",
     tips=["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
 )  # fmt: skip
 def slowlog_len(context: Context, arguments: list[bytes]) -> Reply:
@@ -79,8 +79,8 @@ def slowlog_len(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "RESET", container="slowlog", arity=2, flags=ADMINISTRATION, group=Group.SERVER,
-    since="2.2.12", summary="Forgets all entries.",
-    complexity="O(N) where N is the number of entries in the slowlog",
+    since="2.2.12", summary="Empties the slow log.",
+    complexity="O(N) for N entries",
     tips=["request_policy:all_nodes", "response_policy:all_succeeded"],
 )  # fmt: skip
 def slowlog_reset(context: Context, arguments: list[bytes]) -> Reply:

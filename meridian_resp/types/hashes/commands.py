@@ -71,7 +71,7 @@ def read_hash(context: Context, key: bytes) -> Hash | None:
     summary="Sets fields of a hash, which is created if it does not exist.",
     complexity="O(N) where N is the number of fields.",
     keys=[UPDATE], categories=["@hash"], arguments=[KEY, FIELD_VALUE_PAIRS],
-    history=[("4.0.0", "Accepts multiple `field` and `value` arguments.")],
+    history=[("4.0.0", "Several fields in one call.")],
 )  # fmt: skip
 def hset(context: Context, arguments: list[bytes]) -> Reply:
     """HSET key field value [field value ...]: the number of new fields."""
@@ -90,7 +90,7 @@ def hset(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(N) where N is the number of fields.",
     keys=[UPDATE], categories=["@hash"], arguments=[KEY, FIELD_VALUE_PAIRS],
     documentation_flags=["deprecated"], deprecated_since="4.0.0",
-    replaced_by="`HSET` with multiple field-value pairs",
+    replaced_by="`HSET`",
     event="hset",
 )  # fmt: skip
 def hmset(context: Context, arguments: list[bytes]) -> Reply:
@@ -161,10 +161,10 @@ def hmget(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "HDEL", arity=-3, flags=Flag.WRITE | Flag.FAST, group=Group.HASH, since="2.0.0",
-    summary="Deletes fields of a hash. A hash without fields does not exist.",
+    summary="Deletes fields of a hash. Deletes the key if no field remains.",
     complexity="O(N) where N is the number of fields.",
     keys=[FIELDS_DELETED], categories=["@hash"], arguments=[KEY, FIELDS],
-    history=[("2.4.0", "Accepts multiple `field` arguments.")],
+    history=[("2.4.0", "Several fields in one call.")],
 )  # fmt: skip
 def hdel(context: Context, arguments: list[bytes]) -> Reply:
     """HDEL key field [field ...]: how many existed."""
@@ -215,7 +215,7 @@ def hstrlen(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "HKEYS", arity=2, flags=Flag.READONLY, group=Group.HASH, since="2.0.0",
     summary="Returns all fields of a hash.",
-    complexity="O(N) where N is the size of the hash.",
+    complexity="O(N) for a hash with N fields",
     keys=[READ], categories=["@hash"], arguments=[KEY], tips=UNORDERED,
 )  # fmt: skip
 def hkeys(context: Context, arguments: list[bytes]) -> Outcome:
@@ -234,7 +234,7 @@ def _array(context: Context, arguments: list[bytes], items: Collection[bytes]) -
 @command(
     "HVALS", arity=2, flags=Flag.READONLY, group=Group.HASH, since="2.0.0",
     summary="Returns the values of all fields of a hash.",
-    complexity="O(N) where N is the size of the hash.",
+    complexity="O(N) for a hash with N fields",
     keys=[READ], categories=["@hash"], arguments=[KEY], tips=UNORDERED,
 )  # fmt: skip
 def hvals(context: Context, arguments: list[bytes]) -> Outcome:
@@ -246,7 +246,7 @@ def hvals(context: Context, arguments: list[bytes]) -> Outcome:
 @command(
     "HGETALL", arity=2, flags=Flag.READONLY, group=Group.HASH, since="2.0.0",
     summary="Returns all fields of a hash with their values.",
-    complexity="O(N) where N is the size of the hash.",
+    complexity="O(N) for a hash with N fields",
     keys=[READ], categories=["@hash"], arguments=[KEY], tips=UNORDERED,
 )  # fmt: skip
 def hgetall(context: Context, arguments: list[bytes]) -> Outcome:
@@ -319,7 +319,7 @@ def _field_to_add_to(context: Context, key: bytes, field: bytes) -> bytes | None
 @command(
     "HRANDFIELD", arity=-2, flags=Flag.READONLY, group=Group.HASH, since="6.2.0",
     summary="Returns random fields of a hash.",
-    complexity="O(N) where N is the number of fields returned.",
+    complexity="O(N) for N fields in the reply",
     keys=[READ], categories=["@hash"],
     arguments=[
         KEY,
@@ -358,8 +358,8 @@ def hrandfield(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "HSCAN", arity=-3, flags=Flag.READONLY, group=Group.HASH, since="2.8.0",
-    summary="Returns some fields of a hash with their values, and the cursor for more.",
-    complexity="O(1) for every call. O(N) for a complete scan, where N is the size of the hash.",
+    summary="Returns some fields of a hash with their values, and the cursor for the next call.",
+    complexity="O(1) per call and O(N) per full scan, where N is the size of the hash.",
     keys=[READ], categories=["@hash"],
     arguments=[
         KEY,

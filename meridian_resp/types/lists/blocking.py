@@ -35,8 +35,8 @@ COST: Final = "O(N) where N is the number of keys."
 
 @command(
     "BLPOP", arity=-3, flags=BLOCKING, group=Group.LIST, since="2.0.0",
-    summary="Removes and returns the first element of the first list that exists, or waits for"
-    " one.",
+    summary="Removes and returns the first element of the first list that exists. Blocks until"
+    " one is available.",
     complexity=COST, keys=[ALL_BUT_LAST], categories=["@list"], arguments=[KEYS, TIMEOUT],
     history=[FRACTIONS],
     event="lpop",
@@ -48,8 +48,8 @@ def blpop(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "BRPOP", arity=-3, flags=BLOCKING, group=Group.LIST, since="2.0.0",
-    summary="Removes and returns the last element of the first list that exists, or waits for"
-    " one.",
+    summary="Removes and returns the last element of the first list that exists. Blocks until"
+    " one is available.",
     complexity=COST, keys=[ALL_BUT_LAST], categories=["@list"], arguments=[KEYS, TIMEOUT],
     history=[FRACTIONS],
     event="rpop",
@@ -71,8 +71,8 @@ def _pop(context: Context, arguments: list[bytes], *, is_left: bool) -> Outcome:
 
 @command(
     "BLMOVE", arity=6, flags=BLOCKING | Flag.DENYOOM, group=Group.LIST, since="6.2.0",
-    summary="Moves an element from an end of a list to an end of another one and returns it, or"
-    " waits for one.",
+    summary="Moves an element from an end of a list to an end of another one and returns it."
+    " Blocks until one is available.",
     complexity="O(1)",
     keys=MOVED_KEYS, categories=["@list"],
     arguments=[
@@ -92,13 +92,13 @@ def blmove(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "BRPOPLPUSH", arity=4, flags=BLOCKING | Flag.DENYOOM, group=Group.LIST, since="2.2.0",
-    summary="Moves the last element of a list to the head of another one and returns it, or waits"
-    " for one.",
+    summary="Moves the last element of a list to the head of another one and returns it. Blocks"
+    " until one is available.",
     complexity="O(1)",
     keys=MOVED_KEYS, categories=["@list"], arguments=[SOURCE, DESTINATION, TIMEOUT],
     history=[FRACTIONS],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`BLMOVE` with the `RIGHT` and `LEFT` arguments",
+    replaced_by="`BLMOVE ... RIGHT LEFT`",
     event=move_events,
 )  # fmt: skip
 def brpoplpush(context: Context, arguments: list[bytes]) -> Outcome:
@@ -118,8 +118,8 @@ def _moved_or_wait(context: Context, arguments: list[bytes], moved: Outcome) -> 
 @command(
     "BLMPOP", arity=-5, flags=Flag.WRITE | Flag.BLOCKING | Flag.MOVABLEKEYS, group=Group.LIST,
     since="7.0.0",
-    summary="Removes and returns elements of the first list that exists, or waits for some.",
-    complexity="O(N+M) where N is the number of keys and M the number of elements returned.",
+    summary="Removes and returns elements of the first list that exists. Blocks until one exists.",
+    complexity="O(N+M) for N keys and M elements in the reply",
     keys=[Keys(("RW", "access", "delete"), first=2, count_at=0)], categories=["@list"],
     arguments=[
         TIMEOUT,

@@ -38,8 +38,8 @@ SOURCE: Final = Argument("source", "key", key_spec_index=0)
 DESTINATION: Final = Argument("destination", "key", key_spec_index=1)
 MOVED_KEYS: Final = (READ_AND_DELETE, Keys(("RW", "insert"), first=2))
 PUSH_COST: Final = "O(N) where N is the number of elements."
-POP_COST: Final = "O(N) where N is the number of elements returned."
-SEVERAL_ELEMENTS: Final = "Accepts multiple `element` arguments."
+POP_COST: Final = "O(N) for N elements in the reply"
+SEVERAL_ELEMENTS: Final = "Several elements in one call."
 #: Effects that pop one element, by `is_left`.
 _POPS: Final = [Elements(Kind.LIST, AtEnd(None, is_left)) for is_left in (False, True)]
 
@@ -115,9 +115,10 @@ def _push(
 
 @command(
     "LPOP", arity=-2, flags=Flag.WRITE | Flag.FAST, group=Group.LIST, since="1.0.0",
-    summary="Removes and returns the first elements of a list. An empty list does not exist.",
+    summary="Removes and returns the first elements of a list. Deletes the key if no element"
+    " remains.",
     complexity=POP_COST, keys=[READ_AND_DELETE], categories=["@list"], arguments=[KEY, COUNT],
-    history=[("6.2.0", "Added the `count` argument.")],
+    history=[("6.2.0", "First version with `count`.")],
 )  # fmt: skip
 def lpop(context: Context, arguments: list[bytes]) -> Reply:
     """LPOP key [count]."""
@@ -126,9 +127,10 @@ def lpop(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "RPOP", arity=-2, flags=Flag.WRITE | Flag.FAST, group=Group.LIST, since="1.0.0",
-    summary="Removes and returns the last elements of a list. An empty list does not exist.",
+    summary="Removes and returns the last elements of a list. Deletes the key if no element"
+    " remains.",
     complexity=POP_COST, keys=[READ_AND_DELETE], categories=["@list"], arguments=[KEY, COUNT],
-    history=[("6.2.0", "Added the `count` argument.")],
+    history=[("6.2.0", "First version with `count`.")],
 )  # fmt: skip
 def rpop(context: Context, arguments: list[bytes]) -> Reply:
     """RPOP key [count]: the last element comes first."""
@@ -205,7 +207,7 @@ def lmove(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(1)",
     keys=MOVED_KEYS, categories=["@list"], arguments=[SOURCE, DESTINATION],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`LMOVE` with the `RIGHT` and `LEFT` arguments",
+    replaced_by="`LMOVE ... RIGHT LEFT`",
     event=move_events,
 )  # fmt: skip
 def rpoplpush(context: Context, arguments: list[bytes]) -> Reply:
@@ -252,7 +254,7 @@ def pop_events(at: int, arguments: list[bytes], key: bytes, change: Change) -> t
 @command(
     "LMPOP", arity=-4, flags=Flag.WRITE | Flag.MOVABLEKEYS, group=Group.LIST, since="7.0.0",
     summary="Removes and returns elements of the first list that exists.",
-    complexity="O(N+M) where N is the number of keys and M the number of elements returned.",
+    complexity="O(N+M) for N keys and M elements in the reply",
     keys=[Keys(("RW", "access", "delete"), count_at=0)], categories=["@list"],
     arguments=[
         integer("numkeys"),

@@ -58,7 +58,7 @@ def llen(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "LRANGE", arity=4, flags=Flag.READONLY, group=Group.LIST, since="1.0.0",
-    summary="Returns a range of elements of a list.",
+    summary="Returns the elements of a list between two indexes, both included.",
     complexity="O(S+N) where S is the distance of the start from the nearer end of the list, and N"
     " the number of elements returned.",
     keys=[READ], categories=["@list"], arguments=[KEY, integer("start"), integer("stop")],
@@ -152,7 +152,8 @@ def linsert(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "LREM", arity=4, flags=Flag.WRITE, group=Group.LIST, since="1.0.0",
-    summary="Removes elements that are equal to the given one. An empty list does not exist.",
+    summary="Removes elements that are equal to the given one. Deletes the key if no element"
+    " remains.",
     complexity="O(N) where N is the length of the list.",
     keys=[REMOVED_FROM], categories=["@list"], arguments=[KEY, integer("count"), ELEMENT],
 )  # fmt: skip
@@ -175,7 +176,7 @@ def lrem(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "LTRIM", arity=4, flags=Flag.WRITE, group=Group.LIST, since="1.0.0",
-    summary="Removes all elements outside of a range. An empty list does not exist.",
+    summary="Removes all elements outside of a range. Deletes the key if no element remains.",
     complexity="O(N) where N is the number of elements removed.",
     keys=[REMOVED_FROM], categories=["@list"],
     arguments=[KEY, integer("start"), integer("stop")],

@@ -46,14 +46,12 @@ def _destination(arguments: list[bytes]) -> list[int]:
 
 NAMED_KEYS: Final = Keys(
     ("RO", "access"),
-    notes="For the optional BY/GET keyword. It is marked 'unknown' because the key names derive"
-    " from the content of the key we sort",
+    notes="BY and GET read keys whose names depend on the sorted elements",
     search=lambda _: [],
 )
 DESTINATION: Final = Keys(
     ("OW", "update"),
-    notes="For the optional STORE keyword. It is marked 'unknown' because the keyword can appear"
-    " anywhere in the argument array",
+    notes="The key after STORE has no fixed position",
     search=_destination,
 )
 OPTIONS: Final = (
@@ -70,8 +68,8 @@ OPTIONS: Final = (
     Argument("sorting", "pure-token", "ALPHA", optional=True),
 )  # fmt: skip
 COST: Final = (
-    "O(N*log(N)+M) where N is the number of elements and M the number of those returned. O(N)"
-    " without sorting."
+    "O(N*log(N)+M) where N is the number of elements and M the number returned. O(N) without"
+    " sorting."
 )
 
 

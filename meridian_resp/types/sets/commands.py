@@ -61,7 +61,7 @@ def read_set(context: Context, key: bytes) -> Set | None:
     summary="Adds members to a set, which is created if it does not exist.",
     complexity="O(N) where N is the number of members.",
     keys=[EXTEND], categories=["@set"], arguments=[KEY, MEMBERS],
-    history=[("2.4.0", "Accepts multiple `member` arguments.")],
+    history=[("2.4.0", "Several members in one call.")],
 )  # fmt: skip
 def sadd(context: Context, arguments: list[bytes]) -> Reply:
     """SADD key member [member ...]: the number of new members."""
@@ -80,10 +80,10 @@ def sadd(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SREM", arity=-3, flags=FAST_WRITE, group=Group.SET, since="1.0.0",
-    summary="Removes members from a set. A set without members does not exist.",
+    summary="Removes members from a set. Deletes the key if no member remains.",
     complexity="O(N) where N is the number of members.",
     keys=[MEMBERS_DELETED], categories=["@set"], arguments=[KEY, MEMBERS],
-    history=[("2.4.0", "Accepts multiple `member` arguments.")],
+    history=[("2.4.0", "Several members in one call.")],
 )  # fmt: skip
 def srem(context: Context, arguments: list[bytes]) -> Reply:
     """SREM key member [member ...]: how many were members."""
@@ -158,7 +158,7 @@ def set_head(context: Context, count: int) -> bytes:
     complexity="O(N) where N is the number of members returned.",
     keys=[READ_AND_DELETE], categories=["@set"],
     arguments=[KEY, Argument("count", "integer", optional=True, since="3.2.0")],
-    history=[("3.2.0", "Added the `count` argument.")], tips=["nondeterministic_output"],
+    history=[("3.2.0", "First version with `count`.")], tips=["nondeterministic_output"],
 )  # fmt: skip
 def spop(context: Context, arguments: list[bytes]) -> Reply:
     """SPOP key [count]."""
@@ -185,7 +185,7 @@ def spop(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(N) where N is the number of members returned.",
     keys=[READ], categories=["@set"],
     arguments=[KEY, Argument("count", "integer", optional=True, since="2.6.0")],
-    history=[("2.6.0", "Added the optional `count` argument.")],
+    history=[("2.6.0", "First version with `count`.")],
     tips=["nondeterministic_output"],
 )  # fmt: skip
 def srandmember(context: Context, arguments: list[bytes]) -> Outcome:
@@ -210,7 +210,7 @@ def move_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str
 
 @command(
     "SMOVE", arity=4, flags=FAST_WRITE, group=Group.SET, since="1.0.0",
-    summary="Moves a member from one set to another.",
+    summary="Removes a member from the source set and adds it to the destination.",
     complexity="O(1)",
     keys=[READ_AND_DELETE, Keys(("RW", "insert"), first=2)], categories=["@set"],
     arguments=[
@@ -239,8 +239,8 @@ def smove(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SSCAN", arity=-3, flags=Flag.READONLY, group=Group.SET, since="2.8.0",
-    summary="Returns some members of a set, and the cursor for more.",
-    complexity="O(1) for every call. O(N) for a complete scan, where N is the size of the set.",
+    summary="Returns some members of a set, and the cursor for the next call.",
+    complexity="O(1) per call and O(N) per full scan, where N is the size of the set.",
     keys=[READ], categories=["@set"],
     arguments=[
         KEY,

@@ -39,9 +39,7 @@ DESTINATION_AND_SOURCE_KEYS: Final = (
     Argument("key", "key", key_spec_index=1, multiple=True),
 )
 ALL_MEMBERS: Final = "O(N) where N is the number of members of all sets."
-SMALLEST_TIMES_SETS: Final = (
-    "O(N*M) where N is the size of the smallest set and M is the number of sets."
-)
+SMALLEST_TIMES_SETS: Final = "O(N*M) for M sets, the smallest of which has N members"
 NO_MEMBERS: Final[AnyDict[None]] = {}
 #: The number of members to examine, and the result as one list per slice.
 Search = tuple[int, Iterator[list[bytes]]]

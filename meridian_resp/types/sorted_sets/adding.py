@@ -54,9 +54,9 @@ def add_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str,
                  arguments=(Argument("score", "double"), MEMBER)),
     ],
     history=[
-        ("2.4.0", "Accepts multiple elements."),
-        ("3.0.2", "Added the `XX`, `NX`, `CH` and `INCR` options."),
-        ("6.2.0", "Added the `GT` and `LT` options."),
+        ("2.4.0", "Several members in one call."),
+        ("3.0.2", "First version with `XX`, `NX`, `CH` and `INCR`."),
+        ("6.2.0", "First version with `GT` and `LT`."),
     ],
     event=add_events,
 )  # fmt: skip

@@ -32,7 +32,7 @@ COST: Final = "O(K+log(N)) where K is the number of keys and N the number of mem
 @command(
     "BZPOPMIN", arity=-3, flags=BLOCKING, group=Group.SORTED_SET, since="5.0.0",
     summary="Removes and returns the member with the lowest score of the first sorted set that"
-    " exists, or waits for one.",
+    " exists. Blocks until one is available.",
     complexity=COST, keys=[ALL_BUT_LAST], categories=["@sortedset"], arguments=[KEYS, TIMEOUT],
     history=[FRACTIONS],
     event="zpopmin",
@@ -45,7 +45,7 @@ def bzpopmin(context: Context, arguments: list[bytes]) -> Outcome:
 @command(
     "BZPOPMAX", arity=-3, flags=BLOCKING, group=Group.SORTED_SET, since="5.0.0",
     summary="Removes and returns the member with the highest score of the first sorted set that"
-    " exists, or waits for one.",
+    " exists. Blocks until one is available.",
     complexity=COST, keys=[ALL_BUT_LAST], categories=["@sortedset"], arguments=[KEYS, TIMEOUT],
     history=[FRACTIONS],
     event="zpopmax",
@@ -69,9 +69,10 @@ def _pop(context: Context, arguments: list[bytes], *, highest: bool) -> Outcome:
 @command(
     "BZMPOP", arity=-5, flags=Flag.WRITE | Flag.BLOCKING | Flag.MOVABLEKEYS,
     group=Group.SORTED_SET, since="7.0.0",
-    summary="Removes and returns members of the first sorted set that exists, or waits for some.",
+    summary="Removes and returns members of the first sorted set that exists. Blocks until one"
+    " exists.",
     complexity="O(K+M*log(N)) where K is the number of keys, N the number of members and M the"
-    " number of those returned.",
+    " number returned.",
     keys=[Keys(("RW", "access", "delete"), first=2, count_at=0)], categories=["@sortedset"],
     arguments=[
         TIMEOUT,

@@ -99,11 +99,11 @@ AREA: Final = (
     ),
 )  # fmt: skip
 SEARCH_COST: Final = (
-    "O(N+M*log(M)) where N is the number of members in the cells of the map around the area, and M"
-    " the number of those in it."
+    "O(N+M*log(M)) where N is the number of members in the geohash cells that cover the area,"
+    " and M the number inside the area."
 )
-UPPER_CASE_UNITS: Final = ("7.0.0", "Added support for uppercase unit names.")
-NEW_ANY: Final = ("6.2.0", "Added the `ANY` option for `COUNT`.")
+UPPER_CASE_UNITS: Final = ("7.0.0", "Units may be in upper case.")
+NEW_ANY: Final = ("6.2.0", "`ANY` may follow `COUNT`.")
 
 
 @command(
@@ -119,7 +119,7 @@ NEW_ANY: Final = ("6.2.0", "Added the `ANY` option for `COUNT`.")
         Argument("longitude_latitude_member", "block", multiple=True,
                  arguments=(LONGITUDE, LATITUDE, Argument("member"))),
     ],
-    history=[("6.2.0", "Added the `CH`, `NX` and `XX` options.")],
+    history=[("6.2.0", "First version with `CH`, `NX` and `XX`.")],
     event="zadd",
 )  # fmt: skip
 def geoadd(context: Context, arguments: list[bytes]) -> Outcome:
@@ -190,7 +190,7 @@ def _shown_point(context: Context, point: Point) -> bytes:
 
 @command(
     "GEODIST", arity=-4, flags=Flag.READONLY, group=Group.GEO, since="3.2.0",
-    summary="Returns the distance between two members.", complexity="O(1)",
+    summary="Returns how far apart two members are, in meters by default.", complexity="O(1)",
     keys=[READ], categories=["@geo"],
     arguments=[
         KEY, Argument("member1"), Argument("member2"), attrs.evolve(UNIT, optional=True),
@@ -423,7 +423,7 @@ def geosearch(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "GEOSEARCHSTORE", arity=-8, flags=Flag.WRITE | Flag.DENYOOM, group=Group.GEO, since="6.2.0",
-    summary="Stores the members in a circle or a box in a key.",
+    summary="Finds the members in a circle or a box, and stores them in a key.",
     complexity=SEARCH_COST, keys=[Keys(("OW", "update")), Keys(("RO", "access"), first=2)],
     categories=["@geo"],
     arguments=[
@@ -460,7 +460,7 @@ def geosearchstore(context: Context, arguments: list[bytes]) -> Outcome:
     ],
     history=[NEW_ANY, UPPER_CASE_UNITS], documentation_flags=["deprecated"],
     deprecated_since="6.2.0",
-    replaced_by="`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument",
+    replaced_by="`GEOSEARCH ... BYRADIUS` or `GEOSEARCHSTORE ... BYRADIUS`",
     event="georadiusstore",
 )  # fmt: skip
 def georadius(context: Context, arguments: list[bytes]) -> Outcome:
@@ -474,7 +474,7 @@ def georadius(context: Context, arguments: list[bytes]) -> Outcome:
     complexity=SEARCH_COST, keys=[READ], categories=["@geo"],
     arguments=[KEY, LONGITUDE, LATITUDE, RADIUS, UNIT, *DETAILS, COUNT_AND_NEW_ANY, ORDER],
     history=[NEW_ANY], documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`GEOSEARCH` with the `BYRADIUS` argument",
+    replaced_by="`GEOSEARCH ... BYRADIUS`",
 )  # fmt: skip
 def georadius_ro(context: Context, arguments: list[bytes]) -> Outcome:
     """GEORADIUS_RO key longitude latitude radius unit [...]."""
@@ -492,7 +492,7 @@ def _search_circle(context: Context, arguments: list[bytes], options: dict[bytes
 @command(
     "GEORADIUSBYMEMBER", arity=-5, flags=Flag.WRITE | Flag.DENYOOM | Flag.MOVABLEKEYS,
     group=Group.GEO, since="3.2.0",
-    summary="Returns or stores the members within a distance of another one.",
+    summary="Returns or stores the members within a distance of a given member.",
     complexity=SEARCH_COST,
     keys=[
         READ,
@@ -502,7 +502,8 @@ def _search_circle(context: Context, arguments: list[bytes], options: dict[bytes
     categories=["@geo"],
     arguments=[KEY, Argument("member"), RADIUS, UNIT, *DETAILS, COUNT, ORDER, *STORED],
     history=[UPPER_CASE_UNITS], documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
+    replaced_by="`GEOSEARCH ... FROMMEMBER ... BYRADIUS` or `GEOSEARCHSTORE ... FROMMEMBER ..."
+    " BYRADIUS`",
     event="georadiusstore",
 )  # fmt: skip
 def georadiusbymember(context: Context, arguments: list[bytes]) -> Outcome:
@@ -512,11 +513,11 @@ def georadiusbymember(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "GEORADIUSBYMEMBER_RO", arity=-5, flags=Flag.READONLY, group=Group.GEO, since="3.2.10",
-    summary="Returns the members within a distance of another one.",
+    summary="Returns the members within a distance of a given member.",
     complexity=SEARCH_COST, keys=[READ], categories=["@geo"],
     arguments=[KEY, Argument("member"), RADIUS, UNIT, *DETAILS, COUNT, ORDER],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments",
+    replaced_by="`GEOSEARCH ... FROMMEMBER ... BYRADIUS`",
 )  # fmt: skip
 def georadiusbymember_ro(context: Context, arguments: list[bytes]) -> Outcome:
     """GEORADIUSBYMEMBER_RO key member radius unit [...]."""

@@ -56,12 +56,8 @@ SORT_BY: Final = Argument(
     "sortby", "oneof", optional=True, arguments=(word("byscore"), word("bylex"))
 )
 WITH_SCORES: Final = word("withscores", optional=True)
-RANGE_COST: Final = (
-    "O(log(N)+M) where N is the number of members and M the number of those returned."
-)
-REMOVAL_COST: Final = (
-    "O(log(N)+M) where N is the number of members and M the number of those removed."
-)
+RANGE_COST: Final = "O(log(N)+M) where N is the number of members and M the number returned."
+REMOVAL_COST: Final = "O(log(N)+M) where N is the number of members and M the number removed."
 
 
 # --- finding ranges ---
@@ -247,7 +243,7 @@ def _reply_to(context: Context, arguments: list[bytes], query: Query) -> Outcome
 
 @command(
     "ZRANGE", arity=-4, flags=Flag.READONLY, group=Group.SORTED_SET, since="1.2.0",
-    summary="Returns a range of members of a sorted set.",
+    summary="Returns the members between two ranks, scores or lexicographical bounds.",
     complexity=RANGE_COST, keys=[READ], categories=["@sortedset"],
     arguments=[
         KEY,
@@ -258,7 +254,7 @@ def _reply_to(context: Context, arguments: list[bytes], query: Query) -> Outcome
         LIMIT_OF_RANGES,
         WITH_SCORES,
     ],
-    history=[("6.2.0", "Added the `REV`, `BYSCORE`, `BYLEX` and `LIMIT` options.")],
+    history=[("6.2.0", "First version with `REV`, `BYSCORE`, `BYLEX` and `LIMIT`.")],
 )  # fmt: skip
 def zrange(context: Context, arguments: list[bytes]) -> Outcome:
     """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]."""
@@ -271,7 +267,7 @@ def zrange(context: Context, arguments: list[bytes]) -> Outcome:
     complexity=RANGE_COST, keys=[READ], categories=["@sortedset"],
     arguments=[KEY, integer("start"), integer("stop"), WITH_SCORES],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`ZRANGE` with the `REV` argument",
+    replaced_by="`ZRANGE ... REV`",
 )  # fmt: skip
 def zrevrange(context: Context, arguments: list[bytes]) -> Outcome:
     """ZREVRANGE key start stop [WITHSCORES]."""
@@ -283,9 +279,9 @@ def zrevrange(context: Context, arguments: list[bytes]) -> Outcome:
     summary="Returns the members of a sorted set with scores in a range.",
     complexity=RANGE_COST, keys=[READ], categories=["@sortedset"],
     arguments=[KEY, MIN, MAX, attrs.evolve(WITH_SCORES, since="2.0.0"), LIMIT],
-    history=[("2.0.0", "Added the `WITHSCORES` modifier.")],
+    history=[("2.0.0", "First version with `WITHSCORES`.")],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`ZRANGE` with the `BYSCORE` argument",
+    replaced_by="`ZRANGE ... BYSCORE`",
 )  # fmt: skip
 def zrangebyscore(context: Context, arguments: list[bytes]) -> Outcome:
     """ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]."""
@@ -297,9 +293,9 @@ def zrangebyscore(context: Context, arguments: list[bytes]) -> Outcome:
     summary="Returns the members of a sorted set with scores in a range, the highest first.",
     complexity=RANGE_COST, keys=[READ], categories=["@sortedset"],
     arguments=[KEY, MAX, MIN, WITH_SCORES, LIMIT],
-    history=[("2.1.6", "`min` and `max` can be exclusive.")],
+    history=[("2.1.6", "A bound that starts with `(` is excluded.")],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`ZRANGE` with the `REV` and `BYSCORE` arguments",
+    replaced_by="`ZRANGE ... BYSCORE REV`",
 )  # fmt: skip
 def zrevrangebyscore(context: Context, arguments: list[bytes]) -> Outcome:
     """ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]."""
@@ -312,7 +308,7 @@ def zrevrangebyscore(context: Context, arguments: list[bytes]) -> Outcome:
     complexity=RANGE_COST, keys=[READ], categories=["@sortedset"],
     arguments=[KEY, FIRST, LAST, LIMIT],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`ZRANGE` with the `BYLEX` argument",
+    replaced_by="`ZRANGE ... BYLEX`",
 )  # fmt: skip
 def zrangebylex(context: Context, arguments: list[bytes]) -> Outcome:
     """ZRANGEBYLEX key min max [LIMIT offset count]."""
@@ -325,7 +321,7 @@ def zrangebylex(context: Context, arguments: list[bytes]) -> Outcome:
     complexity=RANGE_COST, keys=[READ], categories=["@sortedset"],
     arguments=[KEY, LAST, FIRST, LIMIT],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`ZRANGE` with the `REV` and `BYLEX` arguments",
+    replaced_by="`ZRANGE ... BYLEX REV`",
 )  # fmt: skip
 def zrevrangebylex(context: Context, arguments: list[bytes]) -> Outcome:
     """ZREVRANGEBYLEX key max min [LIMIT offset count]."""
@@ -335,7 +331,7 @@ def zrevrangebylex(context: Context, arguments: list[bytes]) -> Outcome:
 @command(
     "ZRANGESTORE", arity=-5, flags=Flag.WRITE | Flag.DENYOOM, group=Group.SORTED_SET,
     since="6.2.0", summary="Stores a range of members of a sorted set in a key.",
-    complexity="O(log(N)+M) where N is the number of members and M the number of those stored.",
+    complexity="O(log(N)+M) where N is the number of members and M the number stored.",
     keys=[Keys(("OW", "update")), Keys(("RO", "access"), first=2)], categories=["@sortedset"],
     arguments=[
         Argument("dst", "key", key_spec_index=0),

@@ -159,8 +159,9 @@ def zrandmember(context: Context, arguments: list[bytes]) -> Outcome:
 
 @command(
     "ZSCAN", arity=-3, flags=Flag.READONLY, group=Group.SORTED_SET, since="2.8.0",
-    summary="Returns some members of a sorted set with their scores, and the cursor for more.",
-    complexity="O(1) for every call. O(N) for a complete scan, where N is the number of members.",
+    summary="Returns some members of a sorted set with their scores, and the cursor for the"
+    " next call.",
+    complexity="O(1) per call and O(N) per full scan, where N is the number of members.",
     keys=[READ], categories=["@sortedset"],
     arguments=[
         KEY,

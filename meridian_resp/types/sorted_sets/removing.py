@@ -33,9 +33,7 @@ if TYPE_CHECKING:
 FAST_WRITE: Final = Flag.WRITE | Flag.FAST
 COUNT: Final = Argument("count", "integer", optional=True)
 MEMBERS_DELETED: Final = Keys(("RW", "delete"))
-POP_COST: Final = (
-    "O(M*log(N)) where N is the number of members and M the number of those returned."
-)
+POP_COST: Final = "O(M*log(N)) where N is the number of members and M the number returned."
 #: Effects that remove the first or the last member, by rank.
 _POPS: Final = {rank: Elements(Kind.SORTED_SET, rank) for rank in (0, -1)}
 #: Members with their scores.
@@ -44,11 +42,11 @@ Scored = list[tuple[bytes, float]]
 
 @command(
     "ZREM", arity=-3, flags=FAST_WRITE, group=Group.SORTED_SET, since="1.2.0",
-    summary="Removes members from a sorted set. One without members does not exist.",
-    complexity="O(M*log(N)) where N is the number of members and M the number of those given.",
+    summary="Removes members from a sorted set. Deletes the key if no member remains.",
+    complexity="O(M*log(N)) where N is the number of members and M the number given.",
     keys=[MEMBERS_DELETED], categories=["@sortedset"],
     arguments=[KEY, Argument("member", multiple=True)],
-    history=[("2.4.0", "Accepts multiple elements.")],
+    history=[("2.4.0", "Several members in one call.")],
 )  # fmt: skip
 def zrem(context: Context, arguments: list[bytes]) -> Reply:
     """ZREM key member [member ...]: how many were members."""
@@ -130,7 +128,7 @@ def pop_events(at: int, arguments: list[bytes], key: bytes, change: Change) -> t
     "ZMPOP", arity=-4, flags=Flag.WRITE | Flag.MOVABLEKEYS, group=Group.SORTED_SET, since="7.0.0",
     summary="Removes and returns members of the first sorted set that exists.",
     complexity="O(K+M*log(N)) where K is the number of keys, N the number of members and M the"
-    " number of those returned.",
+    " number returned.",
     keys=[Keys(("RW", "access", "delete"), count_at=0)], categories=["@sortedset"],
     arguments=[
         integer("numkeys"),

@@ -99,7 +99,7 @@ class Operation:
     keys=[
         Keys(
             ("RW", "access", "update", "variable_flags"),
-            notes="This command allows both access and modification of the key",
+            notes="The flags depend on the operations",
         )
     ],
     categories=["@bitmap"], event="setbit",

@@ -45,10 +45,10 @@ GROWTH: Final = Flag.WRITE | Flag.DENYOOM
 
 SET_KEYS: Final = Keys(
     ("RW", "access", "update", "variable_flags"),
-    notes="RW and ACCESS due to the optional `GET` argument",
+    notes="With `GET`, the command also reads the old value",
 )
 GETEX_KEYS: Final = Keys(
-    ("RW", "access", "update"), notes="RW and UPDATE because it changes the TTL"
+    ("RW", "access", "update"), notes="The command may write a new expiry time"
 )
 ALL_KEYS_READ: Final = Keys(("RO", "access"), last=-1)
 ALL_PAIRS_OVERWRITTEN: Final = Keys(("OW", "update"), last=-1, step=2)
@@ -118,10 +118,10 @@ def set_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str,
     summary="Stores a string at a key, replacing any value.", complexity="O(1)",
     keys=[SET_KEYS], categories=["@string"], arguments=SET_ARGUMENTS,
     history=[
-        ("2.6.12", "Added the `EX`, `PX`, `NX` and `XX` options."),
-        ("6.0.0", "Added the `KEEPTTL` option."),
-        ("6.2.0", "Added the `GET`, `EXAT` and `PXAT` option."),
-        ("7.0.0", "Allowed the `NX` and `GET` options to be used together."),
+        ("2.6.12", "First version with `EX`, `PX`, `NX` and `XX`."),
+        ("6.0.0", "First version with `KEEPTTL`."),
+        ("6.2.0", "First version with `GET`, `EXAT` and `PXAT`."),
+        ("7.0.0", "`GET` also works with `NX`."),
     ],
     event=set_events,
 )  # fmt: skip
@@ -205,7 +205,7 @@ def _set_expiring(context: Context, arguments: list[bytes], unit_ms: int, name: 
     summary="Stores a string and returns the previous one.", complexity="O(1)",
     keys=[READ_AND_UPDATE], categories=["@string"], arguments=[KEY, VALUE],
     documentation_flags=["deprecated"], deprecated_since="6.2.0",
-    replaced_by="`SET` with the `!GET` argument",
+    replaced_by="`SET ... GET`",
     event="set",
 )  # fmt: skip
 def getset(context: Context, arguments: list[bytes]) -> Reply:
@@ -232,7 +232,8 @@ def getdel(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "GETEX", arity=-2, flags=Flag.WRITE | Flag.FAST, group=Group.STRING, since="6.2.0",
-    summary="Returns the string at a key and may change when it expires.", complexity="O(1)",
+    summary="Returns the string at a key and optionally changes its expiry time.",
+    complexity="O(1)",
     keys=[GETEX_KEYS], categories=["@string"], arguments=[KEY, GETEX_EXPIRATION],
 )  # fmt: skip
 def getex(context: Context, arguments: list[bytes]) -> Reply:

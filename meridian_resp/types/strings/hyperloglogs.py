@@ -23,9 +23,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
 _GROWTH: Final = Flag.WRITE | Flag.DENYOOM
-_COUNT_NOTES: Final = (
-    "RW because it may change the internal representation of the key, and propagate to replicas"
-)
+_COUNT_NOTES: Final = "RW only for compatibility: the command writes nothing"
 
 
 @command(

@@ -84,8 +84,8 @@ def _add(context: Context, key: bytes, amount: int) -> bytes:
 
 @command(
     "INCRBYFLOAT", arity=3, flags=COUNTING, group=Group.STRING, since="2.6.0",
-    summary="Adds a floating point number to the one at a key; a key that does not exist counts"
-    " as 0.",
+    summary="Adds a floating-point number to the number at a key; a key that does not exist"
+    " counts as 0.",
     complexity="O(1)", keys=[READ_AND_UPDATE], categories=["@string"],
     arguments=[KEY, Argument("increment", "double")],
 )  # fmt: skip

@@ -22,7 +22,7 @@ GROWTH: Final = Flag.WRITE | Flag.DENYOOM
 @command(
     "APPEND", arity=3, flags=GROWTH | Flag.FAST, group=Group.STRING, since="2.0.0",
     summary="Adds bytes to the end of the string at a key, or creates it.",
-    complexity="O(N) where N is the length of the string that results.",
+    complexity="O(N) where N is the length of the resulting string.",
     keys=[EXTEND], categories=["@string"], arguments=[KEY, VALUE],
 )  # fmt: skip
 def append(context: Context, arguments: list[bytes]) -> Reply:
@@ -41,7 +41,7 @@ def append(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "SETRANGE", arity=4, flags=GROWTH, group=Group.STRING, since="2.2.0",
     summary="Overwrites a part of the string at a key. A gap is filled with zero bytes.",
-    complexity="O(N) where N is the length of the string that results.",
+    complexity="O(N) where N is the length of the resulting string.",
     keys=[UPDATE], categories=["@string"], arguments=[KEY, integer("offset"), VALUE],
 )  # fmt: skip
 def setrange(context: Context, arguments: list[bytes]) -> Reply:
