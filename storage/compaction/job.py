@@ -102,7 +102,7 @@ class CompactionJob:
         keys: only these key ranges are written, and no output spans two of them. They are sorted
             and disjoint. Empty for all keys.
         is_digest: the records are hashed instead of written.
-        is_snapshot: the outputs are only sent to another node, so they are not made durable.
+        is_snapshot: the outputs are sent to another node. The job has the limits of snapshots.
     """
 
     directory: str

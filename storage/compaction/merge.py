@@ -106,8 +106,7 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
                 entries_read += len(keys)
                 yield from write(*records.apply(keys, values))
             yield from outputs.finish()
-        if not job.is_snapshot:
-            files.sync_dir()
+        files.sync_dir()
     except BaseException:
         outputs.abandon()
         raise
@@ -115,7 +114,7 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
         tables=tuple(outputs.finished),
         expired=tuple(records.expired),
         digest=digest.result(),
-        checksums=tuple(outputs.checksums),
+        checksums=tuple(outputs.checksums) if job.is_snapshot else (),
         entries_read=entries_read,
         entries_written=sum(table.entries for table in outputs.finished),
         bytes_read=job.input_bytes,
@@ -328,7 +327,5 @@ class _Outputs:
         number = job.first_output_number + self._created
         file = self._files.create(table_name(number))
         self._created += 1
-        self._builder = TableBuilder(
-            file, job.options, number=number, created_ms=job.now_ms, is_temporary=job.is_snapshot
-        )
+        self._builder = TableBuilder(file, job.options, number=number, created_ms=job.now_ms)
         return self._builder

@@ -29,7 +29,7 @@ from storage.sstable.metadata import TableMetadata, encode_metadata
 WRITE_BYTES = 1 << 17
 # Sync in steps. A single sync of the whole table would be a system call of tens of milliseconds.
 SYNC_BYTES = 1 << 20
-#: A temporary table has one checksum for each part of this size.
+#: The builder computes one checksum for each part of this size. Snapshots are verified with them.
 CHECKED_BYTES = 1 << 17
 _ENTRIES_PENDING_MAX = 4096
 
@@ -43,7 +43,7 @@ class TableBuilder:
     """Builds one table file. The caller must close it with `finish` or `abandon`.
 
     Attributes:
-        checksums: with `is_temporary`, one checksum for every `CHECKED_BYTES` of the file.
+        checksums: one checksum for every `CHECKED_BYTES` of the file.
     """
 
     def __init__(
@@ -53,7 +53,6 @@ class TableBuilder:
         *,
         number: int = 0,
         created_ms: int = 0,
-        is_temporary: bool = False,
     ) -> None:
         """Starts a table in an empty file.
 
@@ -62,10 +61,8 @@ class TableBuilder:
             options: block size, Bloom filter bits, compression.
             number: file number for the metadata.
             created_ms: wall clock for the metadata.
-            is_temporary: the file is not synced, so its reader must verify `checksums`.
         """
         self.checksums: list[int] = []
-        self._is_temporary = is_temporary
         self._file = file
         self._options = options
         self._number = number
@@ -145,8 +142,7 @@ class TableBuilder:
             metadata = self._metadata()
             self._write_sections(bloom, metadata)
             self._flush()
-            if not self._is_temporary:
-                self._file.sync()
+            self._file.sync()
             yield self._offset - before
         finally:
             self._file.close()
@@ -249,9 +245,8 @@ class TableBuilder:
             self._output.clear()
             self._unsynced_bytes += self._output_bytes
             self._output_bytes = 0
-            if self._is_temporary:
-                self._add_checksums(memoryview(data))
-            elif self._unsynced_bytes >= SYNC_BYTES:
+            self._add_checksums(memoryview(data))
+            if self._unsynced_bytes >= SYNC_BYTES:
                 self._file.sync()
                 self._unsynced_bytes = 0
 
