@@ -160,7 +160,7 @@ def is_usual(name: str, arguments: Sequence[str]) -> bool:
 def reason_refused(name: str, arguments: Sequence[str]) -> str | None:
     """Why the server must not start with this directive; None if it can."""
     refused = _REFUSED.get(name.lower())
-    if refused is None or " ".join(arguments) in refused[0]:
+    if refused is None or " ".join(arguments).lower() in refused[0]:
         return None
     return refused[1]
 

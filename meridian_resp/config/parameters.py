@@ -390,7 +390,7 @@ class Parameters:
 
     consistency_default: ConsistencyLevel = choice(
         "consistency-default", ConsistencyLevel.QUORUM, Section.CONSISTENCY,
-        "Consistency level of new connections. CONSISTENCY changes it for one connection. A"
+        "Consistency level of the connections that have not chosen one with CONSISTENCY. A"
         " single node meets every level.",
     )
     write_quorum: int = integer(

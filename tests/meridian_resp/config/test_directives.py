@@ -122,3 +122,7 @@ max-new-connections-per-cycle rdma-port search-threads server-threads vm-enabled
 @pytest.mark.parametrize("name", OTHER_NAMES.split())
 def test_other_unknown_names_resemble_nothing(name: str) -> None:
     assert resembled_directive(name) is None
+
+
+def test_harmless_values_are_accepted_in_any_case() -> None:
+    assert reason_refused("REPLICAOF", ["NO", "ONE"]) is None
