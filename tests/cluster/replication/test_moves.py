@@ -222,7 +222,7 @@ def test_a_partition_that_was_given_up_is_replaced_by_an_empty_one() -> None:
 
 
 @pytest.mark.parametrize("is_recovered", [False, True])
-def test_groups_of_another_cluster_are_not_used(is_recovered: bool) -> None:
+def test_keys_of_another_cluster_are_neither_served_nor_deleted(is_recovered: bool) -> None:
     script = written(power="many", make_disk=EngineDisk)
     first = Maps({1: "ABC"}, "second").newest
     continues = (Predecessor(ClusterId("first"), 1),) if is_recovered else ()
@@ -231,10 +231,15 @@ def test_groups_of_another_cluster_are_not_used(is_recovered: bool) -> None:
     for name in "ABCABC":
         script.stop(name)
         script.start(name)
-    assert script.run_ticks(until=lambda: bool(script.leader()))
+    assert script.run_ticks(until=lambda: bool(script.leader())) is is_recovered
+    if not is_recovered:
+        for name in "ABC":
+            log = script.processes[name].core.state.store.logs[1]
+            assert (log.cluster, log.may_have_keys) == ("first", True)
+        return
     read = script.send(script.leader(), "GET", b"k")
     assert script.is_answered(read)
-    assert read.result == (b"1" if is_recovered else None)
+    assert read.result == b"1"
 
 
 def test_a_node_hands_over_before_it_stops() -> None:

@@ -192,7 +192,7 @@ def test_options_without_effect_warn_unless_at_their_default() -> None:
     (remark,) = applied_text("maxmemory-samples 10\nlfu-log-factor 10\n", target).remarks
     assert target.maxmemory_samples == 10
     assert remark.assignment.name == "maxmemory-samples"
-    assert remark.reason.startswith("keys are not compared by samples")
+    assert remark.reason.startswith("eviction uses neither samples")
 
 
 @pytest.mark.parametrize(
