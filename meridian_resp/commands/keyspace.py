@@ -49,7 +49,7 @@ _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
 @command(
     "SCAN", arity=-2, flags=Flag.READONLY, group=Group.GENERIC, since="2.8.0",
     summary="Returns some of the keys, and the cursor for the next call.",
-    complexity="O(1) per call and O(N) per full scan, where N is the number of keys.",
+    complexity="O(COUNT + S) per call, where S is the number of keys in the current slot.",
     categories=["@keyspace"],
     arguments=[
         integer("cursor"),
