@@ -14,8 +14,8 @@ long enough to stay within its CPU share, which it reads from shared memory afte
 (shares.py). With more cores than `SHARED_CORES_MAX` it does not sleep.
 
 Python returns little memory to the system. After a job that needed much of it, the process exits,
-and the pool starts another one on demand. The cyclic garbage collector is off, since there are no
-cycles here; it doubled the time of a flush (measured 2026-11).
+and the pool starts another one on demand. The cyclic garbage collector runs only between jobs,
+because it doubled the time of a flush (measured 2026-11).
 """
 
 from __future__ import annotations
