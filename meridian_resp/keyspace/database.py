@@ -13,6 +13,7 @@ committed. Until then they are in the log of the partition, and stay cached (`is
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
@@ -66,6 +67,7 @@ class Database:
         "keyspace_id",
         "log",
         "logged_counts",
+        "missing_since",
         "state",
     )
 
@@ -94,6 +96,8 @@ class Database:
         self.changed: dict[bytes, None] = {}
         #: Keys that blocked clients wait for. `BlockedClients` updates it.
         self.awaited: set[bytes] = set()
+        #: By the hash of a watched key, a version at which it had no record (`watched_version`).
+        self.missing_since: OrderedDict[int, int] = OrderedDict()
         #: Number of keys, including expired ones until their deletion is logged.
         self.count = 0
         #: Number of keys that have an expiry.
@@ -328,6 +332,7 @@ class Database:
     def drop_cache(self) -> list[dict[bytes, Live]]:
         """Empties the cache and returns the old shards, which the caller frees in slices."""
         self.state.jobs.cancel(self)
+        self.missing_since.clear()
         old = [shard for shard in self.hot + self.cold if shard]
         self.cache_bytes = 0
         self.hot = [{} for _ in range(SHARDS)]
@@ -450,6 +455,8 @@ class KeyspaceState:
         elif live is ABSENT:
             if self.has_memory_limit:
                 self.note_deleted(database, key)
+            if database.missing_since:
+                database.missing_since.pop(hash(key), None)
             batch.append((storage_key, encode_tombstone(self.version)))
         else:
             if live.expire_at_ms:

@@ -48,7 +48,7 @@ from meridian_resp.keyspace.values import (
     Live,
     live_bytes,
 )
-from meridian_resp.keyspace.watches import Watches, key_version
+from meridian_resp.keyspace.watches import Watches, watched_version
 from storage import StorageError
 from storage.entry_format import next_keyspace
 from storage.keys import (
@@ -366,7 +366,7 @@ class Keyspace:
         database.hot[hash(key) & SHARD_MASK][key] = new
 
     def look_up_versions(self, database: Database, keys: Iterable[bytes]) -> list[int]:
-        """Returns the versions of keys, after deleting expired ones.
+        """Returns the versions of keys for WATCH, after deleting expired ones.
 
         Raises:
             StorageError: storage cannot be read.
@@ -375,7 +375,7 @@ class Keyspace:
         for key in wanted:
             database.get(key)
         self.apply()
-        return [key_version(database, key) for key in wanted]
+        return [watched_version(database, key) for key in wanted]
 
     # --- the end of a tick ---
 

@@ -9,17 +9,22 @@ key. For the client, the key does not exist, so its later deletion is not a chan
 are *stale*. As in Redis, they become dirty only when the key is created again.
 
 Invariant: `watched` of each client matches the table here, and all stale watches are in it.
+
+A cluster does not use this table. There, EXEC compares the results of `watched_version`.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from storage.records import version_of
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.changes import Change
     from meridian_resp.keyspace.database import Database, KeyspaceState
+
+#: Limits `Database.missing_since` of all databases together, to about 10 MB.
+_MISSING_KEYS_MAX: Final = 1 << 16
 
 
 class Watcher(Protocol):
@@ -48,7 +53,7 @@ class Watches:
     def watch(self, watcher: Watcher, database: Database, key: bytes) -> None:
         """Watches a key, unless the client already does."""
         place = (database.index, key)
-        if place not in watcher.watched and self._is_expired(database, key):
+        if place not in watcher.watched and _is_expired(database, key):
             self._stale.add((watcher, place))
         watcher.watched.add(place)
         self._watchers.setdefault(place, set()).add(watcher)
@@ -72,7 +77,7 @@ class Watches:
             if (watcher, place) in self._stale:
                 continue
             database = self._state.find_database(*place)
-            if database is not None and self._is_expired(database, place[1]):
+            if database is not None and _is_expired(database, place[1]):
                 return True
         return False
 
@@ -101,7 +106,7 @@ class Watches:
                 continue
             is_there = not database.is_absent(key)
             comes = replacement is not None and not replacement.is_absent(key)
-            comes_stale = replacement is not None and self._is_expired(replacement, key)
+            comes_stale = replacement is not None and _is_expired(replacement, key)
             for watcher in list(watchers):
                 mark = (watcher, place)
                 if mark in self._stale and not comes:
@@ -115,10 +120,28 @@ class Watches:
         watcher.watch_dirty = True
         self.forget(watcher)
 
-    def _is_expired(self, database: Database, key: bytes) -> bool:
-        live = database.peek(key)
-        # 0 means no expiry; absent keys have 0 as well
-        return not isinstance(live, bytes) and 0 < live.expire_at_ms <= self._state.now_ms
+
+def watched_version(database: Database, key: bytes) -> int:
+    """Returns a number that is never returned again once the key has changed, by any leader.
+
+    For a key with a record, this is its version. But a key without one may have been created and
+    deleted, because tombstones are dropped. Such a key gets the complement of the partition's
+    newest version, which each write raises. The leader remembers that version until the key is
+    deleted, so that writes of other keys abort no transaction. It is always safe to forget it.
+    """
+    state = database.state
+    if version := key_version(database, key):
+        return ~version if _is_expired(database, key) else version
+    missing = database.missing_since
+    if hash(key) not in missing:
+        tables = [one.missing_since for one in state.all_databases]
+        if sum(map(len, tables)) >= _MISSING_KEYS_MAX:
+            max(tables, key=len).popitem(last=False)
+        # The clock of the next leader may be behind. It is only certain to pass logged versions.
+        log = None if database.batch.entries else database.log
+        missing[hash(key)] = state.version if log is None else log.version
+    missing.move_to_end(hash(key))
+    return ~missing[hash(key)]
 
 
 def key_version(database: Database, key: bytes) -> int:
@@ -128,3 +151,9 @@ def key_version(database: Database, key: bytes) -> int:
         if storage_key == start:
             return version_of(record)
     return 0
+
+
+def _is_expired(database: Database, key: bytes) -> bool:
+    live = database.peek(key)
+    # 0 means no expiry; absent keys have 0 as well
+    return not isinstance(live, bytes) and 0 < live.expire_at_ms <= database.state.now_ms

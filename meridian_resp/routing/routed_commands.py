@@ -402,7 +402,7 @@ class RoutedCommands:
         # version to a different write, and EXEC would miss that change.
         slot = slot_of(keys[0])
         request = self._forwarding.forward(session, slot, [keys], "QUORUM", False, Kind.VERSIONS)
-        session.watch_requests.append(request)
+        session.watch_requests.setdefault(tuple(keys), request)
         return request
 
     def _exec(self, command: _Command, context: Context, arguments: list[bytes]) -> Outcome:
@@ -425,7 +425,7 @@ class RoutedCommands:
         session = context.session
         local = next((spec for spec, _ in queue if not is_portable(spec)), None)
         keys = [key for spec, given in queue for key in keys_of(spec, split_level(given)[1])]
-        if local or not keys or not all(one.is_settled for one in session.watch_requests):
+        if local or not keys or not all(one.is_settled for one in session.watch_requests.values()):
             self._forwarding.require_idle(session)
         watched = _watched_versions(session)
         if watched is None:
@@ -472,8 +472,7 @@ def _watched_versions(session: Session) -> dict[bytes, int] | None:
     if isinstance(session, ProxySession):
         return session.request.watched or {}
     watched: dict[bytes, int] = {}
-    for request in reversed(session.watch_requests):
-        keys = request.message.commands[0]
+    for keys, request in reversed(session.watch_requests.items()):
         if request.versions is None or len(request.versions) != len(keys):
             return None
         watched.update(zip(keys, request.versions, strict=True))

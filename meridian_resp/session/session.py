@@ -241,8 +241,8 @@ class Session:
         self.forwarded_bytes = 0
         #: Expected size of a reply. It starts high, and then follows the real replies.
         self.reply_bytes = 1 << 16
-        #: The requests of WATCH for the versions of keys.
-        self.watch_requests: list[Any] = []
+        #: For the keys of each WATCH, the first request for their versions.
+        self.watch_requests: dict[tuple[bytes, ...], Any] = {}
         #: The partitions that this client has written to, for WAIT. Each value is the term of the
         #: first write that was answered before a majority had acknowledged it, or 0 if there is
         #: none.

@@ -1,0 +1,80 @@
+"""WATCH of a key that does not exist, whose tombstone may be gone by the time of EXEC."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+import trio.testing
+from trio.abc import Clock
+
+from meridian_resp.keyspace import watches
+from tests.harness.joined_servers import KEYS, JoinedServers
+
+A = KEYS[1]
+INCREMENT = ("MULTI", f"INCR {A}", "EXEC")
+
+
+async def drop_tombstone(servers: JoinedServers, number: int) -> None:
+    engine = servers[number].engine
+    for _ in range(engine.store.options.level0_compaction_tables):
+        await servers.ask(number, *[f"SET {{{key}}}other v" for key in KEYS.values()])
+        await engine.flush()
+    await trio.testing.wait_all_tasks_blocked()
+    database = servers[1].serving.replicas.served[1].database
+    assert engine.store.get(database.storage_key(A.encode())) is None
+
+
+@pytest.mark.parametrize("event", ["flush", "compaction", "new leader"])
+async def test_a_key_was_created_and_deleted(
+    servers: JoinedServers, autojump_clock: Clock, event: str
+) -> None:
+    client, later = servers.connect(4), servers.connect(4)
+    await client.ask(f"WATCH {A}")
+    await servers.ask(1, f"SET {A} 1", "FLUSHALL" if event == "flush" else f"DEL {A}")
+    if event == "compaction":
+        await drop_tombstone(servers, 1)
+    elif event == "new leader":
+        for number in (2, 3):
+            await drop_tombstone(servers, number)
+        await servers.stop(1)
+    await later.ask(f"WATCH {A}")
+    assert await client.ask(*INCREMENT) is None
+    assert await later.ask(*INCREMENT) == [1]
+
+
+async def test_other_keys_and_compactions_abort_nothing(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    await client.ask(f"WATCH {A}")
+    await servers.ask(4, f"SET {{{A}}}2 1", f"DEL {{{A}}}2 {A}", f"WATCH {A}")
+    await drop_tombstone(servers, 1)
+    assert await client.ask(*INCREMENT) == [1]
+
+
+async def test_the_leader_remembers_a_limited_number_of_missing_keys(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watches, "_MISSING_KEYS_MAX", 4)
+    client = servers.connect(4)
+    watch = "WATCH " + " ".join(f"{{{A}}}{number}" for number in range(9))
+    assert await client.ask(watch, *INCREMENT) == [1]
+    assert len(servers[1].serving.replicas.served[1].database.missing_since) == 4
+
+
+async def test_a_key_expires_while_it_cannot_be_deleted(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    await client.ask(f"SET {A} 1 PX 500", f"WATCH {A}", "CLIENT PAUSE 5000 WRITE")
+    await trio.sleep(1)
+    assert await client.ask("MULTI", f"GET {A}", "EXEC") is None
+
+
+async def test_watching_a_key_again_takes_no_memory(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    for _ in range(5):
+        assert await client.ask(f"WATCH {A}") == "OK"
+    assert len(servers[4].session(client.socket).watch_requests) == 1
