@@ -5,11 +5,10 @@ Each part is atomic and has the consistency level of the command. The whole is n
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-import hiredis
 import trio
 
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
@@ -24,7 +23,7 @@ from meridian_resp.session.registry import WRITING
 from meridian_resp.session.replies import PendingReply
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
     from random import Random
 
     from cluster.metadata.values import MapPartition
@@ -42,8 +41,18 @@ SPLIT_COMMANDS: Final = frozenset({"del", "exists", "mget", "mset", "touch", "un
 _RETRY_S: Final = 0.1
 #: How often a command starts again because a partition was split meanwhile.
 _ATTEMPTS_MAX: Final = 50
+#: KEYS checks this many keys of a reply between two checkpoints.
+_SLICE_KEYS: Final = 1000
 _MALFORMED: Final = "ERR Another node has sent a malformed reply"
+_MALFORMED_WRITE: Final = "UNKNOWN Another node has sent a malformed reply"
 _PARTLY_FLUSHED: Final = "UNKNOWN Some keys may be left, because a partition is being split"
+
+_NULLS: Final = (b"$-1\r\n", b"_\r\n")
+_ERROR: Final = re.compile(rb"-[^\r\n]+\r\n")
+_COUNT: Final = re.compile(rb":\d{1,10}\r\n")
+_ARRAY_HEAD: Final = re.compile(rb"\*(\d{1,10})\r\n")
+_STRING_HEAD: Final = re.compile(rb"\$(\d{1,10})\r\n|\$-1\r\n|_\r\n")
+_SCAN_HEAD: Final = re.compile(rb"\*2\r\n\$(\d\d?)\r\n(\d{1,20})\r\n")
 
 
 class _WasSplit(Exception):
@@ -95,7 +104,7 @@ class Gathering:
             replies = {slot: request.parts[0] for slot, request in requests.items()}
             try:
                 _raise_errors(list(replies.values()), is_write=is_write)
-                reply = _join(session, spec.name, slots, replies)
+                reply = _join(spec, slots, replies)
             except CommandError as failure:
                 reply = error(failure.text)
             session.replies.settle(whole, reply)
@@ -163,7 +172,8 @@ class Gathering:
         self, ask: Ask, partitions: list[MapPartition], arguments: list[bytes]
     ) -> Reply:
         check_flush_arguments(arguments)
-        await ask(partitions, arguments)
+        if any(reply != OK for reply in await ask(partitions, arguments)):
+            raise CommandError(_MALFORMED_WRITE)
         return OK
 
     async def _keys(
@@ -171,9 +181,11 @@ class Gathering:
     ) -> Reply:
         count, pieces = 0, []
         for reply in await ask(partitions, arguments):
-            head, _, keys = reply.partition(b"\r\n")
-            count += int(head[1:])
-            pieces.append(keys)
+            for _ in _strings(reply):
+                count += 1
+                if not count % _SLICE_KEYS:
+                    await trio.lowlevel.checkpoint()
+            pieces.append(reply.partition(b"\r\n")[2])
         return Parts([b"*%d\r\n" % count, *filter(None, pieces)])
 
     async def _random_key(
@@ -182,8 +194,9 @@ class Gathering:
         self._random.shuffle(partitions)
         for some in (partitions[:1], partitions[1:]):
             for reply in await ask(some, arguments):
-                if _decode(reply) is not None:
-                    return reply
+                if reply not in _NULLS:
+                    (key,) = _strings(b"*1\r\n" + reply)
+                    return key
         return None
 
     async def _scan(
@@ -201,11 +214,14 @@ class Gathering:
                 continue
             command = [arguments[0], b"%d" % max(cursor, first << 32), *arguments[2:]]
             (reply,) = await ask([partitions[number]], command)
-            text, keys = _decode(reply)
+            head = _SCAN_HEAD.match(reply)
+            if head is None or int(head[1]) != len(head[2]):
+                raise CommandError(_MALFORMED)
+            keys = [one.partition(b"\r\n")[2][:-2] for one in _strings(reply[head.end() :])]
             # The leader's scan continues into the other slot ranges of its partition.
             found += [key for key in keys if slot_of(key) <= last]
             end = (last + 1) << 32
-            cursor = min(int(text) or end, end)
+            cursor = min(int(head[2]) or end, end)
             if cursor < end or len(found) >= count:
                 break
         else:
@@ -258,7 +274,7 @@ def _call_when_settled(pending: list[Request], function: Callable[[], None]) -> 
 
 def _raise_errors(replies: list[bytes], *, is_write: bool) -> None:
     """Raises the first error among the replies to the parts of a command."""
-    failed = [reply for reply in replies if reply.startswith(b"-")]
+    failed = [reply for reply in replies if _ERROR.fullmatch(reply)]
     if not failed:
         return
     text = failed[0][1:-2].decode("utf-8", "replace")
@@ -271,23 +287,40 @@ def _raise_errors(replies: list[bytes], *, is_write: bool) -> None:
     raise CommandError(text)
 
 
-def _join(session: Session, name: str, slots: list[int], replies: dict[int, bytes]) -> bytes:
+def _join(spec: CommandSpec, slots: list[int], replies: dict[int, bytes]) -> bytes:
     """Returns the reply of a command that was split. `slots` are those of its keys."""
-    if name == "mset":
-        return OK
-    try:
-        if name != "mget":
-            return integer(sum([int(reply[1:]) for reply in replies.values()]))
-        by_slot = {slot: iter(_decode(reply)) for slot, reply in replies.items()}
-        values = [next(by_slot[slot]) for slot in slots]
-        null = session.encode(None)
-        body = b"".join([null if value is None else bulk(value) for value in values])
-    except (ValueError, TypeError, StopIteration, hiredis.ProtocolError):
-        raise CommandError(_MALFORMED) from None
-    return b"*%d\r\n%b" % (len(values), body)
+    if spec.name == "mget":
+        by_slot = {slot: [*_strings(one, allows_null=True)] for slot, one in replies.items()}
+        values = [by_slot[slot].pop() for slot in reversed(slots) if by_slot[slot]]
+        if len(values) == len(slots) and not any(by_slot.values()):
+            return array(reversed(values))
+    elif spec.name == "mset":
+        if set(replies.values()) == {OK}:
+            return OK
+    elif all(map(_COUNT.fullmatch, replies.values())):
+        return integer(sum([int(reply[1:]) for reply in replies.values()]))
+    raise CommandError(_MALFORMED_WRITE if spec.flags & WRITING else _MALFORMED)
 
 
-def _decode(reply: bytes) -> Any:
-    reader = hiredis.Reader()
-    reader.feed(reply)
-    return reader.gets()
+def _strings(reply: bytes, *, allows_null: bool = False) -> Iterator[bytes]:
+    """Yields the items of an array of bulk strings, still encoded.
+
+    Raises:
+        CommandError: the reply is anything else. This may be noticed only after the last item.
+    """
+    head = _ARRAY_HEAD.match(reply)
+    if head is None:
+        raise CommandError(_MALFORMED)
+    end = head.end()
+    for _ in range(int(head[1])):
+        item = _STRING_HEAD.match(reply, end)
+        if item is None or not (item[1] or allows_null):
+            raise CommandError(_MALFORMED)
+        start, end = item.span()
+        if item[1]:
+            end += int(item[1]) + 2
+            if reply[end - 2 : end] != b"\r\n":
+                raise CommandError(_MALFORMED)
+        yield reply[start:end]
+    if end != len(reply):
+        raise CommandError(_MALFORMED)
