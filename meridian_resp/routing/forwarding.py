@@ -403,6 +403,10 @@ class Forwarding:
         """Must be called when a client disconnects. Only its blocking request is cancelled."""
         self.end_wait(session)
         self._waiting.discard(session)
+        # Requests refer to their session, so these would be reference cycles.
+        session.watch_requests.clear()
+        session.replies.ready.clear()
+        session.replies.waiting.clear()
 
     def statistics(self) -> ForwardingStatistics:
         pending = [*self._in_flight.values(), *self._parked.values()]

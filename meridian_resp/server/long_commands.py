@@ -194,7 +194,7 @@ class LongCommands:
         except Exception as failure:
             context.effects.clear()
             work.steps.close()
-            reply = failure if isinstance(failure, RunAgain) else _error_of(failure)
+            reply = _outcome_of(failure)
             has_more = False
         work.took_s += time.perf_counter() - started
         if not has_more:
@@ -269,10 +269,8 @@ class LongCommands:
         if later.before_reply is not None:
             try:
                 later.before_reply()
-            except RunAgain as again:
-                reply = again
-            except CommandError as failure:
-                reply = error(failure.text)
+            except (RunAgain, CommandError) as failure:
+                reply = _outcome_of(failure)
         self._complete(turns, session, reply)
 
     def _complete(self, turns: TurnsPort, session: Session, reply: Reply | RunAgain) -> None:
@@ -290,6 +288,11 @@ class LongCommands:
             session.put(reply)
             self._output.mark_dirty(session)
         turns.resume(session)
+
+
+def _outcome_of(failure: Exception) -> bytes | RunAgain:
+    # The traceback would form a reference cycle with the frame of the caller.
+    return RunAgain(failure.arguments) if isinstance(failure, RunAgain) else _error_of(failure)
 
 
 def _error_of(failure: Exception) -> bytes:

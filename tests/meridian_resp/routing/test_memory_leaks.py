@@ -72,3 +72,32 @@ async def test_lost_connections_and_leaderships(
         servers.heal()
         await trio.sleep(10)
         assert await servers.ask(1, f"SCARD {KEY}") == 200
+
+
+async def test_clients_that_leave_with_watches_or_pending_requests(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    with no_dropped_cycles():
+        servers.held.add((4, 2))
+        for command in (f"WATCH {KEY}", f"GET {KEYS[2]}"):
+            client = servers.connect(4)
+            client.send(command)
+            await client.take()
+            client.socket.reset()
+            await client.take()
+        servers.heal()
+        await servers.ask(4, "PING")
+        await trio.sleep(1)
+
+
+async def test_a_long_command_that_starts_again(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, WRITES[0])
+    with no_dropped_cycles():
+        client = servers.connect(1)
+        client.send(f"SRANDMEMBER {KEY} -20000")
+        while not servers[1].node.long_commands.slices:
+            servers[1].tick()
+        servers[1].cluster.set_map(None)
+        assert (await client.replies(1))[0].startswith("CLUSTERDOWN")
