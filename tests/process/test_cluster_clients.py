@@ -45,6 +45,7 @@ def test_redis_py(nodes: list[ClusterProcess]) -> None:
         assert set(client.function_load(LIBRARY).values()) == {b"counters"}
         nodes[0].kill()
         assert {client.incr(key) for key in KEYS} == {2}
+        # FCALL cannot come first: redis-py would ask the dead node for its keys, without a retry.
         assert {client.fcall("read", 1, key) for key in KEYS} == {b"2"}
         nodes[0].start()
         wait_healthy(nodes)
