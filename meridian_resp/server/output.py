@@ -214,6 +214,10 @@ class Output:
             session.backlog or session.is_closing or session.is_parked or session.is_gathering
         )
         wants_read = not is_held and self.may_read(session)
+        if not (wants_read or session.is_closing) and (session.is_blocked or session.is_waiting):
+            session.is_writing, session.is_reading = wants_write, False
+            self.watch_for_close(session, is_wanted=True)
+            return
         if wants_write == session.is_writing and wants_read == session.is_reading:
             return
         session.is_writing, session.is_reading = wants_write, wants_read

@@ -216,6 +216,7 @@ class Reactor:
                 self._listeners.accept(number, self._turns.started_s)
                 continue
             if event & WRITABLE:
+                session.last_active_s = self._turns.started_s
                 self._output.send_waiting(session)
                 self._turns.queue_to_run(session)
                 if event == WRITABLE:

@@ -104,10 +104,13 @@ class Turns:
         self.execute(session, commands)
 
     def _end_of_stream(self, session: Session) -> None:
-        """Handles the end of the input. Replies that only wait for the log are still sent."""
+        """Handles the end of the input. Replies that only wait for the log are still sent.
+
+        A blocked client is closed at once, or another node could still pop an element for it.
+        """
         if session.is_gathering:
             self._output.update_interest(session)  # epoll reports EOF again after the command
-        elif session.replies.has_pending:
+        elif session.replies.has_pending and not session.is_blocked:
             self._output.close_after_output(session, "client closed connection")
             self._output.update_interest(session)
         else:
@@ -156,8 +159,6 @@ class Turns:
         if session.is_busy or session.backlog:
             session.backlog.extend(commands[at:])
             output.update_interest(session)
-            if session.is_blocked:
-                output.watch_for_close(session, is_wanted=True)
             return
         end = min(count, at + self._settings.turn_commands_max)
         part = min(end, at + _COMMANDS_PER_LOOK)
@@ -175,8 +176,6 @@ class Turns:
             elif not session.is_held_up:
                 self.queue_to_run(session)
             output.update_interest(session)
-            if session.is_waiting or session.is_blocked:
-                output.watch_for_close(session, is_wanted=True)
             return
         if not session.is_reading:
             output.update_interest(session)
@@ -206,6 +205,7 @@ class Turns:
     def resume(self, session: Session) -> None:
         """Continues with a session's commands after its long command has ended."""
         self._dispatcher.end_long(session)
+        session.last_active_s = self.started_s
         if session.backlog:
             self.queue_to_run(session)
         else:

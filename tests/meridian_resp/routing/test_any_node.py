@@ -257,3 +257,24 @@ async def test_a_faulty_peer_cannot_run_commands_of_the_server(
     assert not link.is_up
     assert await servers.ask(2, "CONFIG GET hz") == ["hz", "10"]
     assert await servers.connect(1).pipeline(f"GET {A}", f"INCR {B}") == [None, 1]
+
+
+async def test_a_joined_reply_has_the_protocol_of_its_request(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    client.send(f"MGET {A} {B}", "HELLO 3")
+    await trio.sleep(0.1)
+    assert client.socket.take().startswith(b"*2\r\n$-1\r\n$-1\r\n%")
+
+
+async def test_nothing_is_popped_for_a_client_that_left_before_an_earlier_reply(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    servers.held.add((4, 1))
+    client.send(f"GET {A}", f"BLPOP {B} 0")
+    await client.take()
+    client.socket.end()
+    await client.take()
+    assert await servers.ask(2, f"RPUSH {B} job", f"LLEN {B}") == 1

@@ -89,3 +89,40 @@ async def test_deadlines_pass_in_order(autojump_clock: object) -> None:
             await trio.sleep(passed)
             replies = [await client.take() for client in clients]
             assert [number for number, reply in enumerate(replies) if reply] == answered
+
+
+def test_nothing_is_popped_for_a_client_that_left_after_a_long_reply() -> None:
+    server = SimulatedServer().open()
+    leaving, other = server.connect(buffer_bytes=1000), server.connect()
+    server.ask(other, f"SET long {'x' * 1500}")
+    server.ask(leaving, "GET long", "BLPOP k 0", "PING")
+    server.step()
+    leaving.end()
+    server.step()
+    assert server.ask(other, "RPUSH k a", "LLEN k") == b":1\r\n:1\r\n"
+
+
+async def test_the_time_of_a_wait_is_not_idle_time(autojump_clock: object) -> None:
+    async with serving(timeout_s=5) as server:
+        worker = LiveClient(server.io.connect())
+        await worker.ask("BLPOP k 0")
+        await trio.sleep(10)
+        await LiveClient(server.io.connect()).ask("RPUSH k a", "CLIENT PAUSE 15000 WRITE")
+        await trio.sleep(3)
+        assert not worker.client.is_closed
+        assert await worker.ask("SET done 1") == POPPED
+        await trio.sleep(13)
+        assert await worker.take() == b"+OK\r\n"
+        await trio.sleep(7)
+        assert worker.client.is_closed
+
+
+async def test_a_client_that_receives_a_long_element_is_not_idle(autojump_clock: object) -> None:
+    async with serving(timeout_s=2) as server:
+        await LiveClient(server.io.connect()).ask(f"RPUSH k {'x' * 6000}")
+        worker = LiveClient(server.io.connect(buffer_bytes=1000))
+        received = await worker.ask("BLPOP k 0")
+        for _ in range(6):
+            await trio.sleep(1)
+            received += await worker.take()
+        assert received.count(b"x") == 6000
