@@ -213,6 +213,7 @@ class _Connection:
         Raises:
             _RefusedError: the request is invalid, too large, or does not arrive in time.
         """
+        self._is_head = False
         self._has_begun = bool(self._protocol.trailing_data[0])
         self._waits = trio.CancelScope()
         with self._waits, trio.move_on_after(REQUEST_S if self._has_begun else IDLE_S) as limit:
@@ -232,10 +233,10 @@ class _Connection:
         while True:
             event = protocol.next_event()
             if isinstance(event, h11.Request):
+                self._is_head = event.method == b"HEAD"
                 if not event.http_version.startswith(b"1."):
                     raise _RefusedError(505, "only HTTP/1.1 is supported")
                 request = event
-                self._is_head = event.method == b"HEAD"
             elif isinstance(event, h11.Data):
                 body_bytes += len(event.data)
                 if body_bytes > BODY_BYTES_MAX:

@@ -485,3 +485,14 @@ def test_status_lists_why_the_node_is_unhealthy() -> None:
         "is_healthy": False,
         "reasons": ["the disk is full"],
     }
+
+
+@pytest.mark.parametrize(
+    ("data", "status"),
+    [
+        (GET.replace(b"GET", b"HEAD") + b"nonsense\r\n\r\n", b"400"),
+        (b"HEAD / HTTP/2.0\r\nHost: x\r\n\r\n", b"505"),
+    ],
+)
+async def test_a_refusal_during_or_after_a_head_request(data: bytes, status: bytes) -> None:
+    assert b"HTTP/1.1 " + status in await talk(data)
