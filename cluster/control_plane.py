@@ -30,6 +30,7 @@ from cluster.identity import Endpoint, NodeId
 from cluster.journal.records import Record
 from cluster.membership import events as swim_events
 from cluster.membership import messages as gossip
+from cluster.membership.exchange import INVITATION
 from cluster.membership.heartbeats import Heartbeats
 from cluster.metadata import commands
 from cluster.metadata.metadata_log import LogMessage
@@ -93,7 +94,7 @@ class ControlPlane:
         known = [] if state.map is None else [m.endpoint for m in state.map.members.values()]
         if not (state.is_detached or self._has_orphaned_keys):
             known += state.options.seeds
-        state.swim.join(tuple(e for e in dict.fromkeys(known) if e != state.endpoint), state.now)
+        state.swim.join(tuple(known), state.now, is_invitation=False)
         self._propagate()
 
     @property
@@ -290,14 +291,11 @@ class ControlPlane:
         if packet.sender != node:
             state.outbox.counts["packets_refused_sender"] += 1
             return
-        if state.is_detached:
-            # An empty digest is a join. Other packets are meant for this node's former id.
-            is_join = any(isinstance(m, gossip.SyncDigest) and not m.digests for m in messages)
-            # With keys, this node would be added to the map but could never join.
-            if not is_join or state.data.key_count():
-                state.outbox.counts["packets_uninvited"] += 1
-                return
-            state.is_detached = False
+        # With orphaned keys, this node would be added to the map but could never join.
+        if self._has_orphaned_keys or (state.is_detached and INVITATION not in messages):
+            state.outbox.counts["packets_uninvited"] += 1
+            return
+        state.is_detached = False
         cluster = state.bootstrap.cluster
         if cluster is None or packet.cluster in (None, cluster):
             if gossip.Heartbeat in map(type, messages) and state.is_known(node, start):

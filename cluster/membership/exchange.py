@@ -1,6 +1,6 @@
 """Anti-entropy: two nodes compare their tables, to join and to repair what gossip missed.
 
-1. A sends `SyncDigest`, with a checksum per bucket. A joining node sends no checksums.
+1. A sends `SyncDigest`, with a checksum per bucket. A joining node asks for all buckets.
 2. B sends `SyncStates`, with its rows of the buckets that differ.
 3. A sends `SyncStates`, with its own rows of those buckets.
 
@@ -9,12 +9,16 @@ with log2(N), as in memberlist.
 
 A node also contacts one dead node per interval, so that the two sides of a long network partition
 find each other. A node without live peers contacts its seeds.
+
+A join that an operator has requested is an *invitation*. A removed node answers only invitations.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+
+from attrs import define
 
 from cluster.identity import Endpoint, NodeId
 from cluster.membership.claims import Claims
@@ -29,6 +33,9 @@ from cluster.membership.messages import (
 )
 from cluster.membership.table import BUCKETS, Member
 
+#: Both ask for the whole table, because they do not have one checksum per bucket.
+INVITATION = SyncDigest(())
+_SEED_CONTACT = SyncDigest((0,))
 _ALL_BUCKETS = tuple(range(BUCKETS))
 
 
@@ -39,23 +46,33 @@ def sync_pause_s(node_count: int, *, interval_s: float, scale_nodes: int) -> flo
     return interval_s * (math.ceil(math.log2(node_count) - math.log2(scale_nodes)) + 1)
 
 
+@define
+class _Join:
+    request: SyncDigest
+    attempts: int = 0
+
+
 class Exchange:
     def __init__(self, local: LocalNode, claims: Claims, now: float) -> None:
         self._local = local
         self._claims = claims
         self._seeds: dict[Endpoint, None] = {}
-        self._joins: dict[Endpoint, int] = {}
+        self._joins: dict[Endpoint, _Join] = {}
         random = local.rng.random
         local.timers.at(now + random() * local.options.sync_interval_s, self._begin)
         local.timers.at(now + random() * local.options.reconnect_interval_s, self._reconnect)
 
-    def join(self, endpoints: tuple[Endpoint, ...], now: float) -> None:
+    def join(self, endpoints: tuple[Endpoint, ...], now: float, *, is_invitation: bool) -> None:
         """Contacts these endpoints and keeps them as seeds."""
         for endpoint in endpoints:
             self._local.unwanted.discard(endpoint)
             if endpoint != self._local.member.endpoint:
                 self._seeds[endpoint] = None
-                self._start_join(endpoint, now)
+                self._start_join(endpoint, INVITATION if is_invitation else _SEED_CONTACT, now)
+
+    def withdraw_invitations(self) -> None:
+        for join in self._joins.values():
+            join.request = _SEED_CONTACT
 
     def with_all(self, now: float) -> None:
         """Starts an exchange with every live member."""
@@ -135,27 +152,26 @@ class Exchange:
         if local.table.live_count == 1:
             for endpoint in self._seeds:
                 if endpoint not in local.unwanted:
-                    self._start_join(endpoint, now)
+                    self._start_join(endpoint, _SEED_CONTACT, now)
 
-    def _start_join(self, endpoint: Endpoint, now: float) -> None:
-        if endpoint not in self._joins:
-            self._joins[endpoint] = 0
-            self._try_join(endpoint, now)
+    def _start_join(self, endpoint: Endpoint, request: SyncDigest, now: float) -> None:
+        if endpoint not in self._joins or request is INVITATION:
+            join = self._joins[endpoint] = _Join(request)
+            self._try_join(endpoint, join, now)
 
-    def _try_join(self, endpoint: Endpoint, now: float) -> None:
-        options = self._local.options
-        attempts = self._joins.get(endpoint)
-        if attempts is None:
-            return  # answered
+    def _try_join(self, endpoint: Endpoint, join: _Join, now: float) -> None:
+        options, attempts = self._local.options, join.attempts
+        if self._joins.get(endpoint) is not join:
+            return  # answered or replaced
         if attempts == options.join_attempts_max:
             del self._joins[endpoint]
             self._local.outputs.append(JoinFailed(endpoint))
             return
-        self._joins[endpoint] = attempts + 1
-        self._local.send_stream(endpoint, SyncDigest(()))
+        join.attempts += 1
+        self._local.send_stream(endpoint, join.request)
         # Exponential backoff with jitter.
         pause = options.join_retry_s * 2**attempts * (0.75 + self._local.rng.random() / 2)
-        self._local.timers.at(now + pause, lambda at: self._try_join(endpoint, at))
+        self._local.timers.at(now + pause, lambda at: self._try_join(endpoint, join, at))
 
     def _is_other_live(self, member: Member) -> bool:
         return member.status.is_live and member is not self._local.member

@@ -108,7 +108,7 @@ class Removed(Value, frozen=True, tag=9):
 class SyncDigest(Value, frozen=True, tag=10):
     """A checksum per bucket, followed by a checksum of the removed ids.
 
-    An empty `digests` asks for the whole table.
+    Any other number of checksums asks for the whole table.
     """
 
     digests: tuple[Number, ...]

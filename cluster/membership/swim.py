@@ -122,9 +122,11 @@ class Swim:
         self._receive(packet, source, now, is_stream=is_stream)
         self._arm_gossip(now)
 
-    def join(self, endpoints: tuple[Endpoint, ...], now: float) -> None:
+    def join(
+        self, endpoints: tuple[Endpoint, ...], now: float, *, is_invitation: bool = True
+    ) -> None:
         """Contacts these endpoints, and again whenever this node has no live peers."""
-        self._exchange.join(endpoints, self._advance(now))
+        self._exchange.join(endpoints, self._advance(now), is_invitation=is_invitation)
 
     def leave(self, now: float) -> None:
         """Announces that this node shuts down. `LeaveFinished` follows."""
@@ -138,6 +140,8 @@ class Swim:
         if quarantine_s is None:
             quarantine_s = self._local.options.quarantine_s
         self._claims.removed(node, quarantine_s, now)
+        # An invitation may name the removed node by another address, and would bring it back.
+        self._exchange.withdraw_invitations()
         self._arm_gossip(now)
 
     def set_cluster(self, cluster: ClusterId | None, now: float) -> None:

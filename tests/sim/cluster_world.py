@@ -52,13 +52,14 @@ class SimulatedData:
 
     def __init__(self) -> None:
         self.keys: dict[int, int] = {}
+        self.former_copies: list[SlotSet] = []
         self.reported = NodeReport()
 
     def key_count(self) -> int:
         return sum(self.keys.values())
 
     def copies(self) -> list[SlotSet]:
-        return []
+        return self.former_copies
 
     def report(self) -> NodeReport:
         return self.reported

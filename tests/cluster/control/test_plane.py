@@ -195,3 +195,21 @@ def test_an_idle_node_has_few_timers_and_writes_nothing() -> None:
         per_second = (machine.process.deadlines - deadlines) / 20.0
         assert per_second < (4.5 if machine.state.log.is_leader else 2.5)
         assert machine.process.journal.size_bytes == size
+
+
+def test_seeds_of_other_nodes_do_not_bring_a_removed_node_back() -> None:
+    seeds = (Endpoint("10.0.0.1", 7400), Endpoint("10.0.0.2", 7400))
+    world = CalmWorld(2, options=ControlOptions(seeds=seeds, is_auto_rebalance=False))
+    member, removed = world.machines
+    world.must(member, r.Form())
+    world.run_until(world.is_agreed)
+    world.must(member, RemoveMember(node_of(removed)))
+    world.run_until(lambda: removed.has_left)
+    world.world.crash(member, "kept")
+    world.world.start(member)
+    new = world.world.add(world.options)
+    world.run(70.0)
+    assert map_of(member).members.keys() == {member.node, new.node}
+    assert removed.map is None
+    world.must(member, r.Meet((removed.port.endpoint,)))
+    world.run_until(world.is_agreed, 10.0)

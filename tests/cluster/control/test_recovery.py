@@ -10,7 +10,7 @@ from cluster.metadata.commands import AcceptLoss, SetMemberState, SetSetting
 from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
 from cluster.recovery import Recovery
-from cluster.slots import SLOT_COUNT
+from cluster.slots import ALL_SLOTS, SLOT_COUNT
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_world import SimulatedMachine
@@ -275,3 +275,14 @@ def test_a_lost_node_that_still_has_keys_is_not_added_again() -> None:
     world.run(5.0)
     assert len(map_of(member).members) == 2
     assert "empty directory" in world.refused(lost, r.Meet((member.port.endpoint,)))
+
+
+def test_a_node_with_copies_that_has_lost_its_id_is_not_added() -> None:
+    world = with_keys(3)
+    asked, _, orphan = world.machines
+    members = map_of(asked).members.keys()
+    world.world.crash(orphan, "kept")
+    orphan.disk, orphan.data.former_copies = CrashableFileSystem(), [ALL_SLOTS]
+    world.world.start(orphan)
+    world.run(60.0)
+    assert map_of(asked).members.keys() == members

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import pytest
 
+from cluster.identity import Endpoint
 from cluster.membership.events import JoinFailed
 from cluster.membership.exchange import sync_pause_s
 from cluster.membership.messages import (
@@ -100,3 +101,11 @@ def test_a_single_node_does_not_contact_removed_nodes() -> None:
     node.core.join((endpoint_of(PEERS[0]),), node.now)
     node.note()
     assert [to for to, _, _ in node.sent(SyncDigest)] == [endpoint_of(PEERS[0])]
+
+
+def test_an_invitation_is_not_repeated_after_a_removal() -> None:
+    node = LoneNode(2)
+    node.core.join((Endpoint("another-name", 7400),), node.now)
+    node.core.remove(A, node.now)
+    node.pass_time(20.0)
+    assert [m for _, m, _ in node.sent(SyncDigest)].count(SyncDigest(())) == 1
