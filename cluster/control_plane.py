@@ -342,7 +342,8 @@ class ControlPlane:
             elif not has_work:
                 break
         saves = state.outbox.saves
-        if saves.has_grown(state.options.journal_rewrite_bytes) and not state.is_ended:
+        has_grown = saves.has_grown(state.options.journal_rewrite_bytes)
+        if not state.is_ended and (state.bootstrap.durable.drop_obsolete_proposal() or has_grown):
             parts = (state.bootstrap.durable, state.log, state.groups, self._old_copies)
             saves.rewrite([record for part in parts for record in part.records()])
 

@@ -93,6 +93,17 @@ class DurableState:
         records = [Record(kind, encode(value)) for kind, value in values if value is not None]
         return [DETACHED, *records] if self.is_detached else records
 
+    def drop_obsolete_proposal(self) -> bool:
+        """Drops a proposal with a claim per copy once its cluster is formed; returns if it did.
+
+        A build with protocol version 1 cannot read it. Without it, that build reaches the map and
+        reports the version that the cluster needs.
+        """
+        if self.cluster is None or self.committed is None or not self.committed.has_claim_per_copy:
+            return False
+        self.committed = None
+        return True
+
     def check_invariants(self) -> None:
         assert self.prepared is None or self.committed is None
         initial = self.prepared or self.committed

@@ -42,7 +42,7 @@ def initial_map(initial: InitialCluster) -> ClusterMap:
     storing = sum(member.is_storage for member in members.values())
     wanted = partitions_wanted(storing) if storing else 0
     pieces: list[tuple[SlotSet, NodeId | None]]
-    if owned and len(initial.claims) > len(members):
+    if owned and initial.has_claim_per_copy:
         pieces = [(claim.slots, None) for claim in initial.claims if claim.slots]
     elif owned:
         pieces = list(_cut(owned, wanted))

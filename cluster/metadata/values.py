@@ -448,6 +448,11 @@ class InitialCluster(Value, frozen=True):
         if flaw:
             raise ValueError(f"no cluster can be made of this proposal: {flaw}")
 
+    @property
+    def has_claim_per_copy(self) -> bool:
+        """Whether a single founder has several claims. Protocol version 1 rejects this."""
+        return len(self.claims) > len(self.members)
+
     def _flaw(self) -> str:
         nodes = [member.node for member in self.members]
         claimants = [claim.node for claim in self.claims]

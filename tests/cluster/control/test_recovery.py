@@ -6,6 +6,8 @@ import pytest
 
 from cluster import requests as r
 from cluster.identity import NodeId
+from cluster.journal.journal import newest_content
+from cluster.journal.records import RecordKind
 from cluster.metadata.commands import AcceptLoss, SetMemberState, SetSetting
 from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
@@ -286,3 +288,17 @@ def test_a_node_with_copies_that_has_lost_its_id_is_not_added() -> None:
     world.world.start(orphan)
     world.run(60.0)
     assert map_of(asked).members.keys() == members
+
+
+def test_a_proposal_with_a_claim_per_copy_does_not_stay_in_the_journal() -> None:
+    world = CalmWorld(1)
+    (machine,) = world.machines
+    machine.data.keys, machine.data.former_copies = {0: 1}, list(ALL_SLOTS.pieces(3))
+    world.must(machine, r.Form())
+    world.run(1.0)
+    world.world.crash(machine, "dropped")
+    kinds = {record.kind for record in newest_content(machine.disk, None).records}
+    assert RecordKind.BOOTSTRAP_COMMITTED not in kinds
+    world.world.start(machine)
+    world.must(machine, SetSetting("color", "blue"))
+    assert [p.slots for p in map_of(machine).partitions.values()] == machine.data.former_copies
