@@ -240,13 +240,15 @@ def run_commit(options: argparse.Namespace) -> Iterator[Line]:
 def _commit(cluster: Cluster, epoch: int | None) -> Line:
     if epoch is not None:
         return _outcome_line(cluster.document("COMMIT", epoch), f"committed the plan of {epoch}")
+    epoch = cluster.map().epoch
     for _ in range(COMMIT_ATTEMPTS - 1):
         try:
-            return _commit(cluster, cluster.map().epoch)
-        except Failure as failure:
-            if "the map has moved on" not in str(failure):
+            return _commit(cluster, epoch)
+        except Failure:
+            refused, epoch = epoch, cluster.map().epoch
+            if epoch == refused:
                 raise
-    return _commit(cluster, cluster.map().epoch)
+    return _commit(cluster, epoch)
 
 
 def run_abort(options: argparse.Namespace) -> Iterator[Line]:

@@ -249,3 +249,16 @@ def test_each_verb_is_a_request(
     code, lines, _ = ran(cluster, capsys, "settings", *words.split())
     assert (code, lines) == (0, [text])
     assert cluster.asked == [asked]
+
+
+def test_a_commit_is_repeated_only_if_the_map_has_changed(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    def refuse(request: Request) -> Answer:
+        cluster.set_map(replace(cluster.map(), epoch=2))
+        return RequestRefused("any text")
+
+    cluster = fake_cluster(first_map(3))
+    cluster.answer = refuse
+    assert ran(cluster, capsys, "commit") == (1, [], "meridian-ctl: any text\n")
+    assert cluster.asked == [CommitPlan(1), CommitPlan(2)]
