@@ -242,6 +242,8 @@ class Claims:
         local = self._local
         local.table.forget(member.node)
         local.broadcasts.drop(member.node)
+        self._noticed.pop(member.node, None)
+        self._notify_copy_at.pop(member.node, None)
         local.outputs.append(MemberForgotten(member.node, is_removed))
 
     def corrections(self, messages: Iterable[Message]) -> list[Alive]:

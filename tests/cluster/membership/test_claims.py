@@ -352,3 +352,12 @@ def test_a_claim_about_another_cluster_does_not_evict_a_member() -> None:
     node.core.set_starts({OWN: 0, A: KNOWN}, node.now)
     node.hear(B, replace(alive(A, 9, generation=9), cluster=THEIRS))
     assert node.status(A) is ALIVE
+
+
+def test_rate_limits_for_conflicts_are_forgotten_with_their_member() -> None:
+    node, copy = LoneNode(2), elsewhere(alive(A, nonce=8))
+    node.hear(B, copy)
+    node.core.remove(A, node.now, quarantine_s=0.1)
+    node.pass_time(0.2)
+    node.hear(B, alive(A), copy)
+    assert len(node.told(IdentityConflict)) == 2
