@@ -3,8 +3,6 @@
 A node has virtual nodes in proportion to its capacity weight, 128 at weight 1. Their positions are
 the first 64 bits of the SHA-256 of `{node}:vn{i}`. A lookup walks the ring from the hash of its
 key. So a new node takes keys from all others, and no keys move between the existing nodes.
-
-Preference lists are cached per length and arc (the range between two virtual nodes).
 """
 
 from __future__ import annotations
@@ -69,14 +67,9 @@ class Ring:
         )
         self._places = [place for place, _ in points]
         self._owners = [owner for _, owner in points]
-        self._lists: dict[tuple[int, int], tuple[NodeId, ...]] = {}
 
     def __len__(self) -> int:
         return len(self._nodes)
-
-    def node_of(self, key: str) -> NodeId:
-        """Returns the first node for a key. Raises `LookupError` if the ring is empty."""
-        return next(self.walk(key))
 
     def walk(self, key: str) -> Iterator[NodeId]:
         """Yields each node once, in ring order from the key's position.
@@ -87,21 +80,6 @@ class Ring:
         if not self._owners:
             raise LookupError("the ring has no nodes")
         return self._walk_from(self._arc_of(key))
-
-    def preference_list(self, key: str, count: int) -> tuple[NodeId, ...]:
-        """Returns up to `count` distinct nodes for the replicas of a key, the best first.
-
-        The first pass takes nodes from datacenters that have no replica yet. The next passes do
-        the same for racks and for machines, and the last pass takes any node.
-        """
-        assert count >= 0, count
-        if not self._owners:
-            return ()
-        arc = self._arc_of(key)
-        found = self._lists.get((arc, count))
-        if found is None:
-            found = self._lists[arc, count] = self._spread(arc, count)
-        return found
 
     def check_invariants(self) -> None:
         assert self._places == sorted(self._places)
@@ -120,22 +98,3 @@ class Ring:
                 yield owner
                 if len(seen) == len(self._nodes):
                     return
-
-    def _spread(self, arc: int, count: int) -> tuple[NodeId, ...]:
-        order = [self._nodes[node] for node in self._walk_from(arc)]
-        chosen: dict[NodeId, RingNode] = {}
-        domains = (
-            lambda node: (node.datacenter,),
-            lambda node: node.rack_key,
-            lambda node: node.machine_key,
-            lambda node: (node.node,),
-        )
-        for domain in domains:
-            taken = {domain(node) for node in chosen.values()}
-            for node in order:
-                if len(chosen) >= count:
-                    return tuple(chosen)
-                if domain(node) not in taken:
-                    taken.add(domain(node))
-                    chosen[node.node] = node
-        return tuple(chosen)

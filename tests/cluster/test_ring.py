@@ -25,46 +25,31 @@ shapes = st.lists(
 ).map(nodes_of)
 
 
-@given(shapes, st.integers(0, 20), st.sampled_from(KEYS))
-def test_lists_are_bounded_and_distinct(nodes: list[RingNode], count: int, key: str) -> None:
+@given(shapes, st.sampled_from(KEYS))
+def test_a_walk_visits_each_node_once(nodes: list[RingNode], key: str) -> None:
     ring = Ring(nodes, vnodes_per_weight=8)
     ring.check_invariants()
-    found = ring.preference_list(key, count)
-    assert min(count, len(nodes)) == len(found) == len(set(found))
-    if count:
-        assert ring.node_of(key) == found[0]
+    assert sorted(ring.walk(key)) == sorted(node.node for node in nodes)
 
 
-@given(shapes, st.integers(1, 6), st.sampled_from(KEYS))
-def test_domains_are_shared_only_when_they_must(
-    nodes: list[RingNode], count: int, key: str
-) -> None:
-    found = set(Ring(nodes, vnodes_per_weight=8).preference_list(key, count))
-    chosen = [node for node in nodes if node.node in found]
-    for domain in ("datacenter", "rack_key", "machine_key"):
-        there = {getattr(node, domain) for node in nodes}
-        taken = {getattr(node, domain) for node in chosen}
-        assert min(len(there), len(chosen)) == len(taken), domain
-
-
-@given(st.integers(1, 9), st.sampled_from(KEYS))
-def test_the_answer_does_not_depend_on_the_order_of_nodes(count: int, key: str) -> None:
+@given(st.sampled_from(KEYS))
+def test_the_answer_does_not_depend_on_the_order_of_nodes(key: str) -> None:
     nodes = nodes_of([(0, i % 3, i) for i in range(9)])
-    assert Ring(nodes).preference_list(key, count) == Ring(nodes[::-1]).preference_list(key, count)
+    assert list(Ring(nodes).walk(key)) == list(Ring(nodes[::-1]).walk(key))
 
 
 def test_keys_move_only_to_a_new_node() -> None:
     nodes = nodes_of([(0, 0, i) for i in range(11)])
     before, after = Ring(nodes[:10]), Ring(nodes)
-    moved = [key for key in KEYS if before.node_of(key) != after.node_of(key)]
-    assert {"n10"} == {after.node_of(key) for key in moved}
+    moved = [key for key in KEYS if next(before.walk(key)) != next(after.walk(key))]
+    assert {"n10"} == {next(after.walk(key)) for key in moved}
     assert 0.03 * len(KEYS) < len(moved) < 0.2 * len(KEYS)
 
 
 def test_weight_is_a_share_of_the_ring() -> None:
     heavy = RingNode(NodeId("heavy"), weight=4.0)
     ring = Ring([heavy, *(RingNode(NodeId(f"n{i}")) for i in range(4))])
-    owned = Counter(ring.node_of(f"k{i}") for i in range(4000))
+    owned = Counter(next(ring.walk(f"k{i}")) for i in range(4000))
     assert 0.42 < owned[heavy.node] / 4000 < 0.58
     assert virtual_nodes(4.0) == 512
     assert virtual_nodes(0.001) == 1
@@ -76,8 +61,7 @@ def test_positions_are_sha_256() -> None:
 
 def test_an_empty_ring_owns_nothing() -> None:
     ring = Ring([])
-    assert ring.preference_list("k", 3) == ()
     with pytest.raises(LookupError):
-        ring.node_of("k")
+        next(ring.walk("k"))
     with pytest.raises(ValueError):
         RingNode(NodeId("n"), weight=0.0)
