@@ -254,7 +254,7 @@ class ControlPlane:
         elif isinstance(message, wire.ReportRequest | wire.ReportReply):
             self._reporting.receive(node, endpoint, message)
         elif isinstance(message, wire.NodeStateRequest):
-            state.outbox.send(endpoint, self._node_state(message.token))
+            state.outbox.send(endpoint, self.node_state(message.token))
         elif isinstance(message, wire.NodeStateReply):
             self._announcements.on_node_state(node, message)
             self._others.on_node_state(endpoint, message)
@@ -265,7 +265,7 @@ class ControlPlane:
         else:
             counts["messages_unexpected"] += 1
 
-    def _node_state(self, token: int) -> wire.NodeStateReply:
+    def node_state(self, token: int) -> wire.NodeStateReply:
         state = self.state
         return wire.NodeStateReply(
             token,

@@ -60,7 +60,13 @@ from cluster.statistics import ClusterStatistics, TableStatistics
 from cluster.transport.datagrams import Datagrams, bind_datagrams
 from cluster.transport.hello import PeerIdentity
 from cluster.transport.link import Link
-from cluster.transport.messages import PeerMessage, encode_message
+from cluster.transport.messages import (
+    MapReply,
+    MapRequest,
+    NodeStateRequest,
+    PeerMessage,
+    encode_message,
+)
 from cluster.transport.names import NameCache
 from cluster.transport.network import SocketListener, listen, listen_failure
 from cluster.transport.peer_sockets import PeerSockets
@@ -348,6 +354,9 @@ class ClusterNode:
     # --- LinkHandler ---
 
     def on_message(self, link: Link, message: PeerMessage) -> None:
+        if link.core.protocol < self.peers.protocol:
+            self._answer_older_build(link, message)
+            return
         if isinstance(message, DATA_MESSAGES):
             if self._handler is None:
                 self._counts["messages_unclaimed"] += 1
@@ -469,6 +478,20 @@ class ClusterNode:
         )
         return ControlPlane(state, opened.records)
 
+    def _answer_older_build(self, link: Link, message: PeerMessage) -> None:
+        """Shows the version in use to a peer that does not support it. Changes no state.
+
+        A member exits when it gets the map. It gets no delta, whose commands it could misapply.
+        """
+        current = self._plane.state.map
+        if isinstance(message, NodeStateRequest):
+            link.send(self._plane.node_state(message.token))
+        elif isinstance(message, MapRequest) and current and message.cluster == current.cluster:
+            link.send(MapReply(current.cluster, None, current, [], message.token))
+        else:
+            # The peer refuses this handshake, and logs the versions that it would need.
+            self.peers.send(link.endpoint, NodeStateRequest(0))
+
     def _enqueue(self, event: events.Input, size: int = 0) -> None:
         self._inbox.append((event, size))
         self._inbox_bytes += size
@@ -503,11 +526,11 @@ class ClusterNode:
             case events.Answered(request_id, answer):
                 self._answer(request_id, answer)
             case events.MapChanged(newer):
-                self.peers.identity = evolve(
-                    self.peers.identity,
-                    cluster=None if newer is None else newer.cluster,
-                    protocol_min=PROTOCOL_MIN if newer is None else newer.protocol,
-                )
+                cluster = None if newer is None else newer.cluster
+                self.peers.identity = evolve(self.peers.identity, cluster=cluster)
+                # The version also applies while this node has a map but does not serve.
+                known = self._plane.state.map
+                self.peers.use_protocol(PROTOCOL_MIN if known is None else known.protocol)
                 if self._handler is not None:
                     self._handler.on_map_changed()
                 self._io.wake()

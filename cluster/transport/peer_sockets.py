@@ -11,6 +11,8 @@ Invariants:
   the readiness of the old connection.
 * Callbacks may send and end links, so a link's state is checked again after each.
 * An unauthenticated connection can buffer 4 KB and lasts at most 5 s.
+* No outgoing link has a version below `protocol`. An accepted link may, so that its peer can learn
+  the version in use. The handler must not act on other messages from such a link.
 * `deadline()` may be too early, but never too late.
 """
 
@@ -53,6 +55,11 @@ from cluster.transport.statistics import LinkView, PeerStatistics, Refusals
 from cluster.transport.tls import TlsContexts, TlsSession
 
 logger = logging.getLogger(__name__)
+
+_OUTDATED = (
+    "The node at %s supports protocol versions up to %d, but the cluster uses version %d. It "
+    "cannot take part until it is upgraded"
+)
 
 
 class LinkHandler(Protocol):
@@ -108,6 +115,8 @@ class PeerSockets:
         identity.validate()
         self._poller = poller
         self.identity = identity
+        #: The protocol version in use.
+        self.protocol = identity.protocol_min
         self._options = options
         self._secret = secret
         self._rng = rng
@@ -141,6 +150,13 @@ class PeerSockets:
         self._has_link_address = False
         endpoint = Endpoint(host or self.identity.endpoint.host, port)
         self.identity = evolve(self.identity, endpoint=endpoint)
+
+    def use_protocol(self, version: int) -> None:
+        """Sets the version in use. If it rises, links with an older version end."""
+        before, self.protocol = self.protocol, version
+        for link in self._all_links() if version > before else ():
+            if link.is_up and link.core.protocol < version:
+                self.drop(link, f"the cluster now uses protocol version {version}")
 
     # --- sending ---
 
@@ -292,8 +308,9 @@ class PeerSockets:
 
     def _core(self, *, is_outgoing: bool) -> LinkCore:
         challenge = self._rng.getrandbits(8 * CHALLENGE_BYTES).to_bytes(CHALLENGE_BYTES, "big")
+        own = evolve(self.identity, protocol_min=self.protocol) if is_outgoing else self.identity
         return LinkCore(
-            Handshake(self.identity, self._secret, is_outgoing=is_outgoing, challenge=challenge),
+            Handshake(own, self._secret, is_outgoing=is_outgoing, challenge=challenge),
             tls=None if self._tls is None else TlsSession(self._tls, is_outgoing=is_outgoing),
             queue_bytes_max=self._options.queue_bytes_max,
         )
@@ -390,6 +407,12 @@ class PeerSockets:
     def _come_up(self, link: Link, now: float) -> None:
         peer = link.core.peer
         assert peer is not None, "up without a peer"
+        if link.core.protocol < self.protocol:
+            if self._refusals.count(Refusal.VERSION.value, now):
+                logger.warning(_OUTDATED, peer.endpoint, peer.protocol_max, self.protocol)
+            if link.is_outgoing:
+                self._end(link, "the protocol version rose during the handshake", now)
+                return
         link.state = LinkState.UP
         link.node, link.endpoint, link.start = peer.node, peer.endpoint, peer.generation.nonce
         link.created_ms = self._wall_ms()

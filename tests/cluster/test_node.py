@@ -16,12 +16,12 @@ from cluster.errors import ClusterError, ClusterStopped
 from cluster.identity import Endpoint
 from cluster.journal.records import Record, RecordKind
 from cluster.journal.state_directory import open_state
-from cluster.metadata.commands import SetConfigEpoch, SetSetting
+from cluster.metadata.commands import Proposal, SetConfigEpoch, SetSetting
 from cluster.node import ClusterNode, open_node
 from cluster.options import ClusterOptions, NodeLimits, TlsFiles
 from cluster.requests import ClusterRequestRefused, Form, Meet, Reset, SetClientPort
 from cluster.transport.datagrams import bind_datagrams
-from cluster.transport.messages import NodeStateRequest
+from cluster.transport.messages import MapReply, MapRequest, NodeStateRequest, ProposalRequest
 from cluster.transport.network import listen
 from meridian_resp.server.io import SystemIo
 from tests.harness.crashable_files import CrashableFileSystem
@@ -180,3 +180,43 @@ async def test_a_failed_start_releases_the_ports(tmp_path: Path) -> None:
             await open_node(options, io, SimulatedData(), files)
     listen(HOST, options.listening.port).close()
     bind_datagrams(HOST, options.listening.port).close()
+
+
+async def test_an_older_build_gets_nothing_but_the_state_and_the_whole_map(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    second, received = options_for(tmp_path / "2"), []
+    async with running(second) as old, running(options_for(tmp_path / "1")) as node:
+        old.peers.identity = evolve(old.peers.identity, protocol_max=1)
+        old.on_message = lambda link, message: received.append(message)
+        await node.request(Form())
+        await node.request(SetSetting("color", "blue"))
+        current, inputs = node.map(), node.statistics().inputs
+        old.send(node.endpoint, NodeStateRequest(7))
+        old.send(node.endpoint, MapRequest(current.cluster, current.epoch - 1, 8))
+        await until(lambda: len(received) == 2 or old.statistics().peers.refused)
+        assert received[1:] == [MapReply(current.cluster, None, current, [], 8)]
+        assert (received[0].epoch, node.statistics().inputs) == (current.epoch, inputs)
+        assert f"{old.endpoint} supports protocol versions up to 1" in caplog.text
+        old.send(node.endpoint, ProposalRequest(current.cluster, Proposal(1, SetSetting("a", ""))))
+        await until(lambda: old.statistics().peers.refused)
+        assert "it supports versions 2 to" in caplog.text
+        assert (len(received), node.statistics().control.counts) == (2, {})
+
+
+@pytest.mark.parametrize("is_up", [False, True])
+async def test_a_link_to_an_older_build_ends_when_the_version_rises(
+    tmp_path: Path, is_up: bool
+) -> None:
+    second, received = options_for(tmp_path / "2"), []
+    async with running(second) as old, running(options_for(tmp_path / "1")) as node:
+        old.peers.identity = evolve(old.peers.identity, protocol_max=1)
+        old.on_message = lambda link, message: received.append(message)
+        node.send(old.endpoint, NodeStateRequest(1))
+        if is_up:
+            await until(lambda: received)
+            await node.request(Form())
+        else:
+            node.peers.use_protocol(2)
+            await until(lambda: not node.statistics().peers.pending)
+        assert (node.links(), len(received)) == ([], is_up)
