@@ -28,6 +28,7 @@ from cluster.control_state import ControlState
 from cluster.identity import Endpoint, NodeId
 from cluster.journal.records import Record, RecordKind
 from cluster.membership.events import EpochSeen
+from cluster.metadata.commands import AcceptOldCopy
 from cluster.metadata.values import ClusterMap
 from cluster.requests import new_request_id
 from cluster.transport.messages import NodeStateReply, NodeStateRequest
@@ -69,6 +70,22 @@ class OldCopies:
             return True
         is_confirmed = self._is_confirmed or not state.is_unverified
         return is_confirmed and not state.map.members[state.own_id].is_set_back
+
+    def accept(self, request_id: int, command: AcceptOldCopy) -> None:
+        """Proposes the command, unless the metadata log would lose its majority.
+
+        The named node stops voting until the other voters have removed it from the log.
+        """
+        state = self._state
+        assert state.map is not None
+        voters = set(state.log.status.voters)
+        intact = {node for node, member in state.map.members.items() if not member.is_set_back}
+        voting = voters & intact & {member.node for member in state.live_members()}
+        if command.node in voting and 2 * (len(voting) - 1) <= len(voters):
+            text = f"ERR {command.node} is running, and the metadata log needs its vote"
+            state.outbox.refuse(request_id, text)
+        else:
+            state.propose(request_id, command)
 
     def map_changed(self, newer: ClusterMap) -> None:
         state = self._state

@@ -28,7 +28,7 @@ from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.journal.records import Record, RecordKind
 from cluster.metadata.commands import AcceptLoss
 from cluster.metadata.group import initial_group
-from cluster.metadata.loss import describe_loss
+from cluster.metadata.loss import describe_loss, partitions_at_risk
 from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import ClusterMap, Predecessor
@@ -173,6 +173,12 @@ class Recovery:
         elif isinstance(survey.request, ShowLoss):
             text = _describe(survey.lost, current, has_leader=has_leader)
             state.outbox.answer(request_id, Done(text, current.epoch))
+        elif any(
+            partition.epoch > survey.request.at_epoch
+            for partition in partitions_at_risk(current, survey.lost)
+        ):
+            text = "ERR a partition that may lose writes has changed: look again at the loss"
+            state.outbox.refuse(request_id, text)
         elif has_leader:
             state.propose(request_id, replace(survey.request, nodes=survey.lost))
         else:

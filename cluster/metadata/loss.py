@@ -30,12 +30,17 @@ def partitions_lost_with(current: ClusterMap, nodes: Collection[NodeId]) -> list
     return [p for p in current.partitions.values() if lost.issuperset(current.voters_of(p))]
 
 
+def partitions_at_risk(current: ClusterMap, nodes: Collection[NodeId]) -> list[MapPartition]:
+    """Returns the partitions that keep only a minority of their voters without these nodes."""
+    pairs = [(p, set(current.voters_of(p))) for p in current.partitions.values()]
+    # An acknowledged write is on a majority, so it survives if at least half of the voters do.
+    return [p for p, voters in pairs if 0 < 2 * len(voters.difference(nodes)) < len(voters)]
+
+
 def describe_loss(current: ClusterMap, nodes: Collection[NodeId]) -> list[str]:
     """Returns what happens to the data if these nodes are given up, in sentences."""
     lost, total = partitions_lost_with(current, nodes), len(current.partitions)
-    all_voters = [set(current.voters_of(partition)) for partition in current.partitions.values()]
-    # An acknowledged write is on a majority, so it survives if at least half of the voters do.
-    at_risk = sum(0 < 2 * len(voters.difference(nodes)) < len(voters) for voters in all_voters)
+    at_risk = len(partitions_at_risk(current, nodes))
     lines = []
     if lost:
         lines.append(

@@ -454,7 +454,8 @@ class MetadataLog:
     def _on_map_reply(self, node: NodeId, reply: MapReply, now: float) -> str:
         if not self._follower.on_reply(node, reply, now):
             return "" if self.map is None or self._is_member(node) else "stranger"
-        if reply.cluster == self.cluster and reply.voters:
+        newest = self._follower.newest  # the first map is not durable yet
+        if newest is not None and reply.cluster == newest.cluster and reply.voters:
             self._leader_hint = reply.voters[0]
             self._voter_hints = tuple(reply.voters[:_VOTER_HINTS_MAX])
         return ""

@@ -8,7 +8,13 @@ from cluster import requests as r
 from cluster.identity import NodeId
 from cluster.journal.journal import newest_content
 from cluster.journal.records import RecordKind
-from cluster.metadata.commands import AcceptLoss, SetMemberState, SetSetting
+from cluster.metadata.commands import (
+    AcceptLoss,
+    ReportVoters,
+    SetMemberState,
+    SetSetting,
+    VoterReport,
+)
 from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
 from cluster.recovery import Recovery
@@ -302,3 +308,13 @@ def test_a_proposal_with_a_claim_per_copy_does_not_stay_in_the_journal() -> None
     world.world.start(machine)
     world.must(machine, SetSetting("color", "blue"))
     assert [p.slots for p in map_of(machine).partitions.values()] == machine.data.former_copies
+
+
+def test_a_loss_of_writes_is_not_accepted_after_the_map_has_changed() -> None:
+    world = with_keys(5)
+    asked, nodes = world.machines[0], lose(world, world.machines[3:])
+    shown = world.must(asked, r.ShowLoss(nodes))
+    safe = next(p for p in map_of(asked).partitions.values() if not set(nodes) <= set(p.voters))
+    world.must(asked, ReportVoters((VoterReport(safe.number, (*nodes, asked.node), 9),)))
+    assert "look again" in world.refused(asked, AcceptLoss(nodes, shown.epoch))
+    accept(world, asked, nodes)

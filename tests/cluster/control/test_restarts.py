@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.metadata.commands import AcceptOldCopy, SetSetting
+from cluster.requests import Form
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.sim.cluster_world import SimulatedMachine
 
@@ -165,3 +166,13 @@ def test_a_restart_does_not_wait_for_the_election_timeout(count: int, restarts_a
         world.run(0.07)
         world.world.start(machine)
     world.run_until(world.is_agreed, within_s=1.0)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_no_copy_is_accepted_for_a_running_voter_that_the_log_needs(count: int) -> None:
+    world = CalmWorld(count)
+    voter = world.machines[0]
+    world.must(voter, Form())
+    world.meet()
+    for asked in world.machines:
+        assert "is running" in world.refused(asked, AcceptOldCopy(voter.node))
