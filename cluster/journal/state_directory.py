@@ -54,13 +54,8 @@ def open_state(files: FileSystem, rng: Random) -> OpenedState:
         FormatVersionError: another version wrote the files.
         OSError: the disk failed.
     """
-    former = read_identity(files)
-    if former is None:
-        _require_no_records(files)
-        identity = new_identity(rng)
-    else:
-        _require_journal(files, former)
-        identity = next_generation(former, rng)
+    former = check_state(files)
+    identity = new_identity(rng) if former is None else next_generation(former, rng)
     journal, records = Journal.open(files, identity.node)
     if former is not None:
         records.append(_started(former))
@@ -68,6 +63,16 @@ def open_state(files: FileSystem, rng: Random) -> OpenedState:
         journal.sync()
     write_identity(files, identity)
     return OpenedState(identity, journal, tuple(records))
+
+
+def check_state(files: FileSystem) -> Identity | None:
+    """Checks both files, and returns the identity of the last start. Raises like `open_state`."""
+    former = read_identity(files)
+    if former is None:
+        _require_no_records(files)
+    else:
+        _require_journal(files, former)
+    return former
 
 
 def renew_state(

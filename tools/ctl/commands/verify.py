@@ -1,17 +1,21 @@
 """`meridian-ctl verify DIR`: checks every byte of a data directory.
 
 Checks the manifest, all tables that it lists (checksums, key order, filter and counts), and that
-the log is complete up to its durable offset. Nothing is changed. The directory is locked during
-the check, so that no server can use it. If a server is already using it, the command fails,
-because the files may change.
+the log is complete up to its durable offset. On a cluster node it also checks the id and the
+journal. Nothing is changed. The directory is locked during the check, so that no server can use
+it. If a server is already using it, the command fails, because the files may change.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 from collections.abc import Iterator
+from itertools import chain
 from typing import TYPE_CHECKING
 
+from cluster.journal.journal import DIRECTORY_NAME
+from cluster.journal.state_directory import check_state
 from storage.batch_format import decode_batch
 from storage.entry_format import EntryKind, decode_effects, decode_header, decode_payload
 from storage.errors import StorageError
@@ -50,7 +54,7 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
     lock = files.lock(LOCK)
     try:
         damaged = 0
-        for line in check(files):
+        for line in chain(check(files), check_cluster(options.directory)):
             damaged += line.data["ok"] is False
             yield line
     finally:
@@ -74,6 +78,18 @@ def check(files: FileSystem) -> Iterator[Line]:
     for metadata in tables:
         yield check_table(files, metadata)
     yield from check_segments(files, state)
+
+
+def check_cluster(directory: str) -> Iterator[Line]:
+    path = os.path.join(directory, DIRECTORY_NAME)
+    if not os.path.isdir(path):
+        return
+    try:
+        check_state(open_directory(path))
+    except (StorageError, OSError) as error:
+        yield verdict(DIRECTORY_NAME, error)
+    else:
+        yield Line("ok       cluster: id and journal", {"file": DIRECTORY_NAME, "ok": True})
 
 
 def check_table(files: FileSystem, metadata: TableMetadata) -> Line:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from random import Random
 
 import pytest
 
+from cluster.journal.state_directory import cluster_files, open_state
 from storage.filenames import CURRENT, LOCK
 from storage.os_files import OsFileSystem
 from storage.wal.format import HEADER_BYTES
@@ -44,6 +46,31 @@ def test_any_damaged_byte_of_a_table_is_found(
     printed = capsys.readouterr()
     assert f"DAMAGED  {TABLE}" in printed.out
     assert printed.err == f"meridian-ctl: {tmp_path}: 1 damaged file\n"
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+@pytest.mark.parametrize("pattern", ["node", "journal_*"])
+def test_the_files_of_a_cluster_node_are_checked(
+    pattern: str, is_missing: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    files = cluster_files(str(make_directory(tmp_path)))
+    for _ in range(2):  # the second start writes a record
+        open_state(files, Random(1)).journal.close()
+    assert main(["verify", str(tmp_path)]) == 0
+    (path,) = (tmp_path / "cluster").glob(pattern)
+    damage(path, path.stat().st_size - 5)
+    if is_missing:
+        path.unlink()
+    assert main(["verify", str(tmp_path)]) == 1
+    assert f"DAMAGED  cluster/{pattern[:4]}" in capsys.readouterr().out
+
+
+def test_an_io_error_is_reported_without_a_traceback(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (make_directory(tmp_path) / LOCK).mkdir()
+    assert main(["verify", str(tmp_path)]) == 1
+    assert "Is a directory" in capsys.readouterr().err
 
 
 def test_missing_table_is_found(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
