@@ -37,6 +37,7 @@ from cluster.requests import Answer, Done, RequestRefused, ShowLoss, new_request
 from cluster.transport.messages import NodeStateReply, NodeStateRequest
 
 _RESEND_S = 0.5
+_REMOVED_ALREADY = Done("these nodes have been removed already")
 _RESET_WITH_KEYS = "ERR CLUSTER RESET can't be called with master nodes containing keys"
 
 
@@ -93,8 +94,9 @@ class Recovery:
         state, current = self._state, self._state.map
         assert current is not None
         lost = tuple(node for node in request.nodes if node not in current.removed)
-        if not lost:
-            state.outbox.answer(request_id, Done("these nodes have been removed already"))
+        # Voters that were reset leave the map first, and may take the log's majority with them.
+        if not lost and set(request.nodes).isdisjoint(state.log.status.voters):
+            state.outbox.answer(request_id, _REMOVED_ALREADY)
         elif error := self._check_lost(lost, current):
             state.outbox.refuse(request_id, error)
         else:
@@ -170,6 +172,8 @@ class Recovery:
         has_leader = 0 in leaderless_ms
         if not has_leader and (error := self._check_remaining(survey, current, leaderless_ms)):
             state.outbox.refuse(request_id, error)
+        elif has_leader and not survey.lost:
+            state.outbox.answer(request_id, _REMOVED_ALREADY)
         elif isinstance(survey.request, ShowLoss):
             text = _describe(survey.lost, current, has_leader=has_leader)
             state.outbox.answer(request_id, Done(text, current.epoch))
@@ -212,10 +216,12 @@ class Recovery:
 
     def _create_successor(self, request_id: int, command: AcceptLoss, current: ClusterMap) -> None:
         state = self._state
-        changed, result = apply_command(current, request_id, command)
-        if not result.is_applied:
-            state.outbox.refuse(request_id, f"ERR {result.text}")
-            return
+        changed = replace(current, epoch=current.epoch + 1)
+        if command.nodes:
+            changed, result = apply_command(current, request_id, command)
+            if not result.is_applied:
+                state.outbox.refuse(request_id, f"ERR {result.text}")
+                return
         cluster = ClusterId(new_id(state.rng))
         successor = replace(
             changed,
@@ -252,7 +258,7 @@ class Recovery:
         """Restarts the control plane in the new cluster. The node keeps its id and its keys."""
         state = self._state
         assert state.map is not None
-        lost = ", ".join(sorted(state.map.members.keys() & set(successor.removed)))
+        lost = ", ".join(sorted(state.map.members.keys() & set(successor.removed))) or "a majority"
         text = f"Continuing in cluster {successor.cluster}, which was recovered without {lost}"
         state.outbox.log(logging.WARNING, text)
         records = (

@@ -146,6 +146,9 @@ def _log_troubles(port: ClusterPort) -> Iterable[str]:
     """Yields why the map cannot be changed, as far as this node knows."""
     voters = port.metadata().voters
     dead = {view.node for view in port.members() if not view.status.is_live}
+    cluster_map = port.map()
+    if cluster_map is not None and port.own_id in voters:  # other nodes may list former voters
+        dead.update(cluster_map.removed)
     lost = sorted(dead.intersection(voters))
     if voters and 2 * len(lost) >= len(voters):
         yield (

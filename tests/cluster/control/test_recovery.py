@@ -318,3 +318,16 @@ def test_a_loss_of_writes_is_not_accepted_after_the_map_has_changed() -> None:
     world.must(asked, ReportVoters((VoterReport(safe.number, (*nodes, asked.node), 9),)))
     assert "look again" in world.refused(asked, AcceptLoss(nodes, shown.epoch))
     accept(world, asked, nodes)
+
+
+def test_the_log_can_be_recovered_after_most_voters_were_reset() -> None:
+    world = CalmWorld(3)
+    world.meet()
+    *gone, kept = sorted(world.machines, key=lambda machine: machine.state.log.is_leader)
+    nodes = tuple(machine.node for machine in gone)
+    for machine in gone:
+        world.world.ask(machine, r.Reset())
+    world.run(20.0)
+    assert set(map_of(kept).removed) == set(nodes)
+    assert "A new cluster continues" in accept(world, kept, nodes)
+    world.must(kept, SetSetting("color", "blue"))
