@@ -167,6 +167,7 @@ class SortedSet(Collection):
         """
         if self._order is None:
             self.prepare()
+            self._draft = None  # the set may have become small while its order was being built
             self._order = sorted(
                 [order_key(score, member) for member, score in self.scores.items()]
             )

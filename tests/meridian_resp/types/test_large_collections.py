@@ -273,3 +273,15 @@ def test_the_packed_threshold_gives_short_lists_a_record_per_element() -> None:
     server.reply("DEBUG QUICKLIST-PACKED-THRESHOLD 0", "RPUSH packed long")
     assert len(server.elements()) == 4
     assert server.restarted().reply("LRANGE l 0 -1") == ["a", "bb", "ccc"]
+
+
+def test_a_sorted_set_becomes_small_while_it_is_sorted() -> None:
+    server = Server()
+    server.reply("ZADD z " + " ".join(f"{score} e{score}" for score in range(1001)))
+    assert server.begin(server.slow, "ZRANGE z 0 0") == []
+    server.reply("ZREM z e0")
+    assert server.finish(server.slow) == [["e1"]]
+    added = server.reply("ZADD z 0 new")
+    server.reply("ZPOPMAX z")
+    assert server.restarted().reply("ZRANGE z 0 1") == ["new", "e1"]
+    assert added == 1
