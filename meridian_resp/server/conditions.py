@@ -123,6 +123,10 @@ class Conditions:
             self.change_state(session)
             self._derive()
 
+    @property
+    def is_paused(self) -> bool:
+        return self._pause_until_ms != 0
+
     def pause(self, until_ms: int, *, writes_only: bool) -> None:
         """Delays commands until this time. An active pause is never shortened or weakened."""
         if self._pause_until_ms:

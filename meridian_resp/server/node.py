@@ -450,7 +450,11 @@ class Node:
             self.output.close_later(session, "closed by another client's command")
 
     def pause(self, until_ms: int, *, writes_only: bool) -> None:
+        was_paused = self.keyspace.state.is_paused
         self.conditions.pause(until_ms, writes_only=writes_only)
+        if self.is_in_transaction and not was_paused:
+            # Its remaining commands still write, so they must be able to delete expired keys.
+            self.keyspace.state.is_paused = False
 
     def unblock(self, session: Session, refusal: str | None) -> bool:
         if self.dispatcher.unblock(session, refusal):
@@ -481,6 +485,7 @@ class Node:
             return self.dispatcher.execute_queued(session)
         finally:
             self.is_in_transaction = False
+            self.keyspace.state.is_paused = self.conditions.is_paused
 
     def replication(self) -> ReplicationStatus | None:
         return None if self.serving is None else self.serving.health.status(self.io.monotonic())

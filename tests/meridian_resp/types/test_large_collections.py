@@ -285,3 +285,11 @@ def test_a_sorted_set_becomes_small_while_it_is_sorted() -> None:
     server.reply("ZPOPMAX z")
     assert server.restarted().reply("ZRANGE z 0 1") == ["new", "e1"]
     assert added == 1
+
+
+def test_a_transaction_that_pauses_clients_replaces_an_expired_key(server: Server) -> None:
+    server.reply("EXPIRE s 1", "EXPIRE l 1")
+    server.pass_s(2)
+    assert server.reply("MULTI", "CLIENT PAUSE 1000 WRITE", "SADD s new", "EXEC") == ["OK", 1]
+    assert server.reply("SMEMBERS s") == ["new"]
+    assert server.reply("EXISTS l", "DBSIZE") == 4
