@@ -1,7 +1,8 @@
 """The numbered databases of a node without a cluster, which commit each tick together.
 
 If the append fails, the tick is undone: its keys are removed from the cache, since storage still
-has the old values, and key counts and keyspace ids are read from storage again.
+has the old values, and key counts and keyspace ids are restored. This reads nothing from storage,
+which may be failing too.
 
 Three system records make recovery exact. They are in the same batch as the changes they describe:
 the number of keys per keyspace id, the keyspace id of each database, and the ceiling, an upper
@@ -73,6 +74,9 @@ class NumberedDatabases:
         self.has_new_counts = False
         #: The code of function libraries by name. It is replaced, not changed in place.
         self.libraries: Mapping[str, bytes] = {}
+        #: The state before this tick, for `undo_tick`.
+        self._stored_counts: Mapping[int, tuple[int, int]] = {}
+        self._stored_libraries: Mapping[str, bytes] = {}
         self._next_keyspace_id = count
         self._undo: list[Callable[[], None]] = []
 
@@ -89,14 +93,19 @@ class NumberedDatabases:
                 database.keyspace_id = self._next_keyspace_id
                 self._next_keyspace_id += 1
         self._read_counts()
-        self._read_libraries()
+        record = self._state.store.get(LIBRARIES_KEY)
+        self.libraries = {} if record is None else decode_libraries(record)
         record = self._state.store.get(CLOCK_KEY)
         self.ceiling = 0 if record is None else decode_number(record)
         self._state.version = self.ceiling
 
     def _read_counts(self) -> None:
         record = self._state.store.get(COUNTS_KEY)
-        counts = {} if record is None else decode_counts(record)
+        self._stored_counts = {} if record is None else decode_counts(record)
+        self._restore_counts()
+
+    def _restore_counts(self) -> None:
+        counts = dict(self._stored_counts)
         for database in self.databases:
             database.count, database.expiring = counts.pop(database.keyspace_id, (0, 0))
         beyond = sum([keys for keys, _ in counts.values()])
@@ -129,18 +138,18 @@ class NumberedDatabases:
 
     # --- function libraries ---
 
-    def _read_libraries(self) -> None:
-        record = self._state.store.get(LIBRARIES_KEY)
-        self.libraries = {} if record is None else decode_libraries(record)
+    def _restore_libraries(self) -> None:
+        self.libraries = self._stored_libraries
 
     def set_libraries(self, libraries: Mapping[str, bytes]) -> None:
         """Replaces the libraries as part of this tick."""
         if libraries != self.libraries:
             entries, record = self.batch.entries, self._libraries_record(libraries)
-            if self._read_libraries in self._undo:  # a tick needs only its last record
+            if self._restore_libraries in self._undo:  # a tick needs only its last record
                 entries[[key for key, _ in entries].index(LIBRARIES_KEY)] = LIBRARIES_KEY, record
             else:
-                self._undo.append(self._read_libraries)
+                self._stored_libraries = self.libraries
+                self._undo.append(self._restore_libraries)
                 entries.append((LIBRARIES_KEY, record))
             self.libraries = libraries
 
@@ -166,7 +175,7 @@ class NumberedDatabases:
     def commit(self) -> int:
         """See `Keyspace.commit`. The batch must not be empty."""
         batch = self.batch
-        changes = len(batch.entries)
+        changes, counts = len(batch.entries), self._stored_counts
         if self.has_new_counts:
             counts = {d.keyspace_id: (d.count, d.expiring) for d in self.databases if d.count}
             batch.entries.append((COUNTS_KEY, encode_counts(self._state.version, counts)))
@@ -180,7 +189,7 @@ class NumberedDatabases:
         except StorageError:
             self.undo_tick()
             raise
-        self.ceiling = ceiling
+        self.ceiling, self._stored_counts = ceiling, counts
         self._state.changes += changes
         self._end_tick()
         return offset
@@ -210,7 +219,7 @@ class NumberedDatabases:
                 database.forget(key)
                 if key in database.awaited:
                     self._state.ready[database, key] = None
-        self._read_counts()
+        self._restore_counts()
         self._end_tick()
 
     # --- whole databases ---

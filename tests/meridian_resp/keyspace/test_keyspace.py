@@ -17,7 +17,7 @@ from meridian_resp.keyspace.system_records import (
     decode_counts,
 )
 from meridian_resp.types.hashes.value import Hash
-from storage.errors import DiskFullError
+from storage.errors import DiskFullError, StorageError
 from storage.keys import metadata_key
 from storage.records import Record, decode_record, encode_string, version_of
 from tests.harness.memory_store import MemoryStore
@@ -518,3 +518,25 @@ def test_a_tick_that_deletes_keys_ends_without_reading_storage(
     monkeypatch.setattr(store, "get", lambda _key: 1 / 0)
     keyspace.trim()
     assert not list(database.cached())
+
+
+def test_a_failed_commit_is_undone_although_reads_fail_too(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def fail(key: bytes) -> None:
+        raise StorageError("unreadable")
+
+    store = MemoryStore()
+    keyspace = opened(store)
+    database = keyspace.databases[0]
+    put(keyspace, database, b"k", b"old")
+    keyspace.commit()
+    put(keyspace, database, b"k", b"undone")
+    put(keyspace, database, b"new", b"undone")
+    keyspace.numbered.set_libraries({"a": b"undone"})
+    store.is_full = True
+    with monkeypatch.context() as patch, pytest.raises(StorageError):
+        patch.setattr(store, "get", fail)
+        keyspace.commit()
+    assert (database.get(b"k"), database.count, keyspace.numbered.libraries) == (b"old", 1, {})
+    assert keyspace.commit() is None
