@@ -72,8 +72,8 @@ class ElementAccess:
 
     def removed(self, key: bytes) -> None:
         """Must be called when a key was removed from the dictionary."""
-        if self._draw is not None:
-            self._draw.remove(key)
+        if self._draw is not None and not self._draw.remove(key):
+            self._draw = None
         if self._buckets is not None:
             self._buckets.remove(key)
 
@@ -82,7 +82,7 @@ class ElementAccess:
         count = len(self.keys)
         if count <= WALK_MAX:
             return next(islice(self.keys, int(rng.random() * count), None))
-        if self._draw is None or self._draw.is_stale:
+        if self._draw is None:
             self._draw = RandomDraw(self.keys)
         return self._draw.draw(rng)
 
@@ -135,13 +135,10 @@ class RandomDraw:
         else:
             self._keys.append(key)
 
-    def remove(self, key: bytes) -> None:
+    def remove(self, key: bytes) -> bool:
+        """Returns False if so many keys were removed that the list should be dropped."""
         self._removed.add(key)
-
-    @property
-    def is_stale(self) -> bool:
-        """Returns whether so many keys were removed that the list should be rebuilt."""
-        return 2 * len(self._removed) > len(self._keys)
+        return 2 * len(self._removed) <= len(self._keys)
 
     def draw(self, rng: random.Random) -> bytes:
         """Returns a random key. The dictionary must not be empty."""

@@ -117,3 +117,17 @@ def test_removed_elements_leave_no_holes(collection: type[Value]) -> None:
     assert sys.getsizeof(value.access.keys) < 100_000 < sys.getsizeof(dict.fromkeys(names))
     assert set(value.access.keys) == set(names[:10])
     assert value.access.draw(rng) in names[:10]
+
+
+@each_type
+def test_one_draw_does_not_keep_removed_elements_forever(collection: type[Value]) -> None:
+    value, element = collection(), b"removed"
+    references = sys.getrefcount(element)
+    add(value, [element, *(b"%d" % number for number in range(WALK_MAX))])
+    value.access.draw(random.Random(1))
+    remove(value, [element])
+    for number in range(2 * WALK_MAX):
+        add(value, [b"new%d" % number])
+        remove(value, [b"new%d" % number])
+    kept = sys.getrefcount(element) - references
+    assert not kept
