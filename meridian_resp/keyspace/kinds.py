@@ -5,17 +5,19 @@ from __future__ import annotations
 import enum
 from typing import Final
 
+from storage.records import RecordType
+
 
 class Kind(enum.IntEnum):
     """Type of a key. These values are on disk; see docs/formats/keys-and-records.md."""
 
-    STRING = 0
-    LIST = 1
-    SET = 2
-    SORTED_SET = 3
-    HASH = 4
-    STREAM = 5
-    SYSTEM = 15
+    STRING = RecordType.STRING
+    LIST = RecordType.LIST
+    SET = RecordType.SET
+    SORTED_SET = RecordType.SORTED_SET
+    HASH = RecordType.HASH
+    STREAM = RecordType.STREAM
+    SYSTEM = RecordType.SYSTEM
     #: In memory only: the key does not exist.
     ABSENT = 16
 
