@@ -103,6 +103,7 @@ class Catalog:
             return
         self._interpreter.check_kept_memory()
         if self._interpreter.is_exhausted:
+            self._interpreter.close()
             self._interpreter = self._sources = None
             self._by_code, self._by_name = {}, {}
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+from contextlib import suppress
 from importlib import import_module
 from importlib.resources import files
 from typing import Any, Final, NoReturn, Protocol
@@ -111,7 +112,7 @@ class Registered:
 
 
 class Interpreter:
-    """Compiles and runs scripts. If `is_exhausted` is set, replace the interpreter.
+    """Compiles and runs scripts. If `is_exhausted` is set, close and replace the interpreter.
 
     Args:
         host: serves the running script.
@@ -140,12 +141,14 @@ class Interpreter:
         places = [self._lua.table() for _ in range(_FREE_PLACES)]
         del places
         self._null = self._lua.eval(b"newproxy()")
+        contents = self._lua.table()
         self._compile, self._load_library, self._run_with, self._run, ok = self._lua.execute(
             _source("sandbox.lua"),
             self._functions(),
-            self._libraries(),
+            self._libraries(contents),
             self._lua.execute(_source("registration.lua"), name=_CHUNK_NAME),
             self._null,
+            contents,
             REDIS_VERSION.encode(),
             _version_number(),
             name=_CHUNK_NAME,
@@ -169,7 +172,7 @@ class Interpreter:
             }
         )
 
-    def _libraries(self) -> object:
+    def _libraries(self, contents: object) -> object:
         def load(name: str, *arguments: object) -> object:
             source = _source(f"libraries/{name}.lua")
             return self._lua.execute(source, *arguments, name=_CHUNK_NAME)
@@ -178,8 +181,8 @@ class Interpreter:
         return self._lua.table_from(
             {
                 b"bit": load("bit"),
-                b"cjson": load("cjson", guarded, self._null),
-                b"cmsgpack": load("cmsgpack", guarded, floats),
+                b"cjson": load("cjson", guarded, self._null, contents),
+                b"cmsgpack": load("cmsgpack", guarded, floats, contents),
                 b"struct": load("struct", guarded, floats),
             }
         )
@@ -254,6 +257,16 @@ class Interpreter:
         raise Failure(text, place[0] if place else None, is_counted)
 
     # --- memory ---
+
+    def close(self) -> None:
+        """Breaks the reference cycles through Lua, which would keep all its memory forever."""
+        self._lua.set_max_memory(0)
+        # The tracebacks of exceptions refer to the runtime. Lupa keeps the last exception until
+        # one is not caught in Lua, and Lua keeps the others until it collects garbage.
+        with suppress(Raised, self._lupa.LuaError):
+            self._lua.execute(b"local call = ... call()", self._call, name=_CHUNK_NAME)
+        self._lua.gccollect()
+        vars(self).clear()
 
     def check_kept_memory(self) -> None:
         """Sets `is_exhausted` if the variables of libraries keep more than the memory limit."""

@@ -10,7 +10,7 @@
 -- A script that must stop could catch that error, too. So from then on every line of it raises the
 -- error again (`on_hook`).
 
-local host, libraries, registration, null, version, version_number = ...
+local host, libraries, registration, null, contents, version, version_number = ...
 
 local error, getfenv, getmetatable, next, pairs = error, getfenv, getmetatable, next, pairs
 local rawequal, rawget, rawset, select, setfenv = rawequal, rawget, rawset, select, setfenv
@@ -38,7 +38,7 @@ local USER_SCRIPT, LOADED = '@user_script', '=(load)'
 
 -- --- read-only tables ---
 
-local contents = {}
+-- `contents` has the real table of each proxy.
 local locked
 
 local READ_ONLY = 'Attempt to modify a readonly table'
@@ -158,8 +158,20 @@ local environment
 local globals = {
   assert = assert, error = error, gcinfo = gcinfo, ipairs = ipairs, next = next,
   rawequal = rawequal, select = select, tonumber = tonumber, tostring = tostring, type = type,
-  unpack = unpack, _VERSION = _VERSION,
+  _VERSION = _VERSION,
 }
+
+-- Lua 5.1 counts the results in 32 bits, and writes beyond its stack if that overflows.
+function globals.unpack(...)
+  local t, first, last = ...
+  if first and type(t) == 'table' then
+    local from, to = tonumber(first) or 1, tonumber(last) or #t
+    if not (from >= -2^31 and from < 2^31 and to >= -2^31 and to < 2^31 and to - from < 2^30) then
+      error('too many results to unpack', 2)
+    end
+  end
+  return unpack(...)
+end
 
 local function pcall_results(is_good, ...)
   if is_good then
@@ -426,7 +438,7 @@ function redis.log(...)
   if not level then
     fail('First argument must be a number (log level).')
   end
-  if level < 0 or level >= 4 then
+  if not (level >= 0 and level < 4) then
     fail('Invalid debug level.')
   end
   local words = {}
@@ -630,7 +642,7 @@ local function run(f, protocol, keys, arguments)
     elseif value == ok_reply then
       return '+OK\r\n'
     elseif kind == 'table' and type(rawget(value, 'err')) == 'string' then
-      return encoded(value), value.ignore_error_stats_update == true
+      return encoded(value), rawget(value, 'ignore_error_stats_update') == true
     end
     return encoded(value)
   elseif value == NO_MEMORY then
@@ -638,6 +650,7 @@ local function run(f, protocol, keys, arguments)
   elseif type(value) ~= 'table' then
     return encoded({err = 'ERR ' .. tostring(value)}), false
   end
+  value = copied(value) -- without its metatable, whose errors nothing would catch here
   local text = value.err
   local place = value.line and value.source and value.source .. ':' .. value.line or nil
   return encoded({err = tostring(text)}), value.ignore_error_stats_update == true, place

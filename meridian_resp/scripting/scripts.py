@@ -209,10 +209,17 @@ class Scripts:
         return digest.decode("latin-1").lower() in self._scripts
 
     def flush(self) -> None:
+        self._close_interpreter()
         self._scripts.clear()
         self._evaluated.clear()
+
+    def _close_interpreter(self) -> None:
+        for script in self._scripts.values():
+            script.function = None
         self._forget_names()
-        self._interpreter = None
+        if self._interpreter is not None:
+            self._interpreter.close()
+            self._interpreter = None
 
     def _find(self, given: bytes, *, is_digest: bool) -> Script:
         """Returns the compiled script with this text or digest. Raises CommandError."""
@@ -254,9 +261,7 @@ class Scripts:
         """Compiles a script unless the interpreter has it. Raises CommandError."""
         interpreter = self._interpreter
         if interpreter is None or interpreter.is_exhausted:
-            for one in self._scripts.values():
-                one.function = None
-            self._forget_names()
+            self._close_interpreter()
             interpreter = self._interpreter = self.new_interpreter()
         if script.function is None:
             source = script.source

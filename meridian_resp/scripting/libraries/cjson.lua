@@ -2,7 +2,8 @@
 --
 -- Settings stay in force for the scripts that follow, as there.
 
-local guarded, null = ...
+-- `contents` has the real table of each read-only table, such as the reply OK.
+local guarded, null, contents = ...
 
 local error, next, rawget, select = error, next, rawget, select
 local tonumber, tostring, type = tonumber, tostring, type
@@ -88,6 +89,7 @@ local function append(settings, pieces, value, depth)
     if depth > settings.encode_max_depth then
       error(format('Cannot serialise, excessive nesting (%d)', depth), 0)
     end
+    value = contents[value] or value
     local length = array_length(settings, value)
     if length and length > 0 then
       pieces[place] = '['

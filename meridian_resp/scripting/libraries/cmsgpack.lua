@@ -1,6 +1,7 @@
 -- `cmsgpack`: MessagePack, like the library of that name in redis-server.
 
-local guarded, floats = ...
+-- `contents` has the real table of each read-only table, such as the reply OK.
+local guarded, floats, contents = ...
 
 local error, next, select, tonumber, type = error, next, select, tonumber, type
 local byte, char, format, sub = string.byte, string.char, string.format, string.sub
@@ -91,6 +92,7 @@ local function append(pieces, value, depth)
   elseif kind ~= 'table' or depth == DEPTH_MAX then
     pieces[#pieces + 1] = '\192'
   else
+    value = contents[value] or value
     local length = array_length(value)
     if length then
       pieces[#pieces + 1] = head(length, 0x90, 15, nil, 0xdc, 0xdd)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import gc
 from collections.abc import Callable
 
 import pytest
@@ -253,3 +254,25 @@ def test_a_function_cannot_keep_the_reserved_memory(monkeypatch: pytest.MonkeyPa
     end)"""
     server.ask(client, request("FUNCTION", "LOAD", code))
     assert server.ask(client, *3 * ["FCALL f 0"]) == b":1\r\n:2\r\n:1\r\n"
+
+
+@pytest.mark.parametrize(
+    "code", ["return 1", "redis.pcall('no')", "redis.call('no')", HUNGRY["calls"]]
+)
+def test_replaced_interpreters_are_freed_without_the_garbage_collector(
+    code: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 4 << 20)
+    server = SimulatedServer().open()
+    client = server.connect()
+    library = f"#!lua name=a\nredis.register_function('f', function() {code} end)"
+    server.ask(client, request("SET", "long", "x" * 100_000))
+    gc.collect(0)
+    gc.disable()
+    try:
+        server.ask(client, request("FUNCTION", "LOAD", library), *3 * ["FCALL f 0"])
+        server.ask(client, *3 * [request("EVAL", code, 0)], "SCRIPT FLUSH")
+        runtimes = sum(type(one).__name__ == "LuaRuntime" for one in gc.get_objects(0))
+    finally:
+        gc.enable()
+    assert runtimes == 1
