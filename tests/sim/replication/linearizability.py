@@ -43,6 +43,7 @@ def is_linearizable(
     states_max: int = 20_000,
     *,
     is_pipelined: bool = False,
+    has_all_results: bool = False,
 ) -> bool | None:
     """Search an order of all operations that explains their results.
 
@@ -50,6 +51,7 @@ def is_linearizable(
         apply: returns the state after a command in a given state, and its result.
         states_max: when to give up: the search can take exponential time.
         is_pipelined: operations of a client overlap, and must take effect in the order of starts.
+        has_all_results: unanswered operations, too, can take effect only with their `result`.
 
     Returns:
         None if the search was given up.
@@ -58,10 +60,11 @@ def is_linearizable(
     missing = sum(1 << i for i, operation in enumerate(operations) if operation.end is not None)
     earlier = _earlier_of_client(operations) if is_pipelined else [0] * len(operations)
     visited: set[tuple[int, Hashable]] = set()
-    # (operations that took effect, first one that did not, latest start of one that did, state)
-    stack: list[tuple[int, int, float, Hashable]] = [(0, 0, 0.0, initial)]
+    # (operations that took effect, first one that did not, latest start of one that did, state,
+    # the state before if the last operation was unanswered)
+    stack: list[tuple[int, int, float, Hashable, Hashable]] = [(0, 0, 0.0, initial, None)]
     while stack:
-        done, first, latest, state = stack.pop()
+        done, first, latest, state, before = stack.pop()
         if not missing & ~done:
             return True
         if len(visited) > states_max:
@@ -82,15 +85,16 @@ def is_linearizable(
                 is_late = operation.settled is not None and latest > operation.settled
                 if after == state or is_late:
                     continue
-            elif result != operation.result:
+            if result != operation.result and (has_all_results or operation.end is not None):
                 continue
+            if before is not None and apply(before, operation.command) == (after, result):
+                continue  # the same order without the unanswered operation is tried, too
             new = done | 1 << number | earlier[number]
             if (new, after) not in visited:
                 visited.add((new, after))
-                next_first = first
-                while new >> next_first & 1:
-                    next_first += 1
-                stack.append((new, next_first, max(latest, operation.start), after))
+                next_first = (~new & new + 1).bit_length() - 1  # the lowest bit that is 0
+                undone = state if operation.end is None else None
+                stack.append((new, next_first, max(latest, operation.start), after, undone))
     return False
 
 
