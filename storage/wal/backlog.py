@@ -186,9 +186,13 @@ class Backlog:
         """Returns entries; see `Groups.read_tail`."""
         entries = _read_waiting(positions, bytes_max)
         self._find_segments()
-        if entries or not self._marks:
+        if entries:
             return entries
         wanted = {log.group: index for log, index in positions.items()}
+        if not self._marks or any(self._marks[0].lasts.get(n, 0) >= i for n, i in wanted.items()):
+            # A read error has dropped all marks, and the entries were appended before the next.
+            self._forget(0)
+            return []
         place = min([self._find(number, index) for number, index in wanted.items()])
         for _ in range(_PARTS_MAX):
             try:
