@@ -204,7 +204,8 @@ class NodeState:
 
     def is_occupied(self, number: int, slots: SlotSet) -> bool:
         """Whether a new copy must wait: another has some of its slots, or a drop is pending."""
-        taken = {other: group.slots for other, group in self.copies.items()} | self.installing
+        # A copy that has missed a split has more slots than the snapshot that replaces it.
+        taken = self.installing | {other: group.slots for other, group in self.copies.items()}
         taken.pop(number, None)
         return bool(self.dropping) or any((slots & other).ranges for other in taken.values())
 
