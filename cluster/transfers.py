@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextlib import nullcontext
 from itertools import islice
 from typing import Final
 
@@ -221,7 +222,8 @@ class Transfers:
             try:
                 with transfer.scope:
                     async with self._senders:
-                        await self._serve(transfer, await self._snapshots.make(group.log))
+                        index = copies.snapshot_index_min(self._state, peer, group)
+                        await self._serve(transfer, await self._snapshots.make(group.log, index))
             except (StorageError, OSError) as error:
                 logger.error("Partition %d cannot be sent to %s: %s", number, peer, error)
                 self._has_transfer_failed = True
@@ -300,12 +302,13 @@ class Transfers:
         pause_s = self._state.options.retry_s
         snapshot, is_installed = None, False
         try:
-            with transfer.scope:
-                snapshot = await self._snapshots.receive(await self._ask(transfer))
-                await self._download(transfer, snapshot)
-            self._post(transfer.peer, TransferEnd(transfer.number))
-            if snapshot is not None and not transfer.scope.cancelled_caught:
-                is_installed = await self._install(transfer, need, snapshot)
+            with self._engine.groups.backlog.hold() if need.group.is_damaged else nullcontext():
+                with transfer.scope:
+                    snapshot = await self._snapshots.receive(await self._ask(transfer))
+                    await self._download(transfer, snapshot)
+                self._post(transfer.peer, TransferEnd(transfer.number))
+                if snapshot is not None and not transfer.scope.cancelled_caught:
+                    is_installed = await self._install(transfer, need, snapshot)
         except (StorageError, OSError) as error:
             logger.error(
                 "Partition %d cannot be copied from %s: %s", transfer.group, transfer.peer, error
@@ -374,10 +377,14 @@ class Transfers:
             return False
         try:
             self._request_tick()
-            while state.saved_number < save:
-                await transfer.wakeup.wait()
-            await self._snapshots.install(need.group.number, snapshot)
+            if copies.keeps_log(need.group, snapshot.state):
+                await self._snapshots.repair(need.group.log, snapshot)
+            else:
+                while state.saved_number < save:
+                    await transfer.wakeup.wait()
+                await self._snapshots.install(need.group.number, snapshot)
             if need.group.is_damaged:
+                need.group.is_damaged = False
                 self.repaired += 1
                 logger.warning(
                     "The copy of partition %d was repaired from %s", transfer.group, transfer.peer

@@ -20,8 +20,8 @@ from storage.codec import checksum
 from storage.compaction.job import CompactionJob, InputTable, JobResult
 from storage.compaction.merge import KeyRanges
 from storage.compaction.picker import clear
-from storage.entry_format import KeyCounts
-from storage.errors import CorruptionError, WriteRefusedError
+from storage.entry_format import EntryKind, KeyCounts, decode_effects
+from storage.errors import CorruptionError, StorageError, WriteRefusedError
 from storage.filenames import table_name
 from storage.files import FileSystem
 from storage.group_log import GroupLog
@@ -251,15 +251,15 @@ class Snapshots:
 
     # The sender.
 
-    async def make(self, log: GroupLog) -> PartitionSnapshot:
-        """Writes a snapshot of the group's flushed records. Call `remove` after sending it.
+    async def make(self, log: GroupLog, index: int = 0) -> PartitionSnapshot:
+        """Writes a snapshot of the group, at least up to `index`. Call `remove` after sending it.
 
         The receiver gets later entries from this node's log (`Groups.read_tail`). This method
         fsyncs that log first, because the receiver may discard its own copies of these entries.
         """
         await self._sync()
         is_tail_long = self._store.log.appended_offset - self._flushed_offset > _TAIL_BYTES_MAX
-        async with self.checkpoint(log, log.applied if is_tail_long else 0) as checkpoint:
+        async with self.checkpoint(log, log.applied if is_tail_long else index) as checkpoint:
             if not checkpoint.inputs:
                 return PartitionSnapshot(checkpoint.state, ())
             async with self._making:
@@ -311,7 +311,7 @@ class Snapshots:
     async def receive(self, snapshot: PartitionSnapshot) -> PartitionSnapshot:
         """Returns the snapshot of another node with file numbers for this directory.
 
-        The caller writes the files, and then calls `install` or `remove`.
+        The caller writes the files, and then calls `install`, `repair` or `remove`.
         """
         store, tables = self._store, snapshot.tables
         keys = key_ranges(snapshot.state.slots)
@@ -371,38 +371,54 @@ class Snapshots:
                 old.drop_after(snapshot.state.applied)
                 self._groups.backlog.note_replaced(number, old.last + 1)
             try:
-                await self._exchange(number, keys, snapshot)
+                await self._replace_copy(number, snapshot)
             finally:
                 group_logs.replaced = None
 
-    async def _exchange(
-        self, number: int, keys: Sequence[KeyRange], snapshot: PartitionSnapshot
-    ) -> None:
-        store, version = self._store, self._tables.version
+    async def repair(self, log: GroupLog, snapshot: PartitionSnapshot) -> None:
+        """Like `install`, but keeps the group's log, which has applied all of the snapshot.
+
+        The new records are those of the snapshot, and the effects of the entries applied since.
+        """
+        assert snapshot.state.slots == log.slots and snapshot.state.applied <= log.applied
+        index = snapshot.state.applied
+        newer: list[TableMetadata] = []
+        try:
+            while index < log.applied:
+                memtable = Memtable()
+                index = await self._replay(log, index, memtable)
+                newer += await self._compactor.flush_memtable(memtable)
+                steps = memtable.free_slices()
+                del memtable
+                for _ in steps:
+                    await trio.lowlevel.checkpoint()
+            # Afterwards, the group's state in the manifest fits the new tables.
+            await self._flush()
+            async with self._worker():
+                await self._compactor.set_damaged_aside()
+                await self._exchange(snapshot, newer, {}, self._compactor.wakeup.ring)
+        except (StorageError, OSError):
+            await self._remove_unlisted(newer)
+            raise
+
+    async def _replay(self, log: GroupLog, index: int, memtable: Memtable) -> int:
+        """Fills a memtable from the applied entries after `index`; returns the index reached."""
+        bytes_max = self._store.options.segment_bytes
+        while index < log.applied and memtable.estimated_bytes < bytes_max:
+            if index < log.start:
+                raise WriteRefusedError("the log no longer has the entries after the snapshot")
+            entries = self._groups.read_tail({log: index + 1}, bytes_max)
+            for entry in entries[: log.applied - index]:
+                index += 1
+                if entry[4] == EntryKind.EFFECTS:
+                    memtable.apply_logged(decode_effects(entry), len(entry))
+            await trio.lowlevel.checkpoint()
+        return index
+
+    async def _replace_copy(self, number: int, snapshot: PartitionSnapshot) -> None:
+        store, name = self._store, value_name(number)
         log = GroupLog(number, replace(snapshot.state, offset=store.log.appended_offset))
         log.forget(log.applied)
-        deepest = store.options.levels_max - 1
-        numbers = set()
-        for source in _inputs(version, log.slots):
-            if source.level >= deepest or await self._has_records(source.table, keys):
-                numbers.add(source.table.number)
-        jobs = self._clear(keys, numbers)
-        removed: list[RemovedTable] = []
-        added: list[AddedTable] = []
-        try:
-            for job in jobs:
-                tables = await self._rewrite(job, log.slots)
-                removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
-                added += [AddedTable(job.output_level, table) for table in tables]
-            await self._sync()
-        except BaseException:
-            with trio.CancelScope(shield=True):
-                await self._installer.unlink([table_name(part.table.number) for part in added])
-            raise
-        rewritten = [table_name(part.table.number) for part in added]
-        added += [AddedTable(deepest, table) for table in snapshot.tables]
-        name = value_name(number)
-        edit = VersionEdit(tuple(added), tuple(removed), values={name: encode_state(log.state())})
 
         def finish() -> None:
             for seal in store.seals:
@@ -410,12 +426,55 @@ class Snapshots:
             store.group_logs.install(log)
             self._groups.backlog.note_restarted(log)
 
+        await self._exchange(snapshot, (), {name: encode_state(log.state())}, finish)
+
+    async def _exchange(
+        self,
+        snapshot: PartitionSnapshot,
+        newer: Sequence[TableMetadata],
+        values: dict[str, bytes],
+        on_installed: Callable[[], None],
+    ) -> None:
+        """Replaces the records in the snapshot's slots, with one edit of the manifest.
+
+        Args:
+            newer: tables with changes since the snapshot, oldest first.
+        """
+        slots = snapshot.state.slots
+        keys = key_ranges(slots)
+        deepest = self._store.options.levels_max - 1
+        numbers = set()
+        for source in _inputs(self._tables.version, slots):
+            if source.level >= deepest or await self._has_records(source.table, keys):
+                numbers.add(source.table.number)
+        jobs = self._clear(keys, numbers)
+        removed: list[RemovedTable] = []
+        added: list[AddedTable] = []
         try:
-            await self._installer.install(lambda: edit, finish)
-        except (CorruptionError, OSError):
-            if store.group_logs.logs.get(number) is not log:
-                await self._installer.unlink(rewritten)
+            for job in jobs:
+                tables = await self._rewrite(job, slots)
+                removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
+                added += [AddedTable(job.output_level, table) for table in tables]
+            await self._sync()
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                await self._installer.unlink([table_name(part.table.number) for part in added])
             raise
+        rewritten = [part.table for part in added]
+        added += [AddedTable(deepest, table) for table in snapshot.tables]
+        added += [AddedTable(0, table) for table in newer]
+        edit = VersionEdit(tuple(added), tuple(removed), values=values)
+        try:
+            await self._installer.install(lambda: edit, on_installed)
+        except (CorruptionError, OSError):
+            await self._remove_unlisted(rewritten)
+            raise
+
+    async def _remove_unlisted(self, tables: Sequence[TableMetadata]) -> None:
+        listed = self._tables.version.numbers()
+        await self._installer.unlink(
+            [table_name(t.number) for t in tables if t.number not in listed]
+        )
 
     async def reclaim(self) -> bool:
         """Removes records of dropped groups from some tables; returns whether there were any."""

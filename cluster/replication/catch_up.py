@@ -175,9 +175,9 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     group.probed_by, group.is_released = link, False
     state.commits.pop(group, None)
     log = group.log
-    is_usable = group.has_copy and group.number not in state.installing
-    index = log.find_match(probe.terms, probe.last) if is_usable else None
-    if index is not None and index >= log.applied:
+    index = log.find_match(probe.terms, probe.last) if group.has_copy else None
+    group.can_catch_up = index is not None and index >= log.applied
+    if index is not None and group.can_catch_up and group.number not in state.installing:
         group.matched, group.next = link, index + 1
         if group.is_damaged:
             state.review()

@@ -210,6 +210,15 @@ def may_send(state: NodeState, peer: str, number: int, term: int) -> bool:
     return group.first > 0 and group.term == term and peer in group.members
 
 
+def snapshot_index_min(state: NodeState, peer: str, group: Group) -> int:
+    """Returns the index that a snapshot for this peer must reach.
+
+    A damaged copy takes the later entries from its own log, which may not go back further.
+    """
+    link = state.links.get(peer)
+    return group.log.applied if link is not None and group.number in link.damaged else 0
+
+
 def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | None:
     """Stops using a group's log until `end_install`.
 
@@ -232,10 +241,25 @@ def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | N
     if not is_needed(state, need) or state.is_occupied(group.number, slots):
         return None
     state.append_received()
+    is_log_kept = keeps_log(group, snapshot)
+    if is_log_kept and (snapshot.applied > group.log.applied or slots != group.slots):
+        return None  # the snapshot has arrived before the commit index
     state.stop_following(group)  # a damaged copy was still following
     state.installing[group.number] = slots
+    if is_log_kept:
+        state.commits.pop(group, None)
+        return state.saved_number
     save_floor(state, group)
     return state.save_number + 1
+
+
+def keeps_log(group: Group, snapshot: GroupState) -> bool:
+    """Whether a snapshot replaces only a copy's records. Call it right after `begin_install`.
+
+    A damaged copy acknowledges entries while it receives the snapshot. If it gave them up, the
+    leader might have their only copy.
+    """
+    return group.has_copy and group.can_catch_up and snapshot.applied <= group.log.last
 
 
 def end_install(state: NodeState, group: Group) -> None:

@@ -64,6 +64,8 @@ class Group:
     # Follower.
     probed_by: Link | None = None
     """The link on which the leader's probe arrived."""
+    can_catch_up: bool = False
+    """At the last probe, the leader's log continued the applied entries of this copy."""
     matched: Link | None = None
     """Catch-up entries (log tails) are accepted from this link."""
     follows: Link | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
@@ -22,7 +23,7 @@ from storage.options import StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
 from storage.snapshots import PartitionSnapshot
 from tests.harness.crashable_files import CrashableFileSystem
-from tests.harness.failing_files import crash_at
+from tests.harness.failing_files import FailWhile, crash_at
 
 SLOTS = {1: ((0, 2),), 2: ((3, 3), (5, 6)), 3: ((4, 4), (7, 7))}
 GROUPS = {number: key_ranges(slots) for number, slots in SLOTS.items()}
@@ -83,12 +84,18 @@ async def write(engine: Engine, rng: Random, groups: list[int], count: int, term
             await trio.testing.wait_all_tasks_blocked()
 
 
-async def install(engine: Engine, snapshot: PartitionSnapshot, contents: list[bytes]) -> None:
-    """Write the files of a snapshot and exchange the old copy of group 2 for them."""
+async def receive(
+    engine: Engine, snapshot: PartitionSnapshot, contents: list[bytes]
+) -> PartitionSnapshot:
     received = await engine.snapshots.receive(snapshot)
     for table, content in zip(received.tables, contents, strict=True):
         await engine.snapshots.write(table, 0, content)
-    await engine.snapshots.install(2, received)
+    return received
+
+
+async def install(engine: Engine, snapshot: PartitionSnapshot, contents: list[bytes]) -> None:
+    """Write the files of a snapshot and exchange the old copy of group 2 for them."""
+    await engine.snapshots.install(2, await receive(engine, snapshot, contents))
 
 
 def catch_up(source: Engine, target: Engine) -> None:
@@ -181,6 +188,52 @@ async def test_a_crash_leaves_one_of_both_copies(
             assert live(engine, 1) | live(engine, 3) == others
             found.add(log.start > 0)
     assert found == {False, True}
+
+
+async def test_a_repair_keeps_the_log_and_later_writes_at_any_crash(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    rng, files = Random(7), CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, rng, [1, 2, 3], 20)
+        snapshot, contents = await make(engine)
+        await write(engine, rng, [1, 2], 40)
+        log, right = engine.groups.logs[2], live(engine, 2)
+        engine.store.apply([(min(right), encode_string(1, b"wrong"))], 1)
+        uncommitted = encode_effects(2, 1, log.last + 1, 99, [(max(right), encode_tombstone(99))])
+        engine.groups.append([log], [uncommitted])
+        await engine.flush()
+        wrong, others = live(engine, 2), live(engine, 1) | live(engine, 3)
+        received = await receive(engine, snapshot, contents)
+        crashes: list[CrashableFileSystem] = []
+        files.on_call = lambda *_: crashes.append(files.crash_clone(rng, "torn"))
+        await engine.snapshots.repair(log, received)
+        files.on_call = None
+        assert live(engine, 2) == right
+    found = set()
+    for crashed in crashes[::-5]:
+        async with running(crashed) as engine:
+            assert list(engine.groups.logs[2].waiting) == [uncommitted]
+            assert live(engine, 2) in (right, wrong)
+            assert live(engine, 1) | live(engine, 3) == others
+            found.add(live(engine, 2) == right)
+    assert found == {False, True}
+
+
+@pytest.mark.parametrize("later_writes", [1, 40])
+async def test_entries_after_a_read_error_are_readable_or_reported_as_gone(
+    later_writes: int, autojump_clock: trio.testing.MockClock
+) -> None:
+    """Otherwise, a replica that needs them would wait instead of getting a snapshot."""
+    rng, files = Random(1), CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, rng, [2], 2)
+        log = engine.groups.logs[2]
+        files.on_call = FailWhile(errno.EIO, lambda call, _: call == "read")
+        assert not engine.groups.read_tail({log: 1}, 1000)
+        files.on_call = None
+        await write(engine, rng, [2], later_writes)
+        assert engine.groups.read_tail({log: 3}, 1000) or log.start >= 3
 
 
 async def test_other_partitions_stay_unreadable_when_a_lost_table_is_replaced_for_one(

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 from msgspec.structs import replace
 
 from cluster.identity import ClusterId
 from cluster.metadata.values import Predecessor
 from cluster.replication import copies
+from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
 from tests.sim.replication.maps import Maps
 from tests.sim.replication.script import Script
@@ -168,6 +170,21 @@ def test_a_replica_that_missed_a_split_gets_both_groups(has_backlog: bool) -> No
     assert script.values(2) == [{b"k": b"1", b"new": b"2"}] * 3
 
 
+def test_a_copy_that_missed_a_split_keeps_its_slots_until_it_is_replaced() -> None:
+    """If the installation fails, the old copy may apply old entries over the new group's keys."""
+    script = written()
+    script.stop("C")
+    script.maps.split(1)
+    script.write(b"2", group=2)
+    script.trim("A", "")
+    script.start("C")
+    state = script.processes["C"].core.state
+    assert script.run_ticks(until=lambda: 1 in state.installing)
+    (need,) = [need for need in copies.find_needs(state) if need.group.number == 2]
+    assert copies.begin_install(state, need, script.stores["A"].logs[2].state()) is None
+    assert script.is_healed()
+
+
 @pytest.mark.parametrize("lost", ["A", "AB"])
 def test_a_group_goes_on_without_nodes_whose_loss_was_accepted(lost: str) -> None:
     """C is recovering, so it needs the votes of all voters."""
@@ -269,3 +286,37 @@ def test_other_nodes_find_a_last_voter_that_missed_several_terms(
     script.maps.move(1, "C")
     script.maps.change(removed=("A", "B"))
     assert script.run_ticks(until=lambda: script.processes["D"].core.leaders[1][1] == "C")
+
+
+def repair(script: Script, name: str) -> None:
+    """Repair a copy while it acknowledges a write. Stop before it follows its leader again."""
+    script.damage(name, "")
+    assert script.run_ticks(until=lambda: script.counts["snapshots made"] > 0)
+    calm, script.mixture = script.mixture, evolve(script.mixture, background=0.0)
+    script.write(b"2")
+    script.mixture = calm
+    assert script.run_ticks(name, until=lambda: not script.group(name).is_damaged)
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+def test_the_leader_is_lost_after_a_repair_while_the_third_copy_lags(
+    make_disk: type[Disk],
+) -> None:
+    script = written(make_disk=make_disk)
+    script.stop("C")
+    repair(script, "B")
+    script.stop("A")
+    script.start("C")
+    assert script.run_ticks(until=lambda: bool(script.leader()))
+    assert script.values()[1] == {b"k": b"2"}
+
+
+def test_all_nodes_lose_power_after_a_repair() -> None:
+    script = written(power="many")
+    script.stop("C")
+    script.stores["A"].request_sync = lambda: None
+    repair(script, "B")
+    assert script.disks["A"].synced < len(script.disks["A"].records)
+    script.cut_power("AB")
+    script.start("C")
+    assert script.is_healed()

@@ -17,17 +17,17 @@ KNOWN_SEEDS = {
     "append_before_send": 19,
     "save_before_vote": 68,
     "commit_own_term": 27,
-    "report_out_of_sync": 13,
+    "report_out_of_sync": 4,
     "fsync_before_in_sync": 20,
     "serve_after_commit": 5,
     "drop_cache": 30,
     "marked_votes": 213,
-    "compare_logs": 1,
-    "joint_configuration": 7,
+    "compare_logs": 7,
+    "joint_configuration": 6,
     "learners_do_not_count": 6,
-    "count_self_as_voter": 37,
-    "vote_with_floor": 13,
-    "separate_slots": 1,
+    "count_self_as_voter": 33,
+    "vote_with_floor": 22,
+    "separate_slots": 19,
 }
 
 
@@ -36,7 +36,7 @@ KNOWN_SEEDS = {
 def test_histories(first: int) -> None:
     """No acknowledged write is lost, reads never go back, replicas become equal."""
     for seed in range(first, first + 50):
-        run_seed(seed)
+        assert not run_seed(seed)["undecided"]
 
 
 def test_histories_with_the_storage_engine() -> None:

@@ -11,6 +11,7 @@ from trio.abc import Clock
 
 from storage.keys import metadata_key
 from storage.records import encode_string, encode_tombstone
+from storage.sstable.metadata import TableMetadata
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 
 A = KEYS[1]
@@ -147,3 +148,37 @@ async def test_a_node_that_missed_more_than_the_backlog_gets_snapshots(
         await wait_until(autojump_clock, lambda: transfers.installed == 3)
         for partition in KEYS:
             assert await compare(servers, partition) == {"equal": 3}
+
+
+async def test_a_repaired_copy_keeps_the_writes_that_it_acknowledged_meanwhile(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(replication_backlog_mb=0) as servers:
+        await servers.ask(1, f"SET {A} right", f"SET {{{A}}}deleted 1")
+        await servers.ask(1, "SAVE")
+        await servers.ask(1, f"SET {{{A}}}n 0")
+        await trio.sleep(1)
+        corrupt(servers, 2, encode_string(1, b"wrong"))
+        await servers.ask(2, "SAVE")
+        # Keep the download from finishing.
+        snapshots, may_write = servers[2].engine.snapshots, trio.Event()
+        write = snapshots.write
+
+        async def write_later(table: TableMetadata, offset: int, data: bytes) -> None:
+            await may_write.wait()
+            servers.held.add((1, 2))
+            await write(table, offset, data)
+
+        snapshots.write = write_later
+        assert await compare(servers) == {"equal": 2, "wrong": 1}
+        await wait_until(autojump_clock, lambda: may_write.statistics().tasks_waiting)
+        servers.kill(3)
+        assert await servers.ask(1, f"DEL {{{A}}}deleted", f"INCR {{{A}}}n") == 1
+        await trio.sleep(1)
+        await servers.ask(2, "SAVE")
+        may_write.set()
+        await wait_until(autojump_clock, lambda: repaired(servers)[1])
+        servers.kill(1)
+        await servers.start(3)
+        assert await servers.ask(3, f"MGET {A} {{{A}}}deleted {{{A}}}n") == ["right", None, "1"]
+        assert await compare(servers) == {"equal": 2, "missing": 1}

@@ -25,7 +25,7 @@ from storage.entry_format import (
     encode_entry,
     encode_payload,
 )
-from storage.errors import DiskFullError
+from storage.errors import DiskFullError, WriteRefusedError
 from storage.group_log import GroupLog
 from storage.group_logs import GroupLogs, value_name
 from storage.group_state import GroupState, Slots, decode_state, encode_state
@@ -51,9 +51,9 @@ class Store(GroupStore, Protocol):
     def scan(self, slots: Slots) -> Records:
         """Return the applied records of some slots."""
 
-    def make_snapshot(self, log: GroupLog) -> Snapshot: ...
+    def make_snapshot(self, log: GroupLog, index: int) -> Snapshot: ...
 
-    def install(self, number: int, snapshot: Snapshot) -> None: ...
+    def install(self, number: int, snapshot: Snapshot, *, keeps_log: bool) -> None: ...
 
     def count_error(self, log: GroupLog) -> KeyCounts: ...
 
@@ -202,25 +202,39 @@ class MemoryStore:
         disk.synced = len(disk.records)
         self._groups.unwritten.clear()
 
-    def make_snapshot(self, log: GroupLog) -> Snapshot:
+    def make_snapshot(self, log: GroupLog, index: int) -> Snapshot:
         """As in the engine, it is as old as the last flush."""
         disk, name = self.disk, value_name(log.group)
         old = decode_state(disk.manifest[name]) if name in disk.manifest else GroupState()
-        if (old.offset, old.slots) != (log.offset, log.slots) or old.applied < log.start:
+        is_too_old = old.applied < max(index, log.start)
+        if (old.offset, old.slots) != (log.offset, log.slots) or is_too_old:
             self._flush()
         disk.synced = len(disk.records)
         return decode_state(disk.manifest[name]), _select(disk.table, log.slots)
 
-    def install(self, number: int, snapshot: Snapshot) -> None:
+    def install(self, number: int, snapshot: Snapshot, *, keeps_log: bool) -> None:
         if self.disk.is_full:
             raise DiskFullError("the disk is full")
         state, records = snapshot
+        if keeps_log:
+            self._repair(self.logs[number], state.applied, dict(records))
+            return
         for key in self.scan(state.slots):
             del self._records[key]
         self._records.update(records)
         log = GroupLog(number, replace(state, offset=self.appended_offset))
         log.forget(log.applied)
         self._groups.install(log)
+        self._flush()
+
+    def _repair(self, log: GroupLog, index: int, records: Records) -> None:
+        """Copies are only marked as damaged here, so a repair must yield the same records."""
+        if index < log.start:
+            raise WriteRefusedError("the log no longer has the entries after the snapshot")
+        for entry in self.read_tail({log: index + 1}, 1 << 30)[: log.applied - index]:
+            if entry[4] == EntryKind.EFFECTS:
+                records.update(decode_effects(entry))
+        assert records == self.scan(log.slots)
         self._flush()
 
     def count_error(self, log: GroupLog) -> KeyCounts:

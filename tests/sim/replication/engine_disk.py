@@ -100,26 +100,33 @@ class EngineStore:
     def synced_offset(self) -> int:
         return self.engine.groups.synced_offset
 
-    def make_snapshot(self, log: GroupLog) -> Snapshot:
+    def make_snapshot(self, log: GroupLog, index: int) -> Snapshot:
         snapshots = self.engine.snapshots
 
         async def make() -> Snapshot:
-            made = await snapshots.make(log)
+            made = await snapshots.make(log, index)
             contents = [await snapshots.read(table, 0, table.size) for table in made.tables]
             await snapshots.remove(made)
             return made.state, (made, contents)
 
         return self._run_with_background(make)
 
-    def install(self, number: int, snapshot: Snapshot) -> None:
+    def install(self, number: int, snapshot: Snapshot, *, keeps_log: bool) -> None:
         snapshots = self.engine.snapshots
         made, contents = snapshot[1]
+        if keeps_log and made.state.applied < self.logs[number].start:
+            raise WriteRefusedError("the log no longer has the entries after the snapshot")
 
         async def install() -> None:
             received = await snapshots.receive(made)
             for table, content in zip(received.tables, contents, strict=True):
                 await snapshots.write(table, 0, content)
-            await snapshots.install(number, received)
+            if keeps_log:
+                before = self.scan(made.state.slots)
+                await snapshots.repair(self.logs[number], received)
+                assert self.scan(made.state.slots) == before
+            else:
+                await snapshots.install(number, received)
 
         self._run_with_background(install)
 

@@ -240,17 +240,21 @@ class Process:
             return
         if not copies.may_send(sender.core.state, self.name, number, need.term):
             return
-        snapshot = sender.store.make_snapshot(sender.store.logs[number])
+        led = sender.core.groups[number]
+        index = copies.snapshot_index_min(sender.core.state, self.name, led)
+        snapshot = sender.store.make_snapshot(led.log, index)
         yield "snapshots made"
         save = copies.begin_install(state, need, snapshot[0])
         if save is None:
             yield "snapshots discarded"
             return
+        keeps_log = copies.keeps_log(need.group, snapshot[0])
         while state.saved_number < save:
             yield ""
         with suppress(StorageError):
-            self.store.install(number, snapshot)
-            yield "snapshots installed"
+            self.store.install(number, snapshot, keeps_log=keeps_log)
+            yield "repairs" if keeps_log else "snapshots installed"
+            need.group.is_damaged = False
         copies.end_install(state, need.group)
 
     def _count(self, group: Group) -> Iterator[str]:
