@@ -42,7 +42,7 @@ class Keeper:
             await self._reserve()
         store.use_spare()
         if store.needs_probe():
-            await self._probe()
+            self._probe()
         store.seal_if_wanted()
 
     async def _reserve(self) -> bool:
@@ -60,15 +60,13 @@ class Keeper:
             logger.warning("writes are accepted again")
         return store.log.spare is None
 
-    async def _probe(self) -> None:
-        store = self._store
-        writer = store.log.writer
+    def _probe(self) -> None:
+        writer = self._store.log.writer
         assert writer is not None
-        outcome: OSError | None = None
         try:
-            zeros = bytes(PROBE_BYTES)
-            await self._run_blocking(writer.file.write_at, writer.file.position, zeros)
+            # Not in a thread, because a rewrite of the log could close the file meanwhile.
+            writer.file.write_at(writer.file.position, bytes(PROBE_BYTES))
         except OSError as error:
-            outcome = error
-        if store.log.writer is writer:
-            store.note_probe(outcome)
+            self._store.note_probe(error)
+        else:
+            self._store.note_probe(None)

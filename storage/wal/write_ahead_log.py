@@ -90,8 +90,8 @@ class Rewrite:
     def run(self) -> SegmentWriter:
         """Writes and syncs the records (blocking); returns the writer of the new segment.
 
-        The header makes readers ignore the old copies, so it is written last. If the process dies
-        before that, no record is lost.
+        The header makes readers ignore the old copies, so it is written when the new ones are
+        durable. Otherwise, recovery could replay a few of them over a table that has later ones.
 
         Raises:
             OSError: the new segment could not be written either.
@@ -100,6 +100,7 @@ class Rewrite:
         writer = SegmentWriter(self.file, self.header)
         for payload in self.payloads:
             writer.append(payload)
+        self.file.sync()
         self.file.write_at(0, self.header.encode(self.header.base_offset))
         self.file.sync()
         return writer
@@ -363,7 +364,7 @@ class WriteAheadLog:
             self.writer.file.close()
         self.writer = writer
         self._drop_copies()
-        # The length of a record does not depend on its position, so the offsets stay the same.
+        # The offsets of the records have grown by the length of the opening record, if any.
         self.appended_offset = self.synced_offset = writer.appended_offset
         self.marked_offset = self._written_mark = writer.header.base_offset
         self.sync_failed = False

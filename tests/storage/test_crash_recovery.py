@@ -224,3 +224,27 @@ def count_opening_calls(policy: FsyncPolicy) -> int:
     files = CrashableFileSystem()
     make_engine(files, policy, SEED).open()
     return files.calls
+
+
+async def test_a_torn_rewrite_does_not_hide_newer_records_in_tables() -> None:
+    """A memtable is flushed before its segment is synced. Then the sync and the power fail."""
+    files, options = CrashableFileSystem(), make_options(FsyncPolicy.EVERYSEC)
+    engine = Engine(options, files, run_blocking=run_inline)
+    engine.open()
+    for version, keys in enumerate([KEYS[:1], KEYS[:2]], 1):
+        batch = WriteBatch()
+        for key in keys:
+            batch.put(key, encode_string(version, bytes(5000 * (version - 1))))
+        engine.store.commit(batch)
+    await engine.background_step()
+    assert (engine.statistics().flushes, engine.synced_offset) == (1, 0)
+    engine.store.note_sync_error(OSError(errno.EIO, "Input/output error"))
+    clones: list[CrashableFileSystem] = []
+    files.on_call = lambda *_: clones.extend(
+        files.crash_clone(Random(seed), "torn") for seed in range(6)
+    )
+    await engine.sync()
+    for clone in clones:
+        engine = Engine(options, clone, run_blocking=run_inline)
+        engine.open()
+        assert dict(engine.store.scan(*EVERYTHING)) == dict(batch.entries)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import errno
+from collections.abc import Callable
 
 import pytest
 import trio
 
-from storage.blocking import run_inline
+from storage.blocking import Result, run_inline
 from storage.errors import WriteRefusedError
 from storage.keeper import Keeper
 from storage.options import StorageOptions
@@ -81,3 +82,20 @@ async def test_a_segment_that_failed_to_start_hides_no_later_record(
         await trio.sleep(5)
         assert store.commit(batch) > end and store.seal_nowait()
         nursery.cancel_scope.cancel()
+
+
+async def test_a_probe_does_not_write_to_a_segment_that_a_rewrite_has_closed() -> None:
+    async def run_after_a_rewrite(function: Callable[..., Result], *arguments: object) -> Result:
+        store.note_sync_error(OSError(errno.EIO, "Input/output error"))
+        rewrite = store.prepare_rewrite()
+        store.install_rewrite(rewrite, rewrite.run())
+        return await run_inline(function, *arguments)
+
+    files = CrashableFileSystem()
+    store, keeper = make(files)
+    await keeper.step()
+    files.on_call = FailWhile(errno.EIO, lambda operation, _: operation == "append")
+    with pytest.raises(WriteRefusedError):
+        store.append(b"record")
+    await Keeper(store, run_after_a_rewrite).step()
+    assert store.refusal is None
