@@ -31,7 +31,7 @@ from storage.compaction.executor import InProcessExecutor, WorkerExecutor
 from storage.compaction.flusher import Flusher
 from storage.compaction.installer import Installer
 from storage.compaction.shares import SNAPSHOT_PERCENT, WHOLE_PERCENT
-from storage.filenames import LOCK
+from storage.filenames import LOCK, table_name
 from storage.group_logs import GroupLogs
 from storage.group_state import LiveKeyspaces
 from storage.groups import Groups
@@ -355,6 +355,7 @@ class Engine:
         cache = self._table_set.cache.statistics()
         memtable = self.store.memtables()[0]
         damage = self._table_set.damage
+        damaged = map(table_name, sorted(self._table_set.damaged_numbers()))
         return StorageStatistics(
             wal_size_bytes=0 if writer is None else writer.position,
             wal_segments=len(self.store.seals) + (writer is not None),
@@ -380,7 +381,7 @@ class Engine:
             background_jobs=self._flusher.is_busy + self._compactor.is_busy,
             cache_bytes=cache.bytes,
             cache_misses=cache.misses,
-            damaged_tables={name: str(error) for name, error in damage.tables.items()},
+            damaged_tables={name: str(damage.tables[name]) for name in damaged},
             degraded_tables=len(damage.harmless),
             refusal=self.refusal,
             delay_s=self.delay_s(),

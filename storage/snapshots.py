@@ -417,7 +417,9 @@ class Snapshots:
 
     async def _replace_copy(self, number: int, snapshot: PartitionSnapshot) -> None:
         store, name = self._store, value_name(number)
-        log = GroupLog(number, replace(snapshot.state, offset=store.log.appended_offset))
+        # Take the offset after a sync. After a failed one, old records get higher offsets.
+        await self._sync()
+        log = GroupLog(number, replace(snapshot.state, offset=store.log.synced_offset))
         log.forget(log.applied)
 
         def finish() -> None:
@@ -460,15 +462,10 @@ class Snapshots:
             with trio.CancelScope(shield=True):
                 await self._installer.unlink([table_name(part.table.number) for part in added])
             raise
-        rewritten = [part.table for part in added]
         added += [AddedTable(deepest, table) for table in snapshot.tables]
         added += [AddedTable(0, table) for table in newer]
         edit = VersionEdit(tuple(added), tuple(removed), values=values)
-        try:
-            await self._installer.install(lambda: edit, on_installed)
-        except (CorruptionError, OSError):
-            await self._remove_unlisted(rewritten)
-            raise
+        await self._installer.install(lambda: edit, on_installed)
 
     async def _remove_unlisted(self, tables: Sequence[TableMetadata]) -> None:
         listed = self._tables.version.numbers()

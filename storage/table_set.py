@@ -195,6 +195,7 @@ class TableSet:
         self._versions.install(version)
         for number in levels.keys() - version.numbers():
             self.damage.tables.pop(table_name(number), None)
+            self.damage.harmless.pop(table_name(number), None)
         return self.retire_unused(levels)
 
     def retire_unused(self, levels: dict[int, int]) -> list[str]:

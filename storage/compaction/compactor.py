@@ -25,6 +25,7 @@ from storage.compaction.picker import pick
 from storage.compaction.salvage import doubtful, salvage
 from storage.compaction.set_aside import close_gaps, set_aside
 from storage.errors import CorruptionError, StorageError
+from storage.filenames import table_name
 from storage.group_state import LiveKeyspaces
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
 from storage.memtable import Memtable
@@ -218,6 +219,12 @@ class Compactor:
         except CorruptionError as error:
             if error.name in job.names:
                 self._tables.damage.note(error)
+            raise
+        except trio.Cancelled:
+            # The worker was killed, so it could not remove its outputs.
+            names = [table_name(numbers + index) for index in range(job.outputs_max)]
+            with trio.CancelScope(shield=True):
+                await self._installer.unlink(names)
             raise
 
     async def flush_memtable(self, memtable: Memtable) -> tuple[TableMetadata, ...]:

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from storage.errors import StorageError
+from storage.filenames import table_name
 from storage.wakeup import Wakeup
 from storage.wal.log_state import log_edit, log_state
 
@@ -108,14 +110,19 @@ class Installer:
             on_installed: called in the same step in which the new tables become visible.
 
         Raises:
-            OSError, CorruptionError: a new table cannot be opened. Nothing was changed.
+            OSError, StorageError: a new table cannot be opened. The layout is unchanged, and the
+                new files were removed.
         """
         async with self._lock:
             edit = make_edit()
             new = [added.table for added in edit.added]
             moved = {removed.number for removed in edit.removed}
             new = [table for table in new if table.number not in moved]
-            opened = await self._run_blocking(self._tables.open_tables, new)
+            try:
+                opened = await self._run_blocking(self._tables.open_tables, new)
+            except (StorageError, OSError):
+                await self.unlink([table_name(table.number) for table in new])
+                raise
             state = await self._append(edit)
             names = self._tables.install(state.version, opened)
             on_installed()

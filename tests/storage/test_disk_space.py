@@ -51,3 +51,23 @@ async def test_no_process_keeps_a_replaced_table(tmp_path: Path, nursery: trio.N
     for pid in (os.getpid(), *descendants(os.getpid())):
         maps = (await trio.Path(f"/proc/{pid}/maps").read_text()).splitlines()
         assert not [line for line in maps if str(tmp_path) in line and "(deleted)" in line]
+
+
+@pytest.mark.process
+async def test_a_cancelled_snapshot_leaves_no_files(tmp_path: Path, nursery: trio.Nursery) -> None:
+    def tables() -> list[str]:
+        return [name for name in engine.store.files.names() if name.endswith(".sst")]
+
+    engine = Engine(StorageOptions(str(tmp_path), memtable_size_mb=1))
+    await nursery.start(engine.run)
+    engine.groups.create({1: GroupState(slots=((0, 9),))})
+    await write_table(engine)
+    before = tables()
+    engine.limit_snapshots(1)
+    with trio.fail_after(30):
+        async with trio.open_nursery() as transfer:
+            transfer.start_soon(engine.snapshots.make, engine.groups.logs[1])
+            while tables() == before:
+                await Wakeup().wait(0.01)
+            transfer.cancel_scope.cancel()
+    assert tables() == before

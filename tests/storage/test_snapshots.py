@@ -275,3 +275,46 @@ async def test_a_snapshot_does_not_wait_for_a_slow_compaction(
         whole = engine.store.files.read(table_name(table.number))
         for offset in (0, 1, 131_072, 200_000, table.size - 1, table.size + 1):
             assert await engine.snapshots.read(table, offset, 140_000) == whole[offset:][:140_000]
+
+
+async def test_a_failed_sync_does_not_bring_back_the_log_of_a_replaced_copy(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    def fail_once(call: int, operation: str, name: str) -> None:
+        if operation == "sync" and name.endswith(".wal"):
+            files.on_call = None
+            raise OSError(errno.EIO, "Input/output error")
+
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [1], 1)
+        await write(engine, Random(1), [2], 3)
+        await engine.flush()
+        snapshot, contents = await make(engine)
+        expected, log = live(engine, 2), engine.groups.logs[2]
+        await trio.sleep(5.5)
+        for _ in range(5):
+            engine.groups.append([log], [encode_effects(2, 1, log.last + 1, 9, [])])
+        engine.groups.apply(log, log.last)
+        files.on_call = fail_once
+        await install(engine, snapshot, contents)
+        assert engine.statistics().sync_failures == 1
+        clone = files.process_clone()
+    async with running(clone) as engine:
+        assert (engine.groups.logs[2].last, live(engine, 2)) == (3, expected)
+
+
+async def test_damage_of_a_replaced_table_is_not_reported(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [2], 3)
+        await engine.flush()
+        (name,) = [name for name in files.names() if name.endswith(".sst")]
+        copy = engine.snapshots.freeze(engine.groups.logs[2])
+        await install(engine, *await make(engine))
+        files.open_append(name).write_at(0, b"damage")
+        with pytest.raises(CorruptionError):
+            await engine.snapshots.digest(copy)
+        assert not engine.statistics().damaged_tables

@@ -60,3 +60,13 @@ async def test_damaged_table_is_not_installed() -> None:
     reopened = TableSet(files, 1 << 20)
     reopened.open()
     assert reopened.sources() == []
+
+
+async def test_a_table_that_cannot_be_opened_is_removed() -> None:
+    """Each retry of the job writes another one."""
+    files = CrashableFileSystem()
+    _, installer, edit = make(files)
+    files.on_call = FailWhile(errno.EMFILE, lambda operation, name: operation == "map")
+    with pytest.raises(OSError, match="Too many open files"):
+        await installer.install(lambda: edit, lambda: None)
+    assert not files.exists(table_name(9))
