@@ -136,7 +136,8 @@ class Groups:
         """Returns entries of several groups, in the order of each group's log.
 
         Replaced and repeated entries are left out. Each call reads only a small part of the log,
-        so the result may be empty. The next call continues the search.
+        so the result may be empty. The next call continues the search. If an entry cannot be
+        read, `start` of its log advances.
 
         Args:
             positions: the first index wanted of each group; it is after `log.start`.

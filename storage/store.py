@@ -521,12 +521,17 @@ class Store:
         except OSError as error:
             self._reserve_error = error
             return
+        if not self.seals:
+            return
+        # Entries may have been applied while no segment was open. They belong to the previous
+        # segment's seal. Entries without effects change only the states of their groups.
+        last = self.seals[-1]
+        last.groups = {**last.groups, **self.group_logs.take_states()}
         if self._memtable.puts:
-            # Entries of the previous segment were applied while no segment was open. Their effects
-            # belong to that segment's memtable.
-            last = self.seals[-1]
-            last.memtable.merge(self._memtable)
-            last.groups = {**last.groups, **self.group_logs.take_states()}
+            merged = Memtable()  # the flusher may be iterating over the sealed one
+            merged.merge(last.memtable)
+            merged.merge(self._memtable)
+            last.memtable = merged
             self._start_memtable(Memtable())
 
     def note_reserve_error(self, error: OSError) -> None:

@@ -152,10 +152,11 @@ class Backlog:
 
     def note_replaced(self, group: int, index: int) -> None:
         """Updates the marks after the entries of a group from `index` on were discarded."""
-        for mark in reversed(self._marks):
-            if mark.lasts.get(group, 0) < index:
-                return
-            mark.lasts[group] = index - 1
+        # Check all marks. The first one of a segment has commit indexes, which may be lower than
+        # the indexes in earlier marks.
+        for mark in self._marks:
+            if mark.lasts.get(group, 0) >= index:
+                mark.lasts[group] = index - 1
 
     def note_restarted(self, log: GroupLog) -> None:
         """Updates the marks for a new log, whose entries will begin after `log.last`.
@@ -193,7 +194,7 @@ class Backlog:
             # A read error has dropped all marks, and the entries were appended before the next.
             self._forget(0)
             return []
-        place = min([self._find(number, index) for number, index in wanted.items()])
+        place, group = min([(self._find(n, index), n) for n, index in wanted.items()])
         for _ in range(_PARTS_MAX):
             try:
                 entries, place = self._read_part(place, wanted, bytes_max)
@@ -201,8 +202,15 @@ class Backlog:
                 logger.error("older log entries can no longer be sent to replicas: %s", error)
                 self._forget(place + 1)
                 return []
-            if entries or place == len(self._marks):
+            if entries:
                 return entries
+            is_at_end = place == len(self._marks)
+            if is_at_end or self._marks[place].lasts.get(group, 0) >= wanted[group]:
+                # An I/O error has left a gap in the marks. The follower needs a snapshot.
+                log = self._store.group_logs.logs[group]
+                if log.start < wanted[group]:
+                    log.forget(log.applied)
+                break
         return []
 
     def _is_needed(self, place: int) -> bool:
@@ -288,7 +296,9 @@ class Backlog:
         """Adds a mark for each new segment."""
         log = self._store.log
         is_damaged = False
-        while self._last_number < log.last_number:
+        # The segment of an unfinished rewrite has a number, but no header yet.
+        last_number = log.last_number if log.writer is None else log.writer.number
+        while self._last_number < last_number:
             self._last_number += 1
             name = segment_name(self._last_number)
             try:

@@ -10,7 +10,7 @@ import trio.testing
 
 from storage.blocking import run_inline
 from storage.engine import Engine
-from storage.entry_format import KeyCounts, encode_effects
+from storage.entry_format import KeyCounts, encode_effects, encode_empty
 from storage.group_state import GroupState
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string
@@ -246,3 +246,101 @@ async def test_a_replaced_keyspace_is_dropped_when_that_is_in_the_manifest() -> 
     assert live().keys() == {7, 100}
     found = open_engine(files.process_clone()).groups.logs[5]
     assert found.counts == KeyCounts(7, 0, 0)
+
+
+def catch_up_from(engine: Engine, index: int) -> list[bytes] | None:
+    """Returns the next entries of group 5 for a follower; None if it needs a snapshot."""
+    log = engine.groups.logs[5]
+    for _ in range(100):
+        if index <= log.start:
+            return None
+        if entries := engine.groups.read_tail({log: index}, 1 << 20):
+            return entries
+    pytest.fail("the follower gets neither entries nor a snapshot")
+
+
+async def test_an_entry_that_was_replaced_in_a_later_segment_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(backlog, "MARK_BYTES", 300)
+    engine = open_engine(CrashableFileSystem(), segment_bytes=1 << 16)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
+    for _ in range(10):
+        append(engine, 5, bytes(300))
+    await seal(engine)
+    append(engine, 5, bytes(300))
+    entry = encode_effects(5, 2, 1, 1, [])
+    engine.groups.append([log], [entry])
+    engine.groups.apply(log, 1)
+    assert catch_up_from(engine, 1) == [entry]
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+async def test_a_follower_catches_up_after_a_failed_read_of_the_log(is_sealed: bool) -> None:
+    files = CrashableFileSystem()
+    engine = open_engine(files)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
+    for _ in range(2):
+        append(engine, 5, b"")
+    engine.groups.apply(log, 1)
+    files.on_call = FailWhile(errno.EMFILE, lambda operation, _: operation == "read")
+    assert catch_up_from(engine, 1) is None
+    files.on_call = None
+    engine.groups.apply(log, 2)
+    if is_sealed:
+        await seal(engine)
+    assert catch_up_from(engine, 2) is None
+
+
+async def test_the_backlog_can_be_read_during_a_rewrite_of_the_log() -> None:
+    engine = open_engine(CrashableFileSystem())
+    engine.groups.create({5: GroupState()})
+    append(engine, 5, b"")
+    engine.groups.apply(engine.groups.logs[5], 1)
+    await engine.background_step()
+    engine.store.note_sync_error(OSError(errno.EIO, "Input/output error"))
+    rewrite = engine.store.prepare_rewrite()
+    assert catch_up_from(engine, 1)
+    engine.store.install_rewrite(rewrite, rewrite.run())
+    assert catch_up_from(engine, 1)
+
+
+def restart_on_a_full_disk(files: CrashableFileSystem) -> tuple[Engine, CrashableFileSystem]:
+    """Returns an engine without an open segment, and its disk, which has room again."""
+    files = files.process_clone()
+    files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "preallocate")
+    engine = open_engine(files)
+    files.on_call = None
+    return engine, files
+
+
+async def test_an_empty_entry_that_was_applied_without_an_open_segment_survives() -> None:
+    files = CrashableFileSystem()
+    engine = open_engine(files)
+    engine.groups.create({5: GroupState()})
+    engine.groups.append([engine.groups.logs[5]], [encode_empty(5, 1, 1, 1)])
+    engine, files = restart_on_a_full_disk(files)
+    engine.groups.apply(engine.groups.logs[5], 1)
+    await engine.background_step()
+    assert open_engine(files.process_clone()).groups.logs[5].applied == 1
+
+
+def test_the_first_segment_can_be_opened_while_the_flusher_measures_a_memtable() -> None:
+    files = CrashableFileSystem()
+    engine = open_engine(files)
+    engine.groups.create({5: GroupState()})
+    for key in KEYS:
+        append(engine, 5, b"", key)
+    engine.groups.apply(engine.groups.logs[5], 1)
+    engine.groups.mark()
+    engine, files = restart_on_a_full_disk(files)
+    store = engine.store
+    store.seals[0].memtable.apply([(b"\x01%d" % n, encode_string(1, b"")) for n in range(99)])
+    steps = store.seals[0].memtable.lengths()
+    next(steps)
+    engine.groups.apply(engine.groups.logs[5], 2)
+    store.note_spare(store.log.reserve(store.log.spare_name()))
+    assert list(steps)
+    assert all(map(store.seals[0].memtable.get, KEYS))

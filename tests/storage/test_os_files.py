@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Sequence
 from pathlib import Path
@@ -115,3 +116,15 @@ def test_released_pages_can_still_be_read(tmp_path: Path) -> None:
     assert bytes(data) == content
     release_pages(content, 0, 8192)
     file.close()
+
+
+def test_a_full_disk_can_be_locked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: object) -> int:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(os, "pwrite", fail)
+    files = OsFileSystem(str(tmp_path))
+    lock = files.lock("LOCK")
+    with pytest.raises(DirectoryLockedError):
+        files.lock("LOCK")
+    lock.release()
