@@ -17,7 +17,6 @@ from typing import TypeVar
 import msgspec
 from attrs import evolve, frozen
 
-from storage.codec import U64_MAX
 from storage.errors import CorruptionError
 from storage.filenames import segment_name, table_name, temporary_name
 from storage.group_state import LiveKeyspaces
@@ -94,7 +93,6 @@ class CompactionJob:
             kept.
         lookups: all tables that may have the metadata record or draft marker for an element of the
             inputs, newest first. Empty if all of them are inputs.
-        tombstone_version_max: tombstones newer than this are kept (grace period for repair).
         expired_max: maximum number of expired keys to report.
         first_output_number: file number of the first output.
         outputs_max: maximum number of outputs. The last one may grow beyond `table_bytes`.
@@ -115,7 +113,6 @@ class CompactionJob:
     live_keyspaces: LiveKeyspaces | None = None
     deeper: tuple[KeyRange, ...] = ()
     lookups: tuple[TableMetadata, ...] = ()
-    tombstone_version_max: int = U64_MAX
     expired_max: int = 1000
     first_output_number: int = 0
     outputs_max: int = 1

@@ -5,7 +5,7 @@ age, so no versions are compared. Of the remaining records, these are dropped:
 
 * records of deleted keyspaces;
 * elements of a generation that is not in use (`_Generations`);
-* tombstones that are old enough, if no deeper table can contain the key.
+* tombstones, if no deeper table can contain the key.
 
 Expired metadata records are kept and reported. The serving process then deletes the keys through
 the log, so that key counts stay exact and all replicas agree. Expired draft markers
@@ -235,7 +235,7 @@ class _RecordFilter:
     def _stays(self, key: bytes, record: bytes) -> bool:
         flags = record[0]
         if flags & TOMBSTONE:
-            return version_of(record) > self._job.tombstone_version_max or self._deeper.covers(key)
+            return self._deeper.covers(key)
         if flags & TYPE_MASK == _ELEMENT and not self._generations.is_used(key):
             return False
         if flags & HAS_EXPIRY:

@@ -38,7 +38,6 @@ from collections.abc import Collection, Mapping, Sequence
 
 from attrs import evolve, frozen
 
-from storage.codec import U64_MAX
 from storage.compaction.job import CompactionJob, InputTable
 from storage.group_state import LiveKeyspaces, is_live
 from storage.keys import SYSTEM_PREFIX, KeyRange, keyspace_id_of, owner_of
@@ -67,7 +66,6 @@ def pick(
     *,
     pointers: Mapping[int, bytes] | None = None,
     busy: Collection[int] = (),
-    tombstone_version_max: int = U64_MAX,
 ) -> CompactionJob | None:
     """Returns the most urgent compaction, or None if none is due or possible now.
 
@@ -77,7 +75,6 @@ def pick(
         live_keyspaces: keyspaces whose records are kept; None keeps all.
         pointers: compaction pointer of each level (`ManifestState.pointers`).
         busy: file numbers of tables that must not be used now.
-        tombstone_version_max: tombstones newer than this are kept (grace period for repair).
 
     `CompactionJob.started` adds the output numbers and the time to the job.
     """
@@ -90,7 +87,7 @@ def pick(
         job = planner.against_dead_keyspaces(live_keyspaces)
     if job is None:
         return None
-    return evolve(job, live_keyspaces=live_keyspaces, tombstone_version_max=tombstone_version_max)
+    return evolve(job, live_keyspaces=live_keyspaces)
 
 
 def clear(

@@ -49,7 +49,6 @@ compaction_jobs = st.builds(
     live_keyspaces=st.none() | st.dictionaries(numbers, st.just(((0, 9),)), max_size=4),
     deeper=key_ranges,
     lookups=st.lists(tables, max_size=3).map(tuple),
-    tombstone_version_max=st.integers(0, 2**64 - 1),
     expired_max=numbers,
     first_output_number=numbers,
     outputs_max=numbers,

@@ -7,7 +7,6 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from storage.codec import U64_MAX
 from storage.compaction.job import CompactionJob, InputTable
 from storage.compaction.merge import KeyRanges, compact
 from storage.filenames import table_name
@@ -162,15 +161,6 @@ def test_tombstones_stay_above_older_data():
         assert one_source({key: record}, deeper=(before,))[0] == {}
 
 
-def test_young_tombstones_stay():
-    """Tombstones newer than the grace bound stay even at the bottom."""
-    files = MemoryFiles()
-    entries = {KEY: encode_tombstone(50), metadata_key(0, b"l"): encode_tombstone(51)}
-    job = job_of(files, [(1, entries)], tombstone_version_max=50)
-    _, found, _ = compacted(files, job)
-    assert {metadata_key(0, b"l"): entries[metadata_key(0, b"l")]} == found
-
-
 def test_records_of_deleted_keyspaces_are_dropped():
     """Records of keyspaces that are not alive go, tombstones too."""
     dead, alive = metadata_key(7, b"k"), metadata_key(8, b"k")
@@ -273,8 +263,3 @@ def test_a_set_of_key_ranges_equals_the_union_of_its_ranges(pairs, start, end):
     if start < end:
         expected = any(low < high and max(low, start) < min(high, end) for low, high in pairs)
         assert expected == united.overlaps(start, end)
-
-
-def test_tombstones_have_no_grace_period_by_default():
-    """A job drops tombstones of any age unless told otherwise."""
-    assert CompactionJob("", (), 1, SMALL_BLOCKS, 1).tombstone_version_max == U64_MAX

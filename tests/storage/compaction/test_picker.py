@@ -231,12 +231,11 @@ def test_tiered_merges_runs_of_like_size():
 
 
 def test_options_reach_the_job():
-    """Sizes, bounds and the grace of tombstones come from the options and the call."""
     version = version_of([table(number, 0, 9) for number in (3, 2, 1)])
-    job = pick(version, LEVELED, None, tombstone_version_max=7)
+    job = pick(version, LEVELED, None)
     assert isinstance(job, CompactionJob)
     assert job.table_bytes == 100
-    assert (job.expired_max, job.tombstone_version_max, job.directory) == (1000, 7, "d")
+    assert (job.expired_max, job.directory) == (1000, "d")
     assert job.outputs_max >= 3
 
 
