@@ -201,7 +201,7 @@ class GroupLogs:
         """
         self.is_used = True
         for entry in decode_payload(payload):
-            _, kind, number, _, index, _ = HEADER.unpack_from(entry)
+            _, kind, number, _, index, version = HEADER.unpack_from(entry)
             log = self.logs.get(number)
             if kind == EntryKind.COMMITTED:
                 for group, committed in sorted(decode_committed(entry).items()):
@@ -213,9 +213,14 @@ class GroupLogs:
                 continue
             elif kind == EntryKind.DROPPED:
                 self.remove(log, offset)
+            elif index <= log.applied:
+                # After a failed sync, the manifest may be ahead of the rewritten records. This
+                # entry still replaces those with higher indexes.
+                log.drop_after(log.applied)
+                log.version = max(log.version, version)
             # After a failed sync, the log may contain obsolete entries that do not follow their
             # predecessors. Later records replace them.
-            elif log.applied < index <= log.last + 1:
+            elif index <= log.last + 1:
                 log.add(entry)
 
     def _replay_position(self, number: int, index: int, offset: int, memtable: Memtable) -> None:

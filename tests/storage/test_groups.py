@@ -344,3 +344,21 @@ def test_the_first_segment_can_be_opened_while_the_flusher_measures_a_memtable()
     store.note_spare(store.log.reserve(store.log.spare_name()))
     assert list(steps)
     assert all(map(store.seals[0].memtable.get, KEYS))
+
+
+async def test_replaced_entries_do_not_return_after_a_rewrite_of_the_log() -> None:
+    files = CrashableFileSystem()
+    engine = open_engine(files)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
+    await engine.sync()
+    await engine.background_step()
+    for _ in range(2):
+        append(engine, 5, b"never committed")
+    engine.groups.append([log], [encode_empty(5, 2, 1, 9)])
+    engine.groups.apply(log, 1)
+    engine.store.note_sync_error(OSError(errno.EIO, "Input/output error"))
+    await engine.sync()
+    await engine.background_step()
+    log = open_engine(files.process_clone()).groups.logs[5]
+    assert (log.applied, log.last, log.last_term, log.version) == (1, 1, 2, 9)
