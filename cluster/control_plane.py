@@ -293,12 +293,13 @@ class ControlPlane:
         if packet.sender != node:
             state.outbox.counts["packets_refused_sender"] += 1
             return
-        # With orphaned keys, this node would be added to the map but could never join.
-        if self._has_orphaned_keys or (state.is_detached and INVITATION not in messages):
+        cluster = state.bootstrap.cluster
+        # With keys of its own, this node would be added to the map but could never join.
+        has_own_keys = self._has_orphaned_keys or (cluster is None and state.data.key_count())
+        if has_own_keys or (state.is_detached and INVITATION not in messages):
             state.outbox.counts["packets_uninvited"] += 1
             return
         state.is_detached = False
-        cluster = state.bootstrap.cluster
         if cluster is None or packet.cluster in (None, cluster):
             if gossip.Heartbeat in map(type, messages) and state.is_known(node, start):
                 self.heartbeats.receive(node, state.now)

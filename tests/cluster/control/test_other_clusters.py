@@ -8,6 +8,7 @@ from cluster import requests as r
 from cluster.identity import Endpoint
 from cluster.options import ControlOptions
 from tests.cluster.control.calm_world import CalmWorld, map_of
+from tests.sim.cluster_world import World
 
 
 def two_clusters(*with_keys: int) -> CalmWorld:
@@ -80,3 +81,20 @@ def test_meeting_a_node_that_starts_later_succeeds() -> None:
     world.must(first, r.Meet((late.port.endpoint,)))
     world.world.start(late)
     world.run_until(world.is_agreed, 60.0)
+
+
+def test_a_single_server_with_keys_is_not_added_to_the_cluster_of_its_seeds() -> None:
+    world = CalmWorld(0)
+    world.world = World(world.network, (0.1, 0.2))  # gossip is faster than an fsync
+    seed = world.world.add(ControlOptions())
+    world.must(seed, r.Form())
+    lines: list[str] = []
+    world.network.print_line = lines.append
+    single = world.world.add(ControlOptions())
+    world.world.crash(single, "kept")
+    single.options, single.data.keys[0] = ControlOptions(seeds=(seed.port.endpoint,)), 1
+    world.world.start(single)
+    world.run(10.0)
+    assert list(map_of(single).members) == [single.node]
+    assert list(map_of(seed).members) == [seed.node]
+    assert any("Clusters never merge" in line for line in lines)
