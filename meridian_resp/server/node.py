@@ -170,6 +170,7 @@ class Node:
         )
         self.turns = Turns(io, self.dispatcher, output, self.settings)
         self._starting_until_s = io.monotonic() + _STARTING_S
+        self._repaired = 0
         #: None without a cluster.
         self.serving: ClusterServing | None = None
         if cluster is not None and plane is not None:
@@ -391,6 +392,8 @@ class Node:
     def _each_second(self, now_s: float) -> None:
         if now_s >= self._starting_until_s:
             self._end_start()
+        if self.serving is not None:
+            self._forget_repaired_failures(self.serving.replicas.transfers.repaired)
         self.listeners.accept_again()
         self.output.close_slow(now_s)
         limit_s = self.settings.timeout_s
@@ -403,6 +406,12 @@ class Node:
         if self.output.closing:
             self.reactor.begin_tick()
             self.reactor.end_tick()
+
+    def _forget_repaired_failures(self, repaired: int) -> None:
+        """Lets the health checks succeed again once repairs have replaced all damaged tables."""
+        if repaired != self._repaired and not self.engine.statistics().damaged_tables:
+            self._repaired = repaired
+            self.accounting.read_failures, self.accounting.last_read_failure = 0, ""
 
     def _end_start(self) -> None:
         if self.conditions.is_starting:

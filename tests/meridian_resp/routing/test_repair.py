@@ -9,9 +9,11 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from meridian_resp.server.http_wiring import health
 from storage.keys import metadata_key
 from storage.records import encode_string, encode_tombstone
 from storage.sstable.metadata import TableMetadata
+from tests.harness.fake_cluster import member
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 
 A = KEYS[1]
@@ -130,6 +132,26 @@ async def test_a_damaged_table_of_several_partitions_is_replaced(
             assert await compare(servers, partition) == {"equal": 3}
         reads = await servers.connect(1).pipeline(*[f"CONSISTENCY ONE GET {key}" for key in MANY])
         assert set(reads) == {"new" * 100}
+
+
+async def test_a_node_is_healthy_again_after_its_repair(autojump_clock: Clock) -> None:
+    async with joined() as servers:
+        await servers.ask(1, f"SET {A} {'x' * 3000}")
+        await trio.sleep(1)
+        await servers.ask(1, "SAVE")
+        files = servers[1].files
+        name = max(name for name in files.names() if name.endswith(".sst"))
+        files.open_append(name).write_at(files.read(name).index(b"x" * 100), bytes(100))
+        servers.kill(1)
+        await servers.start(1)
+        await servers.settle()
+        servers[1].cluster.views = [member(number) for number in KEYS]
+        assert not health(servers[1].node)
+        assert "is damaged" in await servers.ask(1, f"GET {A}")
+        assert health(servers[1].node)
+        await wait_until(autojump_clock, lambda: not health(servers[1].node))
+        assert repaired(servers)[0]
+        assert "meridian_read_failures:0" in await servers.ask(1, "INFO persistence")
 
 
 async def test_a_node_that_missed_more_than_the_backlog_gets_snapshots(
