@@ -321,10 +321,14 @@ class Replicas:
 
     @property
     def awaits_map(self) -> bool:
-        """Whether this node has keys or a cluster, but no confirmed map."""
+        """Whether this node has no confirmed map, although it may have to answer for keys."""
         if self.map is not None:
             return False
-        return self._port.is_starting or count_stored_keys(self._engine, self._keyspace) > 0
+        port, settings = self._port, self._settings
+        sees_cluster = any(view.cluster and view.node != port.own_id for view in port.members())
+        if (settings.seeds or sees_cluster) and not settings.cluster_redirects:
+            return True
+        return port.is_starting or count_stored_keys(self._engine, self._keyspace) > 0
 
     # --- consistency levels ---
 

@@ -9,7 +9,7 @@ import trio
 from trio.abc import Clock
 
 from tests.harness.failing_files import FailWhile
-from tests.harness.fake_cluster import node_id
+from tests.harness.fake_cluster import member, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.sim.replication.maps import Maps
 
@@ -50,6 +50,22 @@ async def test_flushall_fails_on_a_node_without_copies_that_has_no_map_yet(
     servers.kill(4)
     await servers.start(4, is_confirmed=False)
     assert (await servers.ask(4, "FLUSHALL")).startswith("CLUSTERDOWN")
+
+
+@pytest.mark.parametrize("contact", ["seeds", "gossip"])
+async def test_a_node_that_is_about_to_join_does_not_answer_for_all_keys(
+    contact: str, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    node = servers[4]
+    node.cluster.set_map(None)
+    assert await servers.ask(4, "FLUSHALL") == "OK"
+    if contact == "seeds":
+        node.settings.seeds = ("10.0.0.1",)
+    else:
+        node.cluster.views.append(member(1))
+    for command in ("FLUSHALL", "KEYS *", "SCAN 0"):
+        assert (await servers.ask(4, command)).startswith("CLUSTERDOWN")
+    assert await servers.ask(4, "CONFIG SET cluster-redirects yes", "KEYS *") == []
 
 
 async def test_flushall_empties_each_partition_once_while_it_waits_for_a_split(
