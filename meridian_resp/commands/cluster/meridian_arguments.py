@@ -28,6 +28,7 @@ UNFORMED: Final = (
     "ERR this node belongs to no cluster yet; MERIDIAN JOIN (meridian-ctl join) connects"
     " with other nodes, MERIDIAN FORM (meridian-ctl form) forms a cluster"
 )
+STARTING: Final = "this node is starting and waits for the other members; try again in a moment"
 #: Settings of the whole cluster, with the values that they take.
 SETTINGS: Final = {AUTO_REBALANCE: ("yes", "no")}
 _SHOWN_MAX: Final = 5
@@ -40,9 +41,10 @@ def map_of(context: Context) -> ClusterMap:
     Raises:
         CommandError: it belongs to no cluster.
     """
-    cluster_map = cluster_of(context).map()
+    port = cluster_of(context)
+    cluster_map = port.map()
     if cluster_map is None:
-        raise CommandError(UNFORMED)
+        raise CommandError(f"ERR {STARTING}" if port.is_starting else UNFORMED)
     return cluster_map
 
 
@@ -73,6 +75,8 @@ def node_argument(port: ClusterPort, text: bytes, *, also: Collection[NodeId] = 
         fitting = [exact] if exact in known else []
     if len(fitting) == 1:
         return fitting[0]
+    if port.is_starting:
+        raise CommandError(f"ERR {STARTING}")
     if not fitting:
         raise CommandError(
             f"ERR no node has this name, or an id that begins with '{written[:64]}';"

@@ -19,6 +19,7 @@ from cluster.placement.planning import ClusterPlan
 from cluster.requests import ClusterRequestRefused, CollectReports
 from cluster.ring import virtual_nodes
 from cluster.slots import SLOT_COUNT
+from meridian_resp.commands.cluster.meridian_arguments import STARTING
 from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue, plain, roles_of
 
 if TYPE_CHECKING:
@@ -76,10 +77,11 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
         "members": {status.name.lower(): by_status[status] for status in MemberStatus},
     }
     if cluster_map is None:
+        reason = STARTING if port.is_starting else _UNFORMED
         return document | {
             "claims": plain(port.claims()),
-            "unserved": [_UNFORMED],
-            "troubles": [_UNFORMED],
+            "unserved": [reason],
+            "troubles": [reason],
         }
     overview = overview_of(port, cluster_map)
     partitions = cluster_map.partitions.values()
@@ -148,7 +150,7 @@ def _log_troubles(port: ClusterPort) -> Iterable[str]:
     dead = {view.node for view in port.members() if not view.status.is_live}
     cluster_map = port.map()
     if cluster_map is not None and port.own_id in voters:  # other nodes may list former voters
-        dead.update(cluster_map.removed)
+        dead.update(cluster_map.removed, cluster_map.members.keys() - _live(port.members()))
     lost = sorted(dead.intersection(voters))
     if voters and 2 * len(lost) >= len(voters):
         yield (

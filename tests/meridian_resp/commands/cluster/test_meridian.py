@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from cluster.metadata.metadata_log import MetadataStatus
 from meridian_resp.commands.cluster.meridian import HELP
 from meridian_resp.session.registry import Flag
 from tests.cluster.metadata.maps import first_map
@@ -53,6 +54,23 @@ def test_an_unformed_node_answers_the_other_questions() -> None:
     assert answered(runner, "CLUSTER-STATUS")["is_formed"] is False
     assert answered(runner, "NODES") == answered(runner, "PHI") == []
     assert answered(runner, "METADATA")["role"] == "leader"
+
+
+def test_a_restarting_member_is_not_called_unformed() -> None:
+    runner = ClusterRunner(is_enabled=False)
+    runner.fake.cluster = cluster = fake_cluster()
+    cluster.is_starting = True
+    assert "is starting" in answered(runner, "CLUSTER-STATUS")["troubles"][0]
+    for command in ("MAP", "DRAIN db1"):
+        assert runner.change(f"MERIDIAN {command}").startswith(b"-ERR this node is starting")
+
+
+def test_voters_that_were_not_seen_since_the_start_count_as_dead() -> None:
+    runner = ClusterRunner(is_enabled=False)
+    runner.fake.cluster = cluster = fake_cluster(first_map(3))
+    cluster.metadata_status = MetadataStatus(role="candidate", voters=tuple(first_map(3).members))
+    del cluster.views[1:]
+    assert "recover --accept-loss" in answered(runner, "CLUSTER-STATUS")["troubles"][-1]
 
 
 def test_help_names_every_subcommand() -> None:
