@@ -9,6 +9,7 @@ settings.
 from __future__ import annotations
 
 import contextlib
+import io
 import json
 import os
 import tempfile
@@ -19,7 +20,7 @@ from pathlib import Path
 import attrs
 
 from meridian_resp.config.errors import RewriteError, StartError, ValueRefusedError
-from meridian_resp.config.loading import apply, is_toml_file, set_defaults
+from meridian_resp.config.loading import apply, broken_relations, is_toml_file, set_defaults
 from meridian_resp.config.parameter import Parameter
 from meridian_resp.config.parameters import PARAMETERS, Parameters, find
 from meridian_resp.config.settings import Settings
@@ -41,12 +42,14 @@ def rewrite(settings: Settings) -> None:
     """Updates the configuration file of a running server, atomically.
 
     Raises:
-        RewriteError: there is no file, it cannot be read or written, or it cannot express a
-            value; it has not changed.
+        RewriteError: there is no file, it cannot be read or written, it cannot express a
+            value, or the server would not start with it; it has not changed.
     """
     path = settings.config_file
     if path is None:
         raise RewriteError("The server is running without a config file")
+    if problems := broken_relations(settings):
+        raise RewriteError(f"Rewriting config file: the server would not start: {problems[0]}")
     try:
         old = read_text(path)
         new = rewritten(old, path, settings)
@@ -176,7 +179,7 @@ def split_toml(text: str) -> list[Statement]:
     """Splits a valid TOML file without tables. A statement can have several lines."""
     statements: list[Statement] = []
     part = ""
-    for line in text.splitlines(keepends=True):
+    for line in io.StringIO(text):
         part += line
         parsed = _parse_toml(part)
         if parsed is None:

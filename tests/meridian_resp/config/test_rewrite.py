@@ -327,3 +327,18 @@ def test_redis_conf_lines_hold_any_words(words: list[str]) -> None:
     line = redis_conf_line("requirepass", words)
     assert line.count("\n") == 1
     assert split_words(line) == ["requirepass", *words]
+
+
+def test_no_file_is_written_with_which_the_server_would_not_start(tmp_path: Path) -> None:
+    path = tmp_path / REDIS_FILE
+    path.write_text("cluster-enabled yes\n")
+    settings = load([str(path)])
+    settings.requirepass = b"secret"
+    with pytest.raises(RewriteError, match="set cluster-secret"):
+        rewrite(settings)
+    assert path.read_text() == "cluster-enabled yes\n"
+
+
+def test_only_a_line_feed_ends_a_toml_comment() -> None:
+    text = "# pasted\u2028text\nhz = 20\n"
+    assert rewritten(text, TOML_FILE, Settings(hz=30)) == text.replace("20", "30")
