@@ -91,6 +91,8 @@ class GroupLogs:
         self.is_used = self.has_dropped = False
         self.reshaped_offset = 0
         self._changed: dict[int, None] = {}
+        #: Replayed positions that are beyond the end of their log, by group.
+        self._missing: dict[int, int] = {}
         for name, value in (values or {}).items():
             if name.startswith(_VALUE_NAME):
                 self.is_used = self.has_dropped = True
@@ -137,14 +139,23 @@ class GroupLogs:
         if not self.is_used:
             return b""
         begins: dict[int, int] = {}
+        committed: dict[int, int] = {}
+        positions: dict[int, int] = {}
         for payload in filter(has_entries, payloads):
             for entry in decode_payload(payload):
                 _, kind, number, _, index, _ = HEADER.unpack_from(entry)
                 if kind < EntryKind.COMMITTED:
                     begins[number] = min(index, begins.get(number, index))
-        positions: dict[int, int] = {}
+                elif kind == EntryKind.COMMITTED:
+                    committed |= decode_committed(entry)
+                elif kind == EntryKind.DROPPED and number not in positions:
+                    # The group still exists before these records, and they have its last position.
+                    applied = committed.get(number, 0)
+                    positions[number] = min(applied, begins.get(number, applied + 1) - 1)
         waiting: list[bytes] = []
         for number, log in self.logs.items():
+            if number in positions:
+                continue  # the records drop the group and create it again
             end = begins.get(number, log.last + 1) - 1
             if log is not self.replaced:
                 positions[number] = min(log.applied, end)
@@ -213,6 +224,7 @@ class GroupLogs:
                 continue
             elif kind == EntryKind.DROPPED:
                 self.remove(log, offset)
+                self._missing.pop(number, None)
             elif index <= log.applied:
                 # After a failed sync, the manifest may be ahead of the rewritten records. This
                 # entry still replaces those with higher indexes.
@@ -223,14 +235,24 @@ class GroupLogs:
             elif index <= log.last + 1:
                 log.add(entry)
 
+    def check_replayed(self, segment_name: str) -> None:
+        """Raises `CorruptionError` if a replayed segment has committed an entry that is missing.
+
+        Groups that the segment drops later are exempt. After a failed sync, the manifest may
+        already have a new group with the same number, to which the old positions do not apply.
+        """
+        for number, index in self._missing.items():
+            detail = f"entry {index} of group {number} is missing"
+            raise CorruptionError(segment_name, None, detail)
+
     def _replay_position(self, number: int, index: int, offset: int, memtable: Memtable) -> None:
         log = self.logs.get(number)
         # After a failed sync, a segment's first record may name groups that later records create.
         if log is None or offset <= log.offset:
             return
         if index > log.last:
-            raise CorruptionError("", None, f"entry {index} of group {number} is missing")
-        if index > log.applied:
+            self._missing.setdefault(number, index)
+        elif index > log.applied:
             for entry in log.take(index):
                 if entry[4] == _EFFECTS:
                     memtable.apply_logged(decode_effects(entry), len(entry))

@@ -206,6 +206,7 @@ def recover_log(files: FileSystem, log: LogState, groups: GroupLogs | None = Non
             if is_first:
                 found[-1].groups = groups.take_states()
             batches += 1
+        groups.check_replayed(segment.name)
         if not batches and found and groups.is_used:
             # A power failure removed the first record, which repeats the entries that were not
             # applied.

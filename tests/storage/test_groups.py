@@ -10,7 +10,14 @@ import trio.testing
 
 from storage.blocking import run_inline
 from storage.engine import Engine
-from storage.entry_format import KeyCounts, encode_effects, encode_empty
+from storage.entry_format import (
+    KeyCounts,
+    encode_committed,
+    encode_effects,
+    encode_empty,
+    encode_payload,
+)
+from storage.errors import CorruptionError
 from storage.group_state import GroupState
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string
@@ -362,3 +369,47 @@ async def test_replaced_entries_do_not_return_after_a_rewrite_of_the_log() -> No
     await engine.background_step()
     log = open_engine(files.process_clone()).groups.logs[5]
     assert (log.applied, log.last, log.last_term, log.version) == (1, 1, 2, 9)
+
+
+@pytest.mark.parametrize("is_killed_before_flush", [False, True])
+@pytest.mark.parametrize("is_created_again", [False, True])
+@pytest.mark.parametrize("unsynced_entries", [0, 1])
+async def test_a_node_restarts_after_a_failed_sync_of_a_dropped_group(
+    is_killed_before_flush: bool, is_created_again: bool, unsynced_entries: int
+) -> None:
+    files = CrashableFileSystem()
+    engine = open_engine(files)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
+    append(engine, 5, b"old")
+    append(engine, 5, b"synced")
+    await engine.sync()
+    await engine.background_step()
+    for _ in range(unsynced_entries):
+        append(engine, 5, b"unsynced", KEYS[1])
+    engine.groups.apply(log, log.last)
+    if is_created_again:
+        engine.groups.create({5: GroupState()}, [log])
+        append(engine, 5, b"uncommitted")
+    else:
+        engine.groups.drop(log)
+    records = dict(engine.store.scan(b"", b"\xff"))
+    engine.store.note_sync_error(OSError(errno.EIO, "Input/output error"))
+    await engine.sync()
+    if is_killed_before_flush:
+        files = files.process_clone()
+        engine = open_engine(files)
+    await engine.background_step()
+    engine = open_engine(files.process_clone())
+    positions = [(log.applied, log.last) for log in engine.groups.logs.values()]
+    assert positions == ([(0, 1)] if is_created_again else [])
+    assert dict(engine.store.scan(b"", b"\xff")) == records
+
+
+async def test_a_commit_index_without_its_entry_stops_the_start() -> None:
+    files = CrashableFileSystem()
+    engine = open_engine(files)
+    engine.groups.create({5: GroupState()})
+    engine.store.append(encode_payload([encode_committed({5: 1})]))
+    with pytest.raises(CorruptionError, match=r"\.wal .* entry 1 of group 5 is missing"):
+        open_engine(files.process_clone())
