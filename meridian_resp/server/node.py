@@ -168,7 +168,7 @@ class Node:
             self.long_commands,
             router=self._router,
         )
-        self.turns = Turns(io, self.dispatcher, output, self.settings)
+        self.turns = Turns(io, self.dispatcher, output, self.settings, self.unblock)
         self._starting_until_s = io.monotonic() + _STARTING_S
         self._repaired = 0
         #: None without a cluster.

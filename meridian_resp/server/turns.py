@@ -42,11 +42,19 @@ class Turns:
         parked: parked sessions, in order.
     """
 
-    def __init__(self, io: Io, dispatcher: Dispatcher, output: Output, settings: Settings) -> None:
+    def __init__(
+        self,
+        io: Io,
+        dispatcher: Dispatcher,
+        output: Output,
+        settings: Settings,
+        unblock: Callable[[Session, str | None], bool],
+    ) -> None:
         self._io = io
         self._dispatcher = dispatcher
         self._output = output
         self._settings = settings
+        self._unblock = unblock
         self.started_s = 0.0
         self.run_queue: deque[Session] = deque()
         self.soon: list[Callable[[], None]] = []
@@ -106,11 +114,12 @@ class Turns:
     def _end_of_stream(self, session: Session) -> None:
         """Handles the end of the input. Replies that only wait for the log are still sent.
 
-        A blocked client is closed at once, or another node could still pop an element for it.
+        A blocking command ends at once, or an element could be popped for a client that has left.
         """
         if session.is_gathering:
             self._output.update_interest(session)  # epoll reports EOF again after the command
-        elif session.replies.has_pending and not session.is_blocked:
+        elif session.replies.has_pending:
+            self._unblock(session, None)
             self._output.close_after_output(session, "client closed connection")
             self._output.update_interest(session)
         else:

@@ -278,3 +278,20 @@ async def test_nothing_is_popped_for_a_client_that_left_before_an_earlier_reply(
     client.socket.end()
     await client.take()
     assert await servers.ask(2, f"RPUSH {B} job", f"LLEN {B}") == 1
+
+
+async def test_a_half_closed_client_gets_the_replies_before_its_blocking_command(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"RPUSH {A} job")
+    client = servers.connect(4)
+    servers.held.add((4, 1))
+    client.send(f"LPOP {A}", f"BLPOP {B} 0")
+    await client.take()
+    client.socket.end()
+    await client.take()
+    servers.held.clear()
+    await trio.sleep(0.5)
+    assert await servers.ask(1, f"LLEN {A}") == 0
+    assert client.socket.take() == b"$3\r\njob\r\n*-1\r\n"
+    assert client.socket.is_closed
