@@ -32,6 +32,8 @@ STARTING: Final = "this node is starting and waits for the other members; try ag
 #: Settings of the whole cluster, with the values that they take.
 SETTINGS: Final = {AUTO_REBALANCE: ("yes", "no")}
 _SHOWN_MAX: Final = 5
+#: With shorter prefixes, the name of a removed node, such as `a`, would often match another id.
+_PREFIX_MIN: Final = 4
 _WEIGHT: Final = re.compile(r"[0-9]{1,4}(\.[0-9]{1,3})?")
 
 
@@ -69,8 +71,12 @@ def node_argument(port: ClusterPort, text: bytes, *, also: Collection[NodeId] = 
     try:
         exact = from_redis_id(written)
     except ValueError:
-        digits = written.replace("-", "")
-        fitting = [node for node in known if digits and node.replace("-", "").startswith(digits)]
+        fitting = [
+            node
+            for node in known
+            if len(written) >= _PREFIX_MIN
+            and (node.startswith(written) or node.replace("-", "").startswith(written))
+        ]
     else:
         fitting = [exact] if exact in known else []
     if len(fitting) == 1:
@@ -79,7 +85,8 @@ def node_argument(port: ClusterPort, text: bytes, *, also: Collection[NodeId] = 
         raise CommandError(f"ERR {STARTING}")
     if not fitting:
         raise CommandError(
-            f"ERR no node has this name, or an id that begins with '{written[:64]}';"
+            f"ERR no node has this name, or an id that begins with '{written[:64]}'"
+            f" (give at least {_PREFIX_MIN} characters of an id);"
             " MERIDIAN NODES (meridian-ctl nodes) lists all"
         )
     more = ", ..." if len(fitting) > _SHOWN_MAX else ""

@@ -28,7 +28,7 @@ from tools.ctl.progress import (
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
-NODE_HELP = "node name, or the first characters of its id"
+NODE_HELP = "node name, or at least the first 4 characters of its id"
 MOVES_SHOWN_MAX = 20
 LOAD_HEADINGS = ("NODE", "LEADS", "WOULD LEAD", "HOLDS", "WOULD HOLD")
 #: Attempts to commit the current plan while the map keeps changing.

@@ -32,8 +32,11 @@ def test_the_beginning_of_an_id_is_enough() -> None:
     views = [view_of(member(1)), attrs.evolve(view_of(member(2)), node=other)]
     port = fake_cluster()
     port.views = views
-    for form in (b"8", b"8C6F", b"8c6f00001", b"8c6f0000-1"):
+    for form in (b"8C6F", b"8c6f00001", b"8c6f0000-1"):
         assert node_argument(port, form) == other
+    for name_of_a_removed_node in (b"8", b"8c6", b"8c-6", b"8c-6f"):
+        with pytest.raises(CommandError, match="no node has this name"):
+            node_argument(port, name_of_a_removed_node)
 
 
 @pytest.mark.parametrize("form", ["f", "xyz", "", "-", str(node_id(7)), "0" * 41])
