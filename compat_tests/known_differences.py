@@ -116,6 +116,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Redis does not reset the error of the earlier conversion.",
     ),
     KnownDifference(
+        "sort-collation",
+        "SORT, SORT_RO with ALPHA and without STORE",
+        "compares by the server's locale, and only up to the first zero byte",
+        "compares all bytes, as both do with STORE",
+        "Redis uses strcoll, and leaves the order of elements that it finds equal unspecified.",
+    ),
+    KnownDifference(
         "references",
         "OBJECT REFCOUNT after a SET in the same MULTI",
         "2, since the queued command also refers to the value until EXEC ends",

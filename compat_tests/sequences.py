@@ -44,6 +44,8 @@ def agree(name: str, redis: bytes, meridian: bytes) -> bool:
     one, other = parse(redis), parse(meridian)
     if name in _TOLERANCES:
         return is_close(one, other, _TOLERANCES[name])
+    if name in ("SORT", "SORT_RO") and isinstance(one, list):
+        return _up_to_zero_bytes(one) == _up_to_zero_bytes(other)
     if name == "RANDOMKEY":
         return (one is None) == (other is None)
     if name == "SCAN":
@@ -62,6 +64,11 @@ def agree(name: str, redis: bytes, meridian: bytes) -> bool:
     if name in ("HSCAN", "ZSCAN"):
         return sorted(_pairs_of(one[1])) == sorted(_pairs_of(other[1]))
     return False
+
+
+def _up_to_zero_bytes(items: list[bytes | None]) -> list[bytes | None]:
+    reason_for("sort-collation")
+    return [item and item.partition(b"\0")[0] for item in items]
 
 
 def _pairs_of(items: Any) -> list[Any]:

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from compat_tests.sequences import agree
+
 if TYPE_CHECKING:
     from compat_tests.both import Both
     from compat_tests.raw_client import Argument
@@ -101,6 +103,15 @@ def test_number_syntax(both: Both, values: tuple[Argument, ...]) -> None:
     both.do("SORT", "list")
     both.do("SORT", "list", "DESC")
     both.do("SORT", "list", "ALPHA")
+
+
+def test_text_with_zero_bytes(both: Both) -> None:
+    """The order is the same up to the first zero byte, and entirely with STORE."""
+    both.do("RPUSH", "list", "b", b"a\x00z", b"a\x00y", "a", b"\x00", "")
+    for options in ((), ("DESC",), ("LIMIT", 0, 3)):
+        assert agree("SORT", *both.send("SORT", "list", "ALPHA", *options))
+        both.do("SORT", "list", "ALPHA", *options, "STORE", "result")
+        both.do("LRANGE", "result", 0, -1)
 
 
 def test_a_watched_result(both: Both) -> None:
