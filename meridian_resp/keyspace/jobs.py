@@ -156,7 +156,10 @@ class Jobs(Generic[D]):
         if locks or not job.waiters:
             self._remove(name)
         if failure is not None:
-            raise failure
+            try:
+                raise failure
+            finally:
+                del failure  # its traceback refers to this frame, which would be a reference cycle
         return cast(T, result)
 
     def wait_for_locks(self, database: D, key: bytes) -> None:
