@@ -182,8 +182,8 @@ class ControlPlane:
         match request:
             case requests.Meet() if self._has_orphaned_keys:
                 state.outbox.refuse(request_id, f"ERR {_ORPHANED_KEYS}")
-            case requests.Meet(endpoints):
-                self._others.meet(request_id, endpoints)
+            case requests.Meet():
+                self._others.meet(request_id, request)
             case requests.Form():
                 state.bootstrap.request(request_id, request, state.now)
             case requests.Reset():

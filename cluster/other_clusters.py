@@ -17,6 +17,8 @@ from cluster.membership.events import ForeignCluster
 from cluster.transport.messages import ClusterRecovered, NodeStateReply, NodeStateRequest
 
 _REPEAT_S = 0.5
+#: Longer than the backoff of an endpoint that failed earlier.
+_ANSWER_TIMEOUT_S = 15.0
 _WARNING_INTERVAL_S = 60.0
 #: The warning is delayed, because the other cluster may turn out to be a recovery of this one.
 _WARNING_DELAY_S = 2.0
@@ -26,6 +28,7 @@ _CLUSTERS_MAX = 64
 @define(eq=False)
 class _Meeting:
     endpoints: tuple[Endpoint, ...]
+    needs_answer: bool
     ends_at: float
     repeat_at: float
 
@@ -58,18 +61,22 @@ class OtherClusters:
                 contact.warn_at = None
                 self._warn(cluster, contact.endpoint)
         for request_id, meeting in list(self._meetings.items()):
-            if now >= meeting.ends_at:
+            if now >= meeting.ends_at and meeting.needs_answer:
+                del self._meetings[request_id]
+                self._state.outbox.refuse(request_id, _no_answer(meeting.endpoints))
+            elif now >= meeting.ends_at:
                 self._join(request_id, meeting.endpoints)
             elif now >= meeting.repeat_at:
                 self._ask(request_id, meeting)
 
-    def meet(self, request_id: int, endpoints: tuple[Endpoint, ...]) -> None:
-        """Contacts a node unless it is in another cluster. As in Redis, a timeout is no error."""
-        state = self._state
-        if state.map is None:
-            self._join(request_id, endpoints)
+    def meet(self, request_id: int, request: r.Meet) -> None:
+        """Contacts a node unless it is in another cluster."""
+        state, needs_answer = self._state, request.needs_answer
+        if state.map is None and not needs_answer:
+            self._join(request_id, request.endpoints)
             return
-        meeting = _Meeting(endpoints, state.now + state.options.meet_timeout_s, state.now)
+        timeout_s = _ANSWER_TIMEOUT_S if needs_answer else state.options.meet_timeout_s
+        meeting = _Meeting(request.endpoints, needs_answer, state.now + timeout_s, state.now)
         self._meetings[request_id] = meeting
         self._ask(request_id, meeting)
 
@@ -122,6 +129,13 @@ class OtherClusters:
         state.is_detached = False
         state.swim.join(endpoints, state.now)
         state.outbox.answer(request_id, r.Done())
+
+
+def _no_answer(endpoints: tuple[Endpoint, ...]) -> str:
+    return (
+        f"ERR no other node answers at {', '.join(map(str, endpoints))}. Check the gossip address,"
+        " cluster-secret and the TLS settings, and that each node can reach the other"
+    )
 
 
 def _refusal(endpoint: Endpoint, other: NodeStateReply, *, own_has_keys: bool) -> str:

@@ -47,9 +47,14 @@ class ClusterRequestRefused(ClusterError):
 
 @frozen
 class Meet:
-    """Contacts a node at one of these gossip endpoints."""
+    """Contacts a node at one of these gossip endpoints.
+
+    If no node answers in time, the request is refused with `needs_answer`. Otherwise it succeeds,
+    as CLUSTER MEET does in Redis, and the attempts continue.
+    """
 
     endpoints: tuple[Endpoint, ...]
+    needs_answer: bool = False
 
 
 @frozen

@@ -75,7 +75,7 @@ def meridian_join(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN JOIN host[:port] ..."""
     port = cluster_of(context)
     endpoints = tuple(endpoint_argument(port, word) for word in arguments[2:])
-    return ask(context, requests.Meet(endpoints))
+    return ask(context, requests.Meet(endpoints, needs_answer=True))
 
 
 @command(

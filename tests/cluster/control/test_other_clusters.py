@@ -83,6 +83,23 @@ def test_meeting_a_node_that_starts_later_succeeds() -> None:
     world.run_until(world.is_agreed, 60.0)
 
 
+@pytest.mark.parametrize("is_formed", [False, True])
+def test_a_join_fails_unless_a_node_answers(is_formed: bool) -> None:
+    world = CalmWorld(2)
+    first, late = world.machines
+    if is_formed:
+        world.must(first, r.Form())
+    world.world.crash(late, "dropped")
+    join = r.Meet((Endpoint("10.0.0.9", 7400), late.port.endpoint), needs_answer=True)
+    assert "no other node answers at 10.0.0.9:7400, 10.0.0.2:7400" in world.refused(first, join)
+    world.world.start(late)
+    world.run(30.0)
+    assert late.map is None
+    world.must(first, join)
+    world.run_until(world.is_agreed)
+    assert len(map_of(late).members) == 2
+
+
 def test_a_single_server_with_keys_is_not_added_to_the_cluster_of_its_seeds() -> None:
     world = CalmWorld(0)
     world.world = World(world.network, (0.1, 0.2))  # gossip is faster than an fsync

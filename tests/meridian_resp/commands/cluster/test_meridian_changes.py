@@ -54,7 +54,9 @@ FIRST, SECOND = node_id(0), node_id(1)
     [
         (
             "JOIN a b:7 [::1]:8",
-            r.Meet((Endpoint("a", 17400), Endpoint("b", 7), Endpoint("::1", 8))),
+            r.Meet(
+                (Endpoint("a", 17400), Endpoint("b", 7), Endpoint("::1", 8)), needs_answer=True
+            ),
         ),
         ("FORM", r.Form()),
         ("COMMIT 14", r.CommitPlan(14)),

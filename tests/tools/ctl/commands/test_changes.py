@@ -45,7 +45,9 @@ def test_join_connects_to_all_given_nodes(capsys: pytest.CaptureFixture[str]) ->
         0,
         ["connecting to 10.0.0.2:7400, db3; see meridian-ctl nodes"],
     )
-    assert cluster.asked == [Meet((Endpoint("10.0.0.2", 7400), Endpoint("db3", 17400)))]
+    assert cluster.asked == [
+        Meet((Endpoint("10.0.0.2", 7400), Endpoint("db3", 17400)), needs_answer=True)
+    ]
 
 
 def test_form_prints_the_first_epoch(capsys: pytest.CaptureFixture[str]) -> None:
