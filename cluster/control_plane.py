@@ -85,6 +85,7 @@ class ControlPlane:
             self._announcements,
         )
         self._leave_requests: list[int] = []
+        self._aliases: dict[Endpoint, NodeId] = {}
         self._have_members_changed = True
         #: The last map with which this node tried to join a cluster.
         self._offered: ClusterMap | None = None
@@ -124,6 +125,8 @@ class ControlPlane:
             for member in state.swim.members():
                 if member.endpoint == event.endpoint:
                     state.log.link_failed(member.node, now)
+        elif isinstance(event, events.AliasFound):
+            self._aliases[event.endpoint] = event.node
         else:
             state.endpoint = event.endpoint
             state.swim.set_endpoint(event.endpoint, now)
@@ -418,7 +421,9 @@ class ControlPlane:
             case swim_events.SelfRemoved():
                 self._verify_removal()
             case swim_events.JoinFailed(endpoint):
-                outbox.log(logging.WARNING, f"No node answers at the gossip port {endpoint}")
+                # An answer comes from the announced endpoint, so SWIM cannot match it to an alias.
+                if self._aliases.get(endpoint) not in {m.node for m in state.live_members()}:
+                    outbox.log(logging.WARNING, f"No node answers at the gossip port {endpoint}")
             case swim_events.LeaveFinished():
                 while self._leave_requests:
                     outbox.answer(self._leave_requests.pop(), requests.Done())

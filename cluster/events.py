@@ -54,6 +54,14 @@ class LinkFailed:
 
 
 @frozen
+class AliasFound:
+    """A node was reached at an endpoint that it may not announce, such as its host name."""
+
+    endpoint: Endpoint
+    node: NodeId
+
+
+@frozen
 class EndpointChanged:
     """This node announces another address."""
 
@@ -73,7 +81,9 @@ class Requested:
     request: Request
 
 
-Input = Union[DatagramReceived, MessageReceived, LinkFailed, EndpointChanged, Saved, Requested]
+Input = Union[
+    DatagramReceived, MessageReceived, LinkFailed, AliasFound, EndpointChanged, Saved, Requested
+]
 
 # Outputs. Datagrams and messages may be lost.
 

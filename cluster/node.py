@@ -71,7 +71,7 @@ from cluster.transport.names import NameCache
 from cluster.transport.network import SocketListener, listen, listen_failure
 from cluster.transport.peer_sockets import PeerSockets
 from cluster.transport.poller import Poller
-from cluster.transport.statistics import DUPLICATE, LinkView
+from cluster.transport.statistics import DUPLICATE, OWN_ID, LinkView
 from cluster.transport.tls import TlsContexts, load_tls
 from cluster.versions import PROTOCOL_MIN
 from storage.blocking import run_in_thread
@@ -373,6 +373,8 @@ class ClusterNode:
 
     def on_link_up(self, link: Link) -> None:
         self._check_endpoint()
+        if link.dial is not None and link.dial.endpoint != link.endpoint:
+            self._enqueue(events.AliasFound(link.dial.endpoint, link.node))
 
     def on_link_down(self, link: Link, reason: str) -> None:
         if link.is_outgoing:
@@ -382,6 +384,8 @@ class ClusterNode:
 
     def on_dial_failed(self, endpoint: Endpoint, reason: str) -> None:
         self._enqueue(events.LinkFailed(endpoint, is_duplicate=reason == DUPLICATE))
+        if reason == OWN_ID:
+            self._enqueue(events.AliasFound(endpoint, self.own_id))
 
     def on_earlier_deadline(self) -> None:
         self._sleep.cancel()

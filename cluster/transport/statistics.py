@@ -11,6 +11,8 @@ from cluster.transport.handshake import Refusal
 
 #: The reason of a failed link whose other end has this node's id.
 DUPLICATE = f"refused: {Refusal.BY_PEER.value} ({Refusal.DUPLICATE_ID.value})"
+#: The reason of a failed link whose other end is this process.
+OWN_ID = f"refused: {Refusal.BY_PEER.value} ({Refusal.OWN_ID.value})"
 
 
 @frozen

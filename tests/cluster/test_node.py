@@ -97,6 +97,25 @@ async def test_two_nodes_meet_change_the_map_and_part(tmp_path: Path) -> None:
         assert (alone.map(), alone.slot_view()) == (None, None), "it may be an old copy"
 
 
+async def test_only_a_seed_that_does_not_answer_is_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def warnings() -> set[str]:
+        return {text for text in caplog.messages if text.startswith("No node answers")}
+
+    first = options_for(tmp_path / "1")
+    swim = evolve(first.control.swim, join_retry_s=0.1, join_attempts_max=4)
+    first = evolve(first, control=evolve(first.control, swim=swim))
+    async with running(first) as one, running(options_for(tmp_path / "2")) as other:
+        # Like a host name, this form of the address needs the resolver.
+        seeds = tuple(Endpoint("127.1", node.endpoint.port) for node in (one, other))
+        await one.request(Meet(seeds))
+        await until(one.map)
+        await one.request(Meet((Endpoint("127.1", 1),)))
+        await until(warnings)
+        assert warnings() == {"No node answers at the gossip port 127.1:1"}
+
+
 async def test_an_answer_waits_until_a_failing_disk_works_again(tmp_path: Path) -> None:
     files, answers = CrashableFileSystem(), []
     async with running(options_for(tmp_path), files) as node:
