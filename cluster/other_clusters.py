@@ -17,8 +17,8 @@ from cluster.membership.events import ForeignCluster
 from cluster.transport.messages import ClusterRecovered, NodeStateReply, NodeStateRequest
 
 _REPEAT_S = 0.5
-#: Longer than the backoff of an endpoint that failed earlier.
-_ANSWER_TIMEOUT_S = 15.0
+#: Longer than the backoff of an endpoint that failed earlier, shorter than `request_timeout_s`.
+_ANSWER_TIMEOUT_S = 12.0
 _WARNING_INTERVAL_S = 60.0
 #: The warning is delayed, because the other cluster may turn out to be a recovery of this one.
 _WARNING_DELAY_S = 2.0
