@@ -115,11 +115,17 @@ class Overview:
         current = self._map
         storing = [m.datacenter for m in current.members.values() if m.is_storage]
         wanted = min(current.replicas, storing.count(current.home_datacenter))
-        return [
+        reasons = [
             self._sentence(states, f"have only {count} of {wanted} copies in sync")
             for count in range(wanted)
             if (states := [s for s in self.partitions if s.leader and len(s.in_sync) == count])
         ]
+        if 0 < wanted < min(current.replicas, len(storing)):
+            reasons.append(
+                f"keys have only {wanted} of {current.replicas} copies, because only the nodes in "
+                f"datacenter {current.home_datacenter} hold data. Add nodes with this `datacenter`"
+            )
+        return reasons
 
     def moves(self, throttle_bytes_per_s: int = 0) -> Moves:
         """Returns the unfinished moves, the running ones first. A throttle of 0 means none."""
