@@ -63,9 +63,10 @@ class Keeper:
     def _probe(self) -> None:
         writer = self._store.log.writer
         assert writer is not None
+        zeros = bytes(min(PROBE_BYTES, self._store.log.room_bytes()))
         try:
             # Not in a thread, because a rewrite of the log could close the file meanwhile.
-            writer.file.write_at(writer.file.position, bytes(PROBE_BYTES))
+            writer.file.write_at(writer.file.position, zeros)
         except OSError as error:
             self._store.note_probe(error)
         else:

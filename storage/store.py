@@ -43,6 +43,7 @@ from storage.options import FsyncPolicy, StorageOptions
 from storage.read_view import Entry, ReadView, Source, merge_newest, overlay_of, without_elements
 from storage.records import WriteBatch
 from storage.wakeup import Wakeup
+from storage.wal.format import RECORD_BYTES
 from storage.wal.log_state import ListedSegment, LogState
 from storage.wal.recovery import replay_batch
 from storage.wal.write_ahead_log import Rewrite, WriteAheadLog
@@ -137,6 +138,8 @@ class Store:
         self._blocked: str | None = str(ClosedError())
         self._append_error: OSError | None = None
         self._reserve_error: OSError | None = None
+        #: An append failed that would have extended the open segment.
+        self._has_overrun = False
         self._sync_error: OSError | None = None
         self._is_open = False
         self._seal_wanted = False
@@ -265,7 +268,7 @@ class Store:
         try:
             end = self.log.append(payload)
         except OSError as error:
-            raise self._append_failed(error) from error
+            raise self._append_failed(error, len(payload)) from error
         if self.log.is_full():
             self._want_seal()
         if self.options.fsync is _ALWAYS:
@@ -335,7 +338,7 @@ class Store:
 
     def _start_memtable(self, memtable: Memtable) -> None:
         self._memtable = memtable
-        self._seal_wanted = False
+        self._has_overrun = self._seal_wanted = False
         self.rebuild_view()
         self._notify()
 
@@ -447,8 +450,10 @@ class Store:
 
     # Errors and refused writes
 
-    def _append_failed(self, error: OSError) -> StorageError:
+    def _append_failed(self, error: OSError, length: int) -> StorageError:
         self._append_error = error
+        if RECORD_BYTES + length > self.log.room_bytes() and not self.log.is_empty():
+            self._has_overrun = self._seal_wanted = True
         self.assess()
         self._notify()
         is_undone = self.log.writer is None or not self.log.writer.broken
@@ -477,7 +482,8 @@ class Store:
             blocked = f"there is no log segment to write to ({_text(self._reserve_error)})"
         self._blocked = blocked
         refusal = blocked
-        if self._reserve_error is not None and log.room_bytes() < self._reserve_bytes():
+        is_used_up = self._has_overrun or log.room_bytes() < self._reserve_bytes()
+        if self._reserve_error is not None and is_used_up:
             refusal = refusal or (
                 f"no room for the next log segment ({_text(self._reserve_error)})"
             )

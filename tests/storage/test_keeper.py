@@ -99,3 +99,23 @@ async def test_a_probe_does_not_write_to_a_segment_that_a_rewrite_has_closed() -
         store.append(b"record")
     await Keeper(store, run_after_a_rewrite).step()
     assert store.refusal is None
+
+
+async def test_long_records_use_the_spare_of_a_full_disk_and_then_cause_a_refusal() -> None:
+    files = CrashableFileSystem(capacity=2 * 4096)
+    store, keeper = make(files)
+    await keeper.step()
+    long, short = WriteBatch(), WriteBatch()
+    long.put(b"\x01a", encode_string(1, bytes(2500)))
+    short.put(b"\x01a", encode_string(2, b""))
+    for _ in range(2):
+        store.commit(long)
+        with pytest.raises(WriteRefusedError):
+            store.commit(long)
+        await keeper.step()
+    assert "no room for the next log segment" in str(store.refusal)
+    store.commit(short)  # deletions may use the rest of the segment
+    files.capacity = None
+    await keeper.step()
+    assert store.refusal is None
+    store.commit(long)
