@@ -236,6 +236,7 @@ class Node:
             self.registry,
             self.listeners,
             settings,
+            conditions=self.conditions,
             beats=self.beats,
             sync_wanted=self._sync_wanted,
             cluster=self.serving,

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.server.beats import Beats
     from meridian_resp.server.cluster_serving import ClusterServing
+    from meridian_resp.server.conditions import Conditions
     from meridian_resp.server.dispatch import Dispatcher
     from meridian_resp.server.listeners import Listeners
     from meridian_resp.server.long_commands import LongCommands
@@ -85,6 +86,7 @@ class Reactor:
         listeners: Listeners,
         settings: Settings,
         *,
+        conditions: Conditions,
         beats: Beats,
         sync_wanted: Wakeup,
         cluster: ClusterServing | None,
@@ -100,6 +102,7 @@ class Reactor:
         self._sessions = sessions
         self._listeners = listeners
         self._settings = settings
+        self._conditions = conditions
         self._beats = beats
         self._sync_wanted = sync_wanted
         self._cluster = cluster
@@ -173,6 +176,9 @@ class Reactor:
         deadline = started + length_s
         self._context.begin_tick(self._io.wall_ms())
         self._keyspace.state.may_log = self._engine.refusal is None
+        if self._conditions.refusal is not None:
+            # The health checks report the end of a refusal at once, so do not wait for a beat.
+            self._conditions.set_refusal(self._engine.refusal)
         self.ticks += 1
         turns.pressure_s = self._engine.delay_s()
         if self._cluster is not None:

@@ -222,14 +222,15 @@ def test_refused_writes() -> None:
     """While writes are refused: MISCONF for them, service for reads, and EXEC changes nothing."""
     server, client = server_and_client()
     server.ask(client, "SET a 1", "MULTI", "SET a 2")
-    server.node.conditions.set_refusal("No space left on device")
+    server.node.engine.store.refusal = "No space left on device"
+    server.node.conditions.set_refusal(server.node.engine.refusal)
     reply = server.ask(client, "EXEC")
     assert reply.startswith(b"-EXECABORT") and b"MISCONF" in reply
     other = server.connect()
     reply = server.ask(other, "SET a 3", "GET a", "DEL a", "PING")
     assert reply.count(b"-MISCONF") == 2
     assert b"$1\r\n1\r\n" in reply and reply.endswith(PONG)
-    server.node.conditions.set_refusal(None)
+    server.node.engine.store.refusal = None
     assert server.ask(client, "SET a 4", "GET a") == b"+OK\r\n$1\r\n4\r\n"
 
 
