@@ -228,15 +228,14 @@ class Reactor:
                 if event == WRITABLE:
                     continue
             if session.backlog or session.is_closing or not (session.is_reading or event & HANGUP):
-                is_droppable = session.is_blocked or (
-                    session.is_waiting and self._keyspace.state.is_paused
-                )
-                if event & HANGUP or (event & PEER_CLOSED and is_droppable):
-                    # As in Redis, commands that wait for keys or for the end of a pause are
-                    # dropped.
+                is_paused = session.is_waiting and self._keyspace.state.is_paused
+                # As in Redis, commands that wait for keys or for the end of a pause are dropped.
+                if event & HANGUP or (event & PEER_CLOSED and is_paused):
                     self._output.close_later(session, "client closed connection")
                 elif event & PEER_CLOSED:
                     self._output.watch_for_close(session, is_wanted=False)
+                    if session.is_blocked:
+                        self._turns.end_of_stream(session)
                 continue
             try:
                 data = session.connection.recv(session.read_bytes)

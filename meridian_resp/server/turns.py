@@ -85,7 +85,7 @@ class Turns:
             return
         if not data:
             if not session.backlog:  # else epoll reports EOF again after the backlog
-                self._end_of_stream(session)
+                self.end_of_stream(session)
             return
         self.input_bytes += len(data)
         if self.pressure_s and len(data) > _HEAVY_BYTES:
@@ -111,10 +111,10 @@ class Turns:
             return
         self.execute(session, commands)
 
-    def _end_of_stream(self, session: Session) -> None:
+    def end_of_stream(self, session: Session) -> None:
         """Handles the end of the input. Replies that only wait for the log are still sent.
 
-        A blocking command ends at once, or an element could be popped for a client that has left.
+        A blocking command ends at once, so that no element is popped for a client that has left.
         """
         if session.is_gathering:
             self._output.update_interest(session)  # epoll reports EOF again after the command

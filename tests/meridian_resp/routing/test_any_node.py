@@ -280,13 +280,14 @@ async def test_nothing_is_popped_for_a_client_that_left_before_an_earlier_reply(
     assert await servers.ask(2, f"RPUSH {B} job", f"LLEN {B}") == 1
 
 
+@pytest.mark.parametrize("later", [[], [f"RPUSH {A} dropped"]])
 async def test_a_half_closed_client_gets_the_replies_before_its_blocking_command(
-    servers: JoinedServers, autojump_clock: Clock
+    servers: JoinedServers, later: list[str], autojump_clock: Clock
 ) -> None:
     await servers.ask(1, f"RPUSH {A} job")
     client = servers.connect(4)
     servers.held.add((4, 1))
-    client.send(f"LPOP {A}", f"BLPOP {B} 0")
+    client.send(f"LPOP {A}", f"BLPOP {B} 0", *later)
     await client.take()
     client.socket.end()
     await client.take()
