@@ -85,11 +85,14 @@ class OtherClusters:
         if meeting is None:
             return
         own = state.bootstrap.cluster
-        if own is None or message.cluster in (None, own):
+        if own is not None and message.cluster not in (None, own):
+            text = _refusal(endpoint, message, own_has_keys=state.data.key_count() > 0)
+        elif meeting.needs_answer and own is not None and message.cluster is None and message.keys:
+            text = f"ERR {endpoint} has keys of its own. Start it with an empty directory"
+        else:
             self._join(message.token, meeting.endpoints)
             return
         del self._meetings[message.token]
-        text = _refusal(endpoint, message, own_has_keys=state.data.key_count() > 0)
         state.outbox.answer(message.token, r.RequestRefused(text))
 
     def on_foreign_gossip(self, gossip: ForeignCluster) -> None:

@@ -283,6 +283,8 @@ def test_a_lost_node_that_still_has_keys_is_not_added_again() -> None:
     world.run(5.0)
     assert len(map_of(member).members) == 2
     assert "empty directory" in world.refused(lost, r.Meet((member.port.endpoint,)))
+    join = r.Meet((lost.port.endpoint,), needs_answer=True)
+    assert "empty directory" in world.refused(member, join)
 
 
 def test_a_node_with_copies_that_has_lost_its_id_is_not_added() -> None:
