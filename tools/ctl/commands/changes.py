@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 NODE_HELP = "node name, or at least the first 4 characters of its id"
 MOVES_SHOWN_MAX = 20
 LOAD_HEADINGS = ("NODE", "LEADS", "WOULD LEAD", "HOLDS", "WOULD HOLD")
+#: Codes of the errors after which a change may still take effect.
+UNCERTAIN_CODES = ("TIMEOUT", "SHUTDOWN", "RESET")
 #: Attempts to commit the current plan while the map keeps changing.
 COMMIT_ATTEMPTS = 10
 
@@ -244,7 +246,9 @@ def _commit(cluster: Cluster, epoch: int | None) -> Line:
     for _ in range(COMMIT_ATTEMPTS - 1):
         try:
             return _commit(cluster, epoch)
-        except Failure:
+        except Failure as failure:
+            if str(failure).startswith(UNCERTAIN_CODES):
+                raise
             refused, epoch = epoch, cluster.map().epoch
             if epoch == refused:
                 raise

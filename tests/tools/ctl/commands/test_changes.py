@@ -253,14 +253,15 @@ def test_each_verb_is_a_request(
     assert cluster.asked == [asked]
 
 
-def test_a_commit_is_repeated_only_if_the_map_has_changed(
-    capsys: pytest.CaptureFixture[str],
+@pytest.mark.parametrize(("text", "epochs"), [("any text", [1, 2]), ("TIMEOUT not agreed", [1])])
+def test_a_commit_is_repeated_only_if_it_was_refused_and_the_map_has_changed(
+    capsys: pytest.CaptureFixture[str], text: str, epochs: list[int]
 ) -> None:
     def refuse(request: Request) -> Answer:
         cluster.set_map(replace(cluster.map(), epoch=2))
-        return RequestRefused("any text")
+        return RequestRefused(text)
 
     cluster = fake_cluster(first_map(3))
     cluster.answer = refuse
-    assert ran(cluster, capsys, "commit") == (1, [], "meridian-ctl: any text\n")
-    assert cluster.asked == [CommitPlan(1), CommitPlan(2)]
+    assert ran(cluster, capsys, "commit") == (1, [], f"meridian-ctl: {text}\n")
+    assert cluster.asked == list(map(CommitPlan, epochs))
