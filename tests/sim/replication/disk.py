@@ -127,6 +127,7 @@ class MemoryStore:
         self._is_split_unwritten = False
         for offset, record in enumerate(disk.records[disk.flushed :], disk.flushed + 1):
             self._groups.replay(encode_payload(record), offset, self)
+            self._groups.check_replayed("the simulated log")
 
     def apply_logged(self, effects: Sequence[tuple[bytes, bytes]], _: int) -> None:
         """As a memtable does at a start."""
