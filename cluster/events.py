@@ -55,7 +55,7 @@ class LinkFailed:
 
 @frozen
 class AliasFound:
-    """A node was reached at an endpoint that it may not announce, such as its host name."""
+    """A node was reached at an endpoint that can differ from its announced one."""
 
     endpoint: Endpoint
     node: NodeId

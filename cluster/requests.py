@@ -49,8 +49,8 @@ class ClusterRequestRefused(ClusterError):
 class Meet:
     """Contacts a node at one of these gossip endpoints.
 
-    If no node answers in time, the request is refused with `needs_answer`. Otherwise it succeeds,
-    as CLUSTER MEET does in Redis, and the attempts continue.
+    If no node answers in time and `needs_answer` is set, the request is refused. Without that
+    flag it succeeds, as CLUSTER MEET does in Redis, and the attempts continue.
     """
 
     endpoints: tuple[Endpoint, ...]

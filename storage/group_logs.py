@@ -149,7 +149,8 @@ class GroupLogs:
                 elif kind == EntryKind.COMMITTED:
                     committed |= decode_committed(entry)
                 elif kind == EntryKind.DROPPED and number not in positions:
-                    # The group still exists before these records, and they have its last position.
+                    # The group exists before these records. If they lack its position, an earlier
+                    # record has it, and 0 changes nothing.
                     applied = committed.get(number, 0)
                     positions[number] = min(applied, begins.get(number, applied + 1) - 1)
         waiting: list[bytes] = []

@@ -114,7 +114,7 @@ async def test_long_records_use_the_spare_of_a_full_disk_and_then_cause_a_refusa
             store.commit(long)
         await keeper.step()
     assert "no room for the next log segment" in str(store.refusal)
-    store.commit(short)  # deletions may use the rest of the segment
+    store.commit(short)  # the store still accepts a record that fits
     files.capacity = None
     await keeper.step()
     assert store.refusal is None
