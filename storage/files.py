@@ -13,7 +13,7 @@ strictly:
   later `sync()` succeeds, because the kernel may have dropped the pages. They must be written
   again elsewhere.
 
-All methods block and may raise `OSError`. Trio tasks call slow ones in a thread.
+All methods block, and most may raise `OSError`. Trio tasks call slow ones in a thread.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class File(Protocol):
         """Makes all written bytes and the length of the file durable."""
 
     def close(self) -> None:
-        """Closes the file without syncing. May be called twice."""
+        """Closes the file without syncing. Never raises, and may be called twice."""
 
 
 class DirectoryLock(Protocol):

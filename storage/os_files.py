@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
     from storage.files import Mapped
 
+logger = logging.getLogger(__name__)
+
 _MODE = 0o640
 
 
@@ -71,7 +73,11 @@ class OsFile:
     def close(self) -> None:
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1
-            os.close(descriptor)
+            try:
+                os.close(descriptor)
+            except OSError as error:
+                # The descriptor is released anyway, and only `sync` promises durability.
+                logger.warning("closing %s has failed: %s", self.name, error)
 
 
 @cache
@@ -85,7 +91,7 @@ def _catch_bus_errors() -> None:
         OSError,
     ) as error:  # without ctypes, or ctypes without callbacks
         text = "ctypes does not work, so an unreadable page of a table will end this process: %s"
-        logging.getLogger(__name__).warning(text, error)
+        logger.warning(text, error)
 
 
 def request_pages(data: Mapped, start: int, end: int) -> None:

@@ -84,8 +84,7 @@ async def condense(files: FileSystem, seal: Seal, run_blocking: BlockingRunner) 
 
 def _give_up(files: FileSystem, file: File) -> None:
     """Closes and removes a file (blocking). Recovery removes it if this fails."""
-    with suppress(OSError):
-        file.close()
+    file.close()
     with suppress(OSError):
         files.unlink(file.name)
 

@@ -128,3 +128,19 @@ def test_a_full_disk_can_be_locked(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     with pytest.raises(DirectoryLockedError):
         files.lock("LOCK")
     lock.release()
+
+
+def test_an_error_of_close_is_logged_and_not_raised(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Network file systems report failed writes again when the file is closed."""
+    file, close = OsFileSystem(str(tmp_path)).create("a"), os.close
+
+    def close_and_fail(descriptor: int) -> None:
+        close(descriptor)
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "close", close_and_fail)
+        file.close()
+    assert "closing a has failed" in caplog.text
