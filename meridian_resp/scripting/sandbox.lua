@@ -17,6 +17,7 @@ local rawequal, rawget, rawset, select, setfenv = rawequal, rawget, rawset, sele
 local setmetatable, tonumber, tostring, type, unpack = setmetatable, tonumber, tostring, type, unpack
 local pcall, xpcall, loadstring, collectgarbage = pcall, xpcall, loadstring, collectgarbage
 local byte, format, gsub, match, sub = string.byte, string.format, string.gsub, string.match, string.sub
+local find, gmatch = string.find, string.gmatch
 local concat, ceil, floor = table.concat, math.ceil, math.floor
 local getinfo, sethook = debug.getinfo, debug.sethook
 local create, resume, status = coroutine.create, coroutine.resume, coroutine.status
@@ -172,6 +173,42 @@ function globals.unpack(...)
   end
   return unpack(...)
 end
+
+-- Lua 5.1 matches each repetition in a pattern by a recursive call in C, without a limit. This many
+-- need about a megabyte of the stack.
+local REPETITIONS_MAX = 10000
+
+local function checked(...)
+  local _, pattern = ...
+  if type(pattern) == 'string' and #pattern > REPETITIONS_MAX
+      and select(2, gsub(pattern, '[?*+-]', '')) > REPETITIONS_MAX then
+    error(format('pattern too complex (more than %d of the characters ?*+-)', REPETITIONS_MAX), 3)
+  end
+  return ...
+end
+
+-- Each original is called by its own name, which Lua puts into the message about a bad argument.
+function string.find(...)
+  local _, _, _, is_plain = ...
+  if is_plain then
+    return find(...)
+  end
+  return find(checked(...))
+end
+
+function string.match(...)
+  return match(checked(...))
+end
+
+function string.gmatch(...)
+  return gmatch(checked(...))
+end
+
+function string.gsub(...)
+  return gsub(checked(...))
+end
+
+string.gfind = string.gfind and string.gmatch
 
 local function pcall_results(is_good, ...)
   if is_good then

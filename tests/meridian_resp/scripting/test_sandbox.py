@@ -18,6 +18,7 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         ("return {unpack({}, 2^31, 2^31 - 1)}", TOO_MANY),
         ("return {unpack({1}, 1 - 2^31)}", TOO_MANY),
         ("return {unpack({[0] = 7, 8}, 0)}", b"*2\r\n:7\r\n:8\r\n"),
+        ("local s = ('-'):rep(20000) return {s:find(s, 1, true)}", b":20000"),
         ("redis.log(0 / 0, 'text')", b"Invalid debug level"),
         (f"return {FAILING}", b"-MINE"),
         (f"error({FAILING})", b"-MINE"),
@@ -28,3 +29,16 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
 def test_reply(script: str, expected: bytes) -> None:
     server = SimulatedServer().open()
     assert expected in server.ask(server.connect(), request("EVAL", script, 0))
+
+
+@pytest.mark.parametrize("item", ["a?", "b*", "b-"])
+@pytest.mark.parametrize(
+    "call", ["string.find(s, p)", "s:match(p)", "s:gmatch(p)()", "s:gfind(p)()", "s:gsub(p, '')"]
+)
+def test_a_huge_pattern_does_not_overflow_the_stack(call: str, item: str) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    script = f"local s, p = ('a'):rep(ARGV[1]), ARGV[2]:rep(ARGV[1]) .. 'a*' {call} return 1"
+    assert server.ask(client, request("EVAL", script, 0, 9999, item)) == b":1\r\n"
+    reply = server.ask(client, request("EVAL", script, 0, 500_000, item))
+    assert reply.startswith(b"-ERR user_script:1: pattern too complex")
