@@ -213,6 +213,20 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "not fill its memory.",
     ),
     KnownDifference(
+        "script-patterns",
+        "string.find, match, gmatch and gsub in a script",
+        "accept any pattern",
+        "refuse a pattern with more than 10,000 of the characters `?*+-`",
+        "Lua 5.1 matches repetitions recursively, so a huge pattern would overflow the stack.",
+    ),
+    KnownDifference(
+        "repeated-elements",
+        "SRANDMEMBER, HRANDFIELD, ZRANDMEMBER with a negative count",
+        "return a reply of any size",
+        "return an error if the reply exceeds proto-max-bulk-len",
+        "A short request for a small collection should not take all memory.",
+    ),
+    KnownDifference(
         "script-arguments",
         "redis.call and redis.pcall in a script",
         "pass at most 7999 arguments",

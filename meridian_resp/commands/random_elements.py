@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import bounded_integer_argument
@@ -15,9 +15,10 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.element_access import ElementAccess
     from meridian_resp.session.context import Context
 
-#: Limits for a negative count: elements per slice, and in total (a reply of at least 2 GB).
+#: Limits for a negative count: elements per slice, and in total.
 SLICE_ELEMENTS: Final = 1000
 REPETITIONS_MAX: Final = 1 << 27
+_SLICE_BYTES: Final = 1 << 20
 
 
 def random_count(text: bytes) -> int:
@@ -39,27 +40,37 @@ def random_elements(
     """Returns an array of random elements. `show` encodes the items of one element.
 
     More than `SLICE_ELEMENTS` repeated elements are encoded in slices. The collection may change
-    between them.
+    between them. Raises CommandError if repeated elements exceed `proto-max-bulk-len`.
     """
     if count >= 0:
         chosen = access.sample(context.random, count)
         return b"*%d\r\n%b" % (items * len(chosen), b"".join([show(key) for key in chosen]))
-    if -count <= SLICE_ELEMENTS < len(access.keys):
-        chosen = [access.draw(context.random) for _ in range(-count)]
-        return b"*%d\r\n%b" % (items * len(chosen), b"".join([show(key) for key in chosen]))
-    work = Slices(_repeated(context, list(access.keys), -count, show, items))
-    return work if -count > SLICE_ELEMENTS else run_to_end(work)
+    if -count <= SLICE_ELEMENTS:
+        drawn = (access.draw(context.random) for _ in range(-count))
+        return run_to_end(Slices(_repeated(context, map(show, drawn), -count * items)))
+    keys, choose = list(access.keys), context.random.choice
+    drawn = (choose(keys) for _ in range(-count))
+    return Slices(_repeated(context, map(show, drawn), -count * items))
 
 
 def _repeated(
-    context: Context, keys: list[bytes], count: int, show: Callable[[bytes], bytes], items: int
+    context: Context, elements: Iterable[bytes], items: int
 ) -> Generator[None, None, Reply]:
-    pieces = [b"*%d\r\n" % (items * count)]
-    choose = context.random.choices
-    while count:
-        part = min(count, SLICE_ELEMENTS)
-        pieces.append(b"".join([show(key) for key in choose(keys, k=part)]))
-        count -= part
-        if count:
+    limit = context.settings.proto_max_bulk_len_bytes
+    pieces, part = [], [b"*%d\r\n" % items]
+    size = joined = 0
+    for element in elements:
+        size += len(element)
+        if size > limit:
+            raise CommandError(
+                f"ERR The reply would exceed proto-max-bulk-len ({limit} bytes). "
+                "Ask for fewer elements"
+            )
+        part.append(element)
+        if len(part) > SLICE_ELEMENTS or size - joined > _SLICE_BYTES:
+            pieces.append(b"".join(part))
+            part, joined = [], size
             yield
-    return Parts(pieces) if len(pieces) > 2 else b"".join(pieces)
+    if part:
+        pieces.append(b"".join(part))
+    return Parts(pieces) if len(pieces) > 1 else pieces[0]

@@ -159,3 +159,20 @@ def test_a_command_that_never_ends(size: int) -> None:
         other.send(line("PING"))
         server.step()
         assert other.take() == PONG
+
+
+@pytest.mark.parametrize("count", [-500, -5000])
+@pytest.mark.parametrize(
+    ("adding", "drawing"),
+    [
+        ("SADD key {}", "SRANDMEMBER key {}"),
+        ("HSET key field {}", "HRANDFIELD key {} WITHVALUES"),
+        ("ZADD key 1 {}", "ZRANDMEMBER key {}"),
+    ],
+)
+def test_repeated_elements_cannot_take_all_memory(adding: str, drawing: str, count: int) -> None:
+    server = SimulatedServer().open()
+    client, element = server.connect(), "x" * 4000
+    server.ask(client, "CONFIG SET proto-max-bulk-len 1mb", adding.format(element))
+    assert server.ask(client, drawing.format(count))[:27] == b"-ERR The reply would exceed"
+    assert server.ask(client, drawing.format(-3)).count(element.encode()) == 3
