@@ -82,7 +82,7 @@ def report_of(
 
     return ClusterReport(
         describe=describe,
-        troubles=tuple(troubles(port.map(), port.members())),
+        troubles=tuple(troubles(port)),
         statistics=statistics,
         phi=_phi(port),
         metadata=port.metadata(),

@@ -11,7 +11,7 @@ import trio
 
 from cluster.identity import Endpoint
 from cluster.transport.network import listen_failure
-from meridian_resp.commands.cluster.meridian_documents import unserved
+from meridian_resp.commands.cluster.meridian_documents import unserved, why_no_map
 from meridian_resp.commands.cluster.meridian_values import JsonObject
 from meridian_resp.config.component_options import gossip_port
 from meridian_resp.config.sources import Origin
@@ -144,7 +144,7 @@ class Readiness:
         replicas = node.serving.replicas
         if replicas.map is None:
             self._has_caught_up = False
-            return ["this node belongs to no cluster yet"]
+            return [why_no_map(node.cluster)]
         if self._has_caught_up:
             return []
         is_early = node.io.monotonic() - self._started_s < _LEADERS_S
@@ -171,7 +171,7 @@ def health(node: Node) -> list[str]:
             f"most recently: {accounting.last_read_failure}"
         )
     if node.cluster is not None and (replication := node.replication()):
-        reasons += replication.unserved or unserved(node.cluster.map(), node.cluster.members())
+        reasons += replication.unserved or unserved(node.cluster)
     return reasons
 
 

@@ -77,7 +77,7 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
         "members": {status.name.lower(): by_status[status] for status in MemberStatus},
     }
     if cluster_map is None:
-        reason = STARTING if port.is_starting else _UNFORMED
+        reason = why_no_map(port)
         return document | {
             "claims": plain(port.claims()),
             "unserved": [reason],
@@ -109,15 +109,23 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
     return document
 
 
-def unserved(cluster_map: ClusterMap | None, views: Iterable[MemberView]) -> list[str]:
+def why_no_map(port: ClusterPort) -> str:
+    return STARTING if port.is_starting else _UNFORMED
+
+
+def unserved(port: ClusterPort) -> list[str]:
     """Returns why keys are not served, judging by membership alone; empty if all are."""
-    return [_UNFORMED] if cluster_map is None else Overview(cluster_map, _live(views)).unserved()
-
-
-def troubles(cluster_map: ClusterMap | None, views: Sequence[MemberView]) -> Iterable[str]:
-    """Returns warnings for the operator, judging by membership alone."""
+    cluster_map = port.map()
     if cluster_map is None:
-        return [_UNFORMED]
+        return [why_no_map(port)]
+    return Overview(cluster_map, _live(port.members())).unserved()
+
+
+def troubles(port: ClusterPort) -> Iterable[str]:
+    """Returns warnings for the operator, judging by membership alone."""
+    cluster_map, views = port.map(), port.members()
+    if cluster_map is None:
+        return [why_no_map(port)]
     return _troubles(cluster_map, Overview(cluster_map, _live(views)), views)
 
 
@@ -146,7 +154,8 @@ def _names(cluster_map: ClusterMap) -> JsonObject:
 
 def _log_troubles(port: ClusterPort) -> Iterable[str]:
     """Yields why the map cannot be changed, as far as this node knows."""
-    voters = port.metadata().voters
+    status = port.metadata()
+    voters = status.voters
     dead = {view.node for view in port.members() if not view.status.is_live}
     cluster_map = port.map()
     if cluster_map is not None and port.own_id in voters:  # other nodes may list former voters
@@ -157,6 +166,11 @@ def _log_troubles(port: ClusterPort) -> Iterable[str]:
             f"{len(lost)} of the {len(voters)} voters of the metadata log are dead "
             f"({', '.join(lost)}): the map can't be changed until one is back. If their disks are "
             "lost: meridian-ctl recover --accept-loss NODE [NODE ...]"
+        )
+    elif status.leader is None and status.term:  # a map follower has no term, and only hints
+        yield (
+            "this node knows no leader of the metadata log, so it can't change the map. If this "
+            "lasts, check the disks of the voters and the connections between them"
         )
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+from attrs import evolve
+
 from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
 from meridian_resp.server.cluster_report import report_of
@@ -35,3 +37,17 @@ async def test_an_unformed_node_has_a_report_too() -> None:
     document = await report_of(fake_cluster()).describe()
     assert document["is_formed"] is False
     assert document["nodes"] == []
+
+
+def test_a_restarting_node_is_not_reported_as_unformed() -> None:
+    cluster = fake_cluster()
+    cluster.is_starting = True
+    assert report_of(cluster).troubles[0].startswith("this node is starting")
+
+
+async def test_live_voters_without_a_leader_are_reported() -> None:
+    cluster = fake_cluster(first_map(3))
+    assert (await report_of(cluster).describe())["troubles"] == []
+    cluster.metadata_status = evolve(METADATA, role="candidate", leader=None)
+    document = await report_of(cluster).describe()
+    assert "no leader of the metadata log" in str(document["troubles"])

@@ -147,8 +147,8 @@ def troubles_of(persistence: Mapping[str, str]) -> list[str]:
 
 def _cluster_troubles(cluster: Cluster, *, is_strict: bool) -> list[str]:
     status = cluster.status()
-    if status.unserved and status.is_formed:
-        # During a leadership transfer, a partition may briefly appear to have no leader.
+    if status.is_formed and (status.troubles if is_strict else status.unserved):
+        # During a leadership transfer, a group may briefly appear to have no leader.
         time.sleep(HANDOVER_S)
         status = cluster.status()
     return status.troubles if is_strict else status.unserved
