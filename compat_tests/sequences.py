@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
@@ -30,8 +31,9 @@ def _without_signed_zeros(reply: bytes) -> bytes:
     return reply.replace(b"\r\n$2\r\n-0\r\n", b"\r\n$1\r\n0\r\n").replace(b",-0\r\n", b",0\r\n")
 
 
-def agree(name: str, redis: bytes, meridian: bytes) -> bool:
+def agree(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
     """Return whether two raw replies to a command agree as far as they can."""
+    name = command[0].decode().upper()
     if name.startswith("Z"):
         redis, meridian = _without_signed_zeros(redis), _without_signed_zeros(meridian)
     if redis == meridian:
@@ -44,7 +46,11 @@ def agree(name: str, redis: bytes, meridian: bytes) -> bool:
     one, other = parse(redis), parse(meridian)
     if name in _TOLERANCES:
         return is_close(one, other, _TOLERANCES[name])
-    if name in ("SORT", "SORT_RO") and isinstance(one, list):
+    if (
+        name in ("SORT", "SORT_RO")
+        and isinstance(one, list)
+        and b"ALPHA" in map(bytes.upper, command)
+    ):
         return _up_to_zero_bytes(one) == _up_to_zero_bytes(other)
     if name == "RANDOMKEY":
         return (one is None) == (other is None)
@@ -83,9 +89,9 @@ def _members_of(items: list[Any]) -> list[Any]:
     return [tuple(item) if isinstance(item, list) else item for item in items]
 
 
-def _are_references(name: str, redis: bytes, meridian: bytes) -> bool:
+def _are_references(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
     reason_for("references")
-    return (name, redis, meridian) == ("OBJECT", b":2\r\n", b":1\r\n")
+    return (command[0].upper(), redis, meridian) == (b"OBJECT", b":2\r\n", b":1\r\n")
 
 
 def _request(step: Step) -> list[Argument]:
@@ -98,7 +104,7 @@ class Runner:
     def __init__(self, both: Both) -> None:
         self._inspector = both
         self._connections = [both.another() for _ in range(CONNECTIONS)]
-        self._queued: list[list[str]] = [[] for _ in range(CONNECTIONS)]
+        self._queued: list[list[Sequence[bytes]]] = [[] for _ in range(CONNECTIONS)]
 
     def close(self) -> None:
         """Close the sequence's own connections."""
@@ -128,16 +134,16 @@ class Runner:
         if name == "EXEC":
             is_right = self._agree_exec(queued, redis, meridian)
         else:
-            is_right = agree(name, redis, meridian)
+            is_right = agree(step.command, redis, meridian)
         if not is_right:
             connection.fail(f"connection {index}: the replies to {name} differ", redis, meridian)
         if redis == b"+QUEUED\r\n":
-            queued.append(name)
+            queued.append(step.command)
         elif name in ("EXEC", "DISCARD", "RESET", "MULTI") and not redis.startswith(b"-ERR"):
             queued.clear()
 
     @staticmethod
-    def _agree_exec(queued: list[str], redis: bytes, meridian: bytes) -> bool:
+    def _agree_exec(queued: list[Sequence[bytes]], redis: bytes, meridian: bytes) -> bool:
         if redis == meridian:
             return True
         if not (redis.startswith(b"*") and meridian.startswith(b"*")) or b"*-1\r\n" in (
@@ -147,8 +153,8 @@ class Runner:
             return False
         pairs = list(zip(split_elements(redis), split_elements(meridian), strict=False))
         return len(pairs) == len(queued) == len(split_elements(meridian)) and all(
-            agree(name, one, other) or _are_references(name, one, other)
-            for name, (one, other) in zip(queued, pairs, strict=True)
+            agree(command, one, other) or _are_references(command, one, other)
+            for command, (one, other) in zip(queued, pairs, strict=True)
         )
 
     def compare_contents(self) -> None:

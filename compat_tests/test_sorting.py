@@ -109,7 +109,7 @@ def test_text_with_zero_bytes(both: Both) -> None:
     """The order is the same up to the first zero byte, and entirely with STORE."""
     both.do("RPUSH", "list", "b", b"a\x00z", b"a\x00y", "a", b"\x00", "")
     for options in ((), ("DESC",), ("LIMIT", 0, 3)):
-        assert agree("SORT", *both.send("SORT", "list", "ALPHA", *options))
+        assert agree([b"SORT", b"list", b"ALPHA"], *both.send("SORT", "list", "ALPHA", *options))
         both.do("SORT", "list", "ALPHA", *options, "STORE", "result")
         both.do("LRANGE", "result", 0, -1)
 
