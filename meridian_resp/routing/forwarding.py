@@ -267,6 +267,17 @@ class Forwarding:
             self._waiting.add(session)
             raise NotYet
 
+    def abandon(self, request: Request) -> None:
+        """Stops waiting for a request without effects, so that it delays no later command."""
+        if request.is_settled:
+            return
+        if request.route is None:
+            self._end_parked(request, b"")
+        else:
+            del self._in_flight[request.message.number]
+            request.route.peer.request_bytes -= request.size
+            self._settle(request, b"")
+
     def block(self, request: Request, spec: CommandSpec) -> None:
         """Lets a request wait at its leader without a time limit, until `end_wait`."""
         if not request.is_settled:

@@ -144,7 +144,6 @@ class Gathering:
                 current = [one for one in self._partitions.values() if one.slots & slots]
             raise CommandError(_PARTLY_FLUSHED if spec.flags & WRITING else WAS_SPLIT)
 
-        session.is_gathering = True
         return Later(work)
 
     async def _ask(
@@ -239,6 +238,7 @@ class Gathering:
         case if the leader changed before a majority was known to have the write.
         """
         copies = 0
+        requests: list[tuple[Request, int]] = []
         with trio.move_on_after(timeout_s):
             while copies < wanted:
                 requests = []
@@ -257,6 +257,8 @@ class Gathering:
                     return 0
                 else:
                     copies += 1
+        for one, _ in requests:
+            self._forwarding.abandon(one)
         for number in session.written:
             if number in self._partitions and 2 * copies > len(self._partitions[number].voters):
                 session.written[number] = 0

@@ -237,7 +237,7 @@ class RoutedCommands:
             return request
         self._forwarding.block(request, command.spec)
         session.is_blocked = True
-        return Later(partial(self._wait_unblocked, context, request))
+        return Later(partial(self._wait_unblocked, context, request), is_wait=True)
 
     async def _wait_unblocked(self, context: Context, request: Request) -> bytes:
         """Returns the reply of a forwarded blocking command.

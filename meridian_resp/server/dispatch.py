@@ -209,7 +209,7 @@ class Dispatcher:
 
     def end_long(self, session: Session) -> None:
         """Must be called when a session's long command has ended."""
-        session.is_busy = session.is_blocked = session.is_gathering = False
+        session.is_busy = session.is_blocked = session.must_finish = False
         self._conditions.change_state(session)
 
     def follow_memory(self) -> None:

@@ -1,7 +1,8 @@
 """Commands that take longer than a tick: in slices on the reactor, or in their own tasks.
 
-In both cases the client's later commands wait (`Session.is_busy`), so replies stay in order. If
-the client disconnects, its slices are dropped and its task is cancelled.
+In both cases the client's later commands wait (`Session.is_busy`), so replies stay in order. As
+in Redis, a command finishes even if the input ends, unless it only waits. If the connection is
+reset or killed, its slices are dropped and its task is cancelled.
 """
 
 from __future__ import annotations
@@ -96,6 +97,7 @@ class LongCommands:
 
     def start(self, session: Session, work: Slices | Later) -> None:
         """Starts a long command of a session that is marked busy."""
+        session.must_finish = isinstance(work, Slices) or not work.is_wait
         if isinstance(work, Slices):
             self.slices.append((session, work))
         else:

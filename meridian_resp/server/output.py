@@ -210,9 +210,7 @@ class Output:
     def update_interest(self, session: Session) -> None:
         """Updates which events of the session's socket are reported."""
         wants_write = session.replies.is_sendable
-        is_held = (
-            session.backlog or session.is_closing or session.is_parked or session.is_gathering
-        )
+        is_held = session.backlog or session.is_closing or session.is_parked or session.must_finish
         wants_read = not is_held and self.may_read(session)
         if not (wants_read or session.is_closing) and (session.is_blocked or session.is_waiting):
             session.is_writing, session.is_reading = wants_write, False

@@ -116,7 +116,7 @@ class Turns:
 
         A blocking command ends at once, so that no element is popped for a client that has left.
         """
-        if session.is_gathering:
+        if session.must_finish:
             self._output.update_interest(session)  # epoll reports EOF again after the command
         elif session.replies.has_pending:
             self._unblock(session, None)

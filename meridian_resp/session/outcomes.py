@@ -42,14 +42,16 @@ class Slices:
 
 @attrs.define(eq=False)
 class Later:
-    """Asynchronous work. It is cancelled when the client disconnects or the server stops.
+    """Asynchronous work. It is cancelled when the session is closed or the server stops.
 
     Attributes:
         before_reply: called in the tick that adds the reply. It may raise `RunAgain`.
+        is_wait: the work may wait forever, so the end of the client's input cancels it.
     """
 
     work: Callable[[], Awaitable[Reply]]
     before_reply: Callable[[], None] | None = None
+    is_wait: bool = False
 
 
 class NotYet(Exception):

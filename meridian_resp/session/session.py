@@ -88,7 +88,6 @@ class Session:
         "is_busy",
         "is_closing",
         "is_dirty",
-        "is_gathering",
         "is_gone",
         "is_monitor",
         "is_muted",
@@ -108,6 +107,7 @@ class Session:
         "library_name",
         "library_version",
         "local_address",
+        "must_finish",
         "name",
         "needs",
         "outlet",
@@ -205,9 +205,8 @@ class Session:
         #: The current command waits for elements of a key, so it is dropped if the client
         #: disconnects.
         self.is_blocked = False
-        #: The current command is running on several leaders, and must finish even if the input
-        #: ends.
-        self.is_gathering = False
+        #: The current command takes several ticks, and must finish even if the input ends.
+        self.must_finish = False
         #: The reply of the current command is suppressed (CLIENT REPLY).
         self.is_muted = False
         #: The client writes much data and is slowed down by back-pressure.

@@ -219,6 +219,18 @@ async def test_wait_counts_acknowledgements(servers: JoinedServers, autojump_clo
     assert [int(port) for _, port, _ in role[2]] == [client_port(3), client_port(4)]
 
 
+@pytest.mark.parametrize("node", [1, 4])
+async def test_a_wait_that_timed_out_delays_no_later_command(
+    node: int, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(node)
+    servers.held.add((1, 3))
+    assert await client.ask(f"SET {A} 1", "WAIT 2 100") == 1
+    started = trio.current_time()
+    assert await client.pipeline("WAIT 2 100", "PUBLISH news text") == [1, 0]
+    assert trio.current_time() - started < 0.3
+
+
 async def test_a_failed_append_does_not_hide_the_tick_before(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:

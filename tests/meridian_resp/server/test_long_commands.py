@@ -150,3 +150,28 @@ def test_a_slice_whose_effects_cannot_be_logged() -> None:
     server.step()
     assert client.take().startswith(b"-UNKNOWN")
     assert server.ask(client, "EXISTS a") == b":0\r\n"
+
+
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [
+        ("SUNIONSTORE target set set", b":20000\r\n"),
+        ("ZUNIONSTORE target 2 set set", b":20000\r\n"),
+        ("KEYS se?", b"*1\r\n$3\r\nset\r\n"),
+        ("SAVE", b"+OK\r\n"),
+    ],
+)
+async def test_a_long_command_finishes_after_the_end_of_the_input(
+    command: str, reply: bytes, autojump_clock: object
+) -> None:
+    async with serving() as server:
+        client, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        for first in range(0, 20_000, 1000):
+            words = " ".join(map(str, range(first, first + 1000)))
+            await other.ask(f"SADD set {words}", f"MSET {words}")
+        client.send(line(command))
+        client.client.end()
+        await trio.sleep(1)
+        assert await client.take() == reply
+        assert client.client.is_closed
+        assert await other.ask("EXISTS target") == b":%d\r\n" % ("target" in command)
