@@ -17,8 +17,9 @@ INT64_MAX: Final = 2**63 - 1
 
 #: Length of -9223372036854775808.
 _INT64_TEXT_BYTES_MAX: Final = 20
-_DECIMAL = re.compile(rb"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]+)?")
-_HEXADECIMAL = re.compile(rb"[+-]?0x(?:[0-9a-f]+\.?[0-9a-f]*|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?")
+# Without the possessive `++`, refusing a long text would take quadratic time.
+_DECIMAL = re.compile(rb"[+-]?(?:[0-9]++\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]+)?")
+_HEXADECIMAL = re.compile(rb"[+-]?0x(?:[0-9a-f]++\.?[0-9a-f]*|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?")
 _BLANKS: Final = b" \t\n\v\f\r"
 _INFINITY = re.compile(rb"[+-]?inf(?:inity)?")
 

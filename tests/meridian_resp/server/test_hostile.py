@@ -176,3 +176,10 @@ def test_repeated_elements_cannot_take_all_memory(adding: str, drawing: str, cou
     server.ask(client, "CONFIG SET proto-max-bulk-len 1mb", adding.format(element))
     assert server.ask(client, drawing.format(count))[:27] == b"-ERR The reply would exceed"
     assert server.ask(client, drawing.format(-3)).count(element.encode()) == 3
+
+
+@pytest.mark.parametrize("prefix", ["", "0x"])
+def test_a_long_invalid_number_does_not_hang_the_server(prefix: str) -> None:
+    server = SimulatedServer().open()
+    reply = server.ask(server.connect(), f"ZADD key {prefix}{'1' * 200_000}z member")
+    assert reply == b"-ERR value is not a valid float\r\n"
