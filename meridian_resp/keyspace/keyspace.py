@@ -62,6 +62,9 @@ from storage.keys import (
 _AMPLE_ROOM_BYTES: Final = 64 << 20
 _TRIM_PERIOD_MS: Final = 5
 _LONG_RECORD_BYTES: Final = 16384
+#: If the batch may hold this many bytes of older versions of a string, only its last version is
+#: added. A script that repeats SETBIT or APPEND would otherwise keep a copy for each call.
+_VERSIONS_BYTES_MAX: Final = 4 << 20
 _crc16 = binascii.crc_hqx
 _OPEN_BRACE = ord("{")
 
@@ -204,11 +207,14 @@ class Keyspace:
                     database.cache_bytes += live_bytes(key, change) - live_bytes(key, old)
                     self._replace(database, key, old, change)
                     self.large.discard(old)
-                version = self.state.version = self.state.version + 1
-                record = plain_header(0, version) + change
-                database.batch.entries.append((storage_key, record))
-                if len(record) > _LONG_RECORD_BYTES:
-                    self.state.long_bytes += len(record)
+                entries, size = database.batch.entries, len(change)
+                if old is not NEVER and size * len(entries) > _VERSIONS_BYTES_MAX:
+                    self.state.note_change(database, key)
+                else:
+                    version = self.state.version = self.state.version + 1
+                    entries.append((storage_key, plain_header(0, version) + change))
+                if size > _LONG_RECORD_BYTES:
+                    self.state.long_bytes += size
             if self.state.observers is not None or self.jobs.by_place:
                 self._tell(database, key, change, old)
         pending.clear()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -183,3 +185,21 @@ def test_a_long_invalid_number_does_not_hang_the_server(prefix: str) -> None:
     server = SimulatedServer().open()
     reply = server.ask(server.connect(), f"ZADD key {prefix}{'1' * 200_000}z member")
     assert reply == b"-ERR value is not a valid float\r\n"
+
+
+def peak_bytes_of(server: SimulatedServer, script: str) -> int:
+    """Returns the most memory that Python uses to run a script and to end its tick."""
+    tracemalloc.start()
+    try:
+        assert server.ask(server.connect(), request("EVAL", script, 0)) == b"$-1\r\n"
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_script_keeps_few_versions_of_a_long_string() -> None:
+    server = SimulatedServer().open()
+    script = "for i = 1, 1000 do redis.call('setbit', 'key', 800000 - i, 1) end"
+    assert peak_bytes_of(server, script) < 50 << 20
+    server.node.keyspace.databases[0].drop_cache()
+    assert server.ask(server.connect(), "BITCOUNT key") == b":1000\r\n"
