@@ -131,6 +131,7 @@ class Node:
         self.output = Output(io)
         self.pubsub = PubSub(
             self.output.mark_dirty,
+            self.output.close_flooded,
             forwarded_bytes_max=None if cluster is None else PUBLICATION_BYTES_MAX,
         )
         self.long_commands = LongCommands(self.context, self.output)

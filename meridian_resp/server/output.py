@@ -197,8 +197,14 @@ class Output:
                 reason = f"output above the soft limit of {soft} bytes for {seconds} s"
                 self.close_later(session, reason)
 
-    def _check_limits(self, session: Session) -> None:
-        limit, size = self._limit_of(session), session.replies.size
+    def close_flooded(self) -> None:
+        """Closes the subscribers that exceed their hard limit with the messages of this tick."""
+        for session in self.dirty:
+            if session.is_subscriber:
+                self._check_limits(session, sum(map(len, session.replies.ready)))
+
+    def _check_limits(self, session: Session, ready_bytes: int = 0) -> None:
+        limit, size = self._limit_of(session), session.replies.size + ready_bytes
         if limit.hard_bytes and size > limit.hard_bytes:
             self.close_later(session, f"output above the hard limit of {limit.hard_bytes} bytes")
         elif limit.soft_bytes and size > limit.soft_bytes:

@@ -7,7 +7,7 @@ because a transaction may have published changes that were undone.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.glob import Matcher, matcher
@@ -18,6 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from meridian_resp.session.session import Session
+
+#: Bytes of messages between two checks of the output limits. One command can publish gigabytes,
+#: so the check at the end of the tick is not enough.
+_UNCHECKED_BYTES_MAX: Final = 8 << 20
 
 
 class Publication(NamedTuple):
@@ -88,6 +92,7 @@ class PubSub:
 
     Args:
         mark_dirty: makes the reactor send the session's replies at the end of the tick.
+        close_flooded: closes the subscribers above their hard output limit.
         forwarded_bytes_max: size limit of a message to other nodes; None without a cluster.
 
     Attributes:
@@ -96,9 +101,15 @@ class PubSub:
     """
 
     def __init__(
-        self, mark_dirty: Callable[[Session], None], *, forwarded_bytes_max: int | None = None
+        self,
+        mark_dirty: Callable[[Session], None],
+        close_flooded: Callable[[], None],
+        *,
+        forwarded_bytes_max: int | None = None,
     ) -> None:
         self._mark_dirty = mark_dirty
+        self._close_flooded = close_flooded
+        self._unchecked_bytes = 0
         self._forwarded_bytes_max = forwarded_bytes_max
         self.outgoing: list[Publication] = []
         self.channels = Topics(b"", lambda session: session.channels, _count_common)
@@ -178,13 +189,19 @@ class PubSub:
         count = 0
         for session in subscribers:
             count += 1
+            if session.is_gone:
+                continue
             message = encoded.get(session.protocol)
             if message is None:
                 push: Reply = Push([bulk(part) for part in parts])
                 message = PublishedMessage(encode(push, session.protocol))
                 encoded[session.protocol] = message
+                self._unchecked_bytes += len(message)
             session.replies.ready.append(message)
             self._mark_dirty(session)
+        if self._unchecked_bytes > _UNCHECKED_BYTES_MAX:
+            self._unchecked_bytes = 0
+            self._close_flooded()
         return count
 
     def forget(self, session: Session) -> None:

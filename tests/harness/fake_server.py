@@ -32,7 +32,7 @@ class FakeServer:
         self.slow_log = SlowLog()
         self.latency = LatencyMonitor()
         self.notifications: Notifications
-        self.pubsub = PubSub(lambda session: None)
+        self.pubsub = PubSub(lambda session: None, lambda: None)
         self.is_in_transaction = False
         self.scripts = NoScripts()
         self.cluster: ClusterPort | None = None

@@ -203,3 +203,16 @@ def test_a_script_keeps_few_versions_of_a_long_string() -> None:
     assert peak_bytes_of(server, script) < 50 << 20
     server.node.keyspace.databases[0].drop_cache()
     assert server.ask(server.connect(), "BITCOUNT key") == b":1000\r\n"
+
+
+def test_the_output_limit_of_a_subscriber_holds_within_a_tick() -> None:
+    server = SimulatedServer().open()
+    flooded, other = server.connect(), server.connect()
+    limit = request("CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 0 0")
+    server.ask(flooded, limit, "SUBSCRIBE a")
+    server.ask(other, "SUBSCRIBE b")
+    script = """local long = ('x'):rep(1e6)
+        for i = 1, 100 do redis.call('publish', 'a', long) redis.call('publish', 'b', i) end"""
+    assert peak_bytes_of(server, script) < 50 << 20
+    assert flooded.is_closed
+    assert other.take().count(b"message") == 100
