@@ -98,6 +98,7 @@ class LongCommands:
     def start(self, session: Session, work: Slices | Later) -> None:
         """Starts a long command of a session that is marked busy."""
         session.must_finish = isinstance(work, Slices) or not work.is_wait
+        session.is_blocked = not session.must_finish
         if isinstance(work, Slices):
             self.slices.append((session, work))
         else:

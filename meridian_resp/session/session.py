@@ -202,8 +202,8 @@ class Session:
         self.input_failure: ProtocolError | None = None
         #: A command of this client takes several ticks, so later ones must wait.
         self.is_busy = False
-        #: The current command waits for elements of a key, so it is dropped if the client
-        #: disconnects.
+        #: The current command waits for elements of a key or for replicas, so it is dropped if
+        #: the client disconnects.
         self.is_blocked = False
         #: The current command takes several ticks, and must finish even if the input ends.
         self.must_finish = False

@@ -120,12 +120,12 @@ async def test_a_client_that_ends_its_input_after_a_pause(autojump_clock: object
     async with serving() as server:
         pausing, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
         await pausing.ask("CLIENT PAUSE 60000 WRITE")
-        assert await other.ask("SET a 1", "WAIT 1 1000", "GET a") == b""
+        assert await other.ask("SET a 1", "SAVE", "GET a") == b""
         await pausing.ask("CLIENT UNPAUSE")
         other.client.end()
         ticks = server.node.reactor.ticks
         await trio.sleep(2)
-        assert await other.take() == b"+OK\r\n:0\r\n$1\r\n1\r\n"
+        assert await other.take() == b"+OK\r\n+OK\r\n$1\r\n1\r\n"
         assert server.node.reactor.ticks - ticks < 50
 
 

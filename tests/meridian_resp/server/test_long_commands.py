@@ -47,11 +47,12 @@ async def test_a_busy_client_is_read_within_bounds(autojump_clock: object) -> No
         assert received == b":0\r\n" + PONG * 20_000
 
 
-async def test_the_task_ends_with_the_client(autojump_clock: object) -> None:
+@pytest.mark.parametrize("behind", [[], ["PING"]])
+async def test_the_task_ends_with_the_client(behind: list[str], autojump_clock: object) -> None:
     async with serving() as server:
         for leave in ("end", "reset"):
             waiting = LiveClient(server.io.connect())
-            await waiting.ask("WAIT 1 0")
+            await waiting.ask("WAIT 1 0", *behind)
             assert len(server.node.long_commands._scopes) == 1
             getattr(waiting.client, leave)()
             assert await waiting.take() == b""
