@@ -243,6 +243,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "the same time.",
     ),
     KnownDifference(
+        "script-pattern-errors",
+        "errors of string.find, match, gmatch and gsub in a script",
+        "name the line",
+        "name no line if they are caught, or if the result is returned directly. In `s:find(p)`, "
+        "`s` counts as argument #1",
+        "Functions in Lua wrap them to check the pattern.",
+    ),
+    KnownDifference(
         "script-lines",
         "EVAL of a script with `return cjson.decode(...)` or another function of a library",
         "an error names the line",

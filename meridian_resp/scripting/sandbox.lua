@@ -118,7 +118,7 @@ local function caught(e)
   if stop_error then
     stop()
   end
-  return e
+  return type(e) == 'string' and match(e, OWN_PLACE) or e
 end
 
 -- The handler of errors that a script does not catch: adds where they come from.
@@ -140,9 +140,11 @@ local function located(e)
   if type(e) ~= 'table' then
     local text = tostring(e)
     local message = match(text, OWN_PLACE)
-    if message and info then
+    if message and info and info.currentline > 0 then
       -- A function of Lua has refused an argument, and named its caller, which is in this file.
       text = gsub(info.source, '^@', '') .. ':' .. info.currentline .. ': ' .. message
+    elseif message then
+      text = message -- a tail call has lost the line
     end
     e = {err = 'ERR ' .. text}
   end

@@ -42,3 +42,16 @@ def test_a_huge_pattern_does_not_overflow_the_stack(call: str, item: str) -> Non
     assert server.ask(client, request("EVAL", script, 0, 9999, item)) == b":1\r\n"
     reply = server.ask(client, request("EVAL", script, 0, 500_000, item))
     assert reply.startswith(b"-ERR user_script:1: pattern too complex")
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "return ('a'):match('[')",
+        "return {err = 'ERR ' .. select(2, pcall(string.find, 'a', '['))}",
+    ],
+)
+def test_an_error_names_no_place_outside_the_script(script: str) -> None:
+    server = SimulatedServer().open()
+    reply = server.ask(server.connect(), request("EVAL", script, 0))
+    assert reply == b"-ERR malformed pattern (missing ']')\r\n"
