@@ -440,6 +440,12 @@ local function c_string(text)
   return match(text, '^[^%z]*')
 end
 
+-- Without line ends at both sides. A single pattern would take quadratic time.
+local function trimmed(text)
+  local first = find(text, '[^\r\n]')
+  return first and match(text, '^.*[^\r\n]', first) or ''
+end
+
 function redis.error_reply(...)
   local text = ...
   if select('#', ...) ~= 1 or type(text) ~= 'string' then
@@ -450,7 +456,7 @@ function redis.error_reply(...)
   if not code then
     code, message = 'ERR', text
   end
-  return {err = code .. ' ' .. match(message, '^[\r\n]*(.-)[\r\n]*$')}
+  return {err = code .. ' ' .. trimmed(message)}
 end
 
 function redis.status_reply(...)
@@ -586,7 +592,7 @@ local function append(value, depth)
   end
   local text = rawget(value, 'err')
   if type(text) == 'string' then
-    text = gsub(match(c_string(text), '^[\r\n]*(.-)[\r\n]*$'), '[\r\n]', ' ')
+    text = gsub(trimmed(c_string(text)), '[\r\n]', ' ')
     pieces[place] = '-' .. text .. '\r\n'
     return
   end

@@ -191,12 +191,19 @@ local function string_at(text, at)
   return nil, 'unexpected end of string', #text + 1
 end
 
+-- Returns a mantissa with its optional exponent, and the position after them. A single pattern
+-- would take quadratic time.
+local function decimal_at(text, mantissa, at)
+  local after = match(text, mantissa, at)
+  if after then
+    after = match(text, '^[eE][+-]?%d+()', after) or after
+    return sub(text, at, after - 1), after
+  end
+end
+
 -- The number at a place, and the place after it, as strtod reads it; nil if there is none.
 local function number_at(text, at)
-  local digits, after = match(text, '^(%-?%d+%.?%d*[eE][+-]?%d+)()', at)
-  if not digits then
-    digits, after = match(text, '^(%-?%d+%.?%d*)()', at)
-  end
+  local digits, after = decimal_at(text, '^%-?%d+%.?%d*()', at)
   if digits and not (match(digits, '^%-?0$') and find(text, '^[xX]%x', after)) then
     return tonumber(digits), after
   end
@@ -208,10 +215,7 @@ local function number_at(text, at)
     end
     return sign == '-' and -value or value, stop
   end
-  digits, after = match(text, '^([+-]?%d*%.?%d+[eE][+-]?%d+)()', at)
-  if not digits then
-    digits, after = match(text, '^([+-]?%d*%.?%d+)()', at)
-  end
+  digits, after = decimal_at(text, '^[+-]?%d*%.?%d+()', at)
   if digits then
     return tonumber((gsub(digits, '^%+', ''))), after
   end

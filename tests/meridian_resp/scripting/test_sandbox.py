@@ -55,3 +55,17 @@ def test_an_error_names_no_place_outside_the_script(script: str) -> None:
     server = SimulatedServer().open()
     reply = server.ask(server.connect(), request("EVAL", script, 0))
     assert reply == b"-ERR malformed pattern (missing ']')\r\n"
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        r"#redis.error_reply('A \nb' .. ('\n'):rep(1e6) .. 'c\r\n').err == 1e6 + 4",
+        r"redis.error_reply('A ' .. ('\n'):rep(1e6)).err == 'A '",
+        "cjson.decode(('1'):rep(1e6)) == math.huge",
+        "cjson.decode('+' .. ('1'):rep(1e6)) == math.huge",
+    ],
+)
+def test_a_long_text_does_not_hang_a_library(condition: str) -> None:
+    server = SimulatedServer().open()
+    assert server.ask(server.connect(), request("EVAL", f"return {condition}", 0)) == b":1\r\n"
