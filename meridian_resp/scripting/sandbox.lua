@@ -339,7 +339,15 @@ end
 
 local threads = copied(coroutine)
 
+-- A short coroutine ends before its hook is called, so their number counts, too.
+local THREADS_PER_CHECK = 16
+local thread_count = 0
+
 function threads.create(f)
+  thread_count = thread_count + 1
+  if thread_count % THREADS_PER_CHECK == 0 then
+    on_hook('count')
+  end
   local thread = create(f)
   sethook(thread, on_hook, '', INSTRUCTIONS)
   return thread

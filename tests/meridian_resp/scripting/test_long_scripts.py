@@ -30,6 +30,8 @@ ENDLESS = {
     "xpcall": "while true do xpcall(function() while true do end end, tostring) end",
     "nested pcall": "local function f() pcall(f) while true do end end while true do pcall(f) end",
     "coroutine": "while true do coroutine.wrap(function() while true do end end)() end",
+    "short coroutines": "local function f(n) for i = 1, n do coroutine.wrap(f)(n - 1) end end "
+    "f(50)",
     "caught in coroutine": "while true do coroutine.resume(coroutine.create(function() "
     "while true do pcall(function() while true do end end) end end)) end",
 }
