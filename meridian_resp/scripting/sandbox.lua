@@ -704,7 +704,7 @@ local function run(f, protocol, keys, arguments)
     return encoded({err = 'ERR ' .. tostring(value)}), false
   end
   value = copied(value) -- without its metatable, whose errors nothing would catch here
-  local text = value.err
+  local text = type(value.err) == 'table' and 'ERR unknown error' or value.err
   local place = value.line and value.source and value.source .. ':' .. value.line or nil
   return encoded({err = tostring(text)}), value.ignore_error_stats_update == true, place
 end

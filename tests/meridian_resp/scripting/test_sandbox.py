@@ -22,6 +22,7 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         ("redis.log(0 / 0, 'text')", b"Invalid debug level"),
         (f"return {FAILING}", b"-MINE"),
         (f"error({FAILING})", b"-MINE"),
+        ("error({err = setmetatable({}, {__tostring = redis.call})})", b"-ERR unknown error"),
         ("return cjson.encode({redis.call('set', 'a', 1)})", b'[{"ok":"OK"}]'),
         ("return cmsgpack.pack(redis.call('set', 'a', 1))", b"\x81\xa2ok\xa2OK"),
     ],
