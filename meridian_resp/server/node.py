@@ -401,7 +401,8 @@ class Node:
         limit_s = self.settings.timeout_s
         if limit_s:
             for session in list(self.registry.all()):
-                is_patient = session.is_held_up or session.is_monitor or session.is_subscriber
+                has_work = session.is_held_up or session.is_queued_to_run or session.is_parked
+                is_patient = has_work or session.is_monitor or session.is_subscriber
                 is_idle = now_s - session.last_active_s > limit_s and not is_patient
                 if is_idle and not session.replies.has_pending:
                     self.output.close_later(session, f"idle for more than {limit_s} s")

@@ -192,8 +192,12 @@ class Turns:
             self._end_input(session)
 
     def queue_to_run(self, session: Session) -> None:
-        """Gives a session with a backlog a turn in the next tick."""
-        if session.backlog and not session.is_queued_to_run and not session.is_parked:
+        """Gives a session with a backlog a turn in the next tick, or when it is released."""
+        if not session.backlog:
+            return
+        # The turn may be put off, and a session that is still waiting would not get another one.
+        session.is_waiting = False
+        if not session.is_queued_to_run and not session.is_parked:
             session.is_queued_to_run = True
             self.run_queue.append(session)
             self._io.wake()

@@ -60,3 +60,16 @@ def test_work_can_be_asked_for_without_a_socket_being_ready() -> None:
     server.step()
     server.step()
     assert done == [before + 1]
+
+
+def test_a_wait_that_ends_while_its_session_is_parked(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, "RPUSH list" + " a" * 5000)
+    monkeypatch.setattr(server.node.engine, "delay_s", lambda: 10.0)
+    expected = server.ask(client, "LRANGE list 0 -1")  # starts the pause
+    assert server.ask(client, "LRANGE list 0 -1") == b""
+    monkeypatch.undo()
+    server.tick()
+    server.step()
+    assert client.take() == expected != b""
