@@ -49,7 +49,7 @@ def read_pieces(
         length, crc = _HEAD.unpack_from(data, position)
         start = position + _HEAD.size
         body = bytes(data[start : start + length])
-        if len(body) != length or checksum(body) != crc:
+        if not length or len(body) != length or checksum(body) != crc:
             raise CorruptionError(name, position, "the checksum of a piece does not match")
         position = start + length
         keys, records = marshal.loads(

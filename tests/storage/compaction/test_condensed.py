@@ -37,3 +37,9 @@ def test_changed_truncated_and_extended_files_raise(data: st.DataObject) -> None
         list(read_pieces(whole[:place], "name", len(whole)))
     with pytest.raises(CorruptionError, match="instead of"):
         list(read_pieces(whole + b"\0", "name", len(whole)))
+
+
+def test_zeros_of_a_lost_write_are_damage() -> None:
+    """They look like an empty piece, whose checksum is 0."""
+    with pytest.raises(CorruptionError):
+        list(read_pieces(bytes(4096), "name", 4096))
