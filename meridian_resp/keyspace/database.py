@@ -397,7 +397,7 @@ class KeyspaceState:
         #: Databases with changed keys, in the order of their first change.
         self.changed: list[Database] = []
         #: Changed keys that blocked clients wait for, in order.
-        self.ready: dict[Place, None] = {}
+        self.ready: OrderedDict[Place, None] = OrderedDict()
         #: Shards of dropped caches, which are freed in slices.
         self.garbage: list[dict[bytes, Live]] = []
         #: Deleted keys that are still cached, with the log entry that must be applied before they

@@ -130,8 +130,7 @@ class BlockedClients:
         """
         ready = self._keyspace.ready
         while ready:
-            place = next(iter(ready))
-            del ready[place]
+            place, _ = ready.popitem(last=False)
             if place in self._queues:
                 self._serve_key(place, run_again)
 
