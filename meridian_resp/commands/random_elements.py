@@ -45,12 +45,13 @@ def random_elements(
     if count >= 0:
         chosen = access.sample(context.random, count)
         return b"*%d\r\n%b" % (items * len(chosen), b"".join([show(key) for key in chosen]))
-    if -count <= SLICE_ELEMENTS:
+    if -count <= SLICE_ELEMENTS < len(access.keys):
         drawn = (access.draw(context.random) for _ in range(-count))
-        return run_to_end(Slices(_repeated(context, map(show, drawn), -count * items)))
-    keys, choose = list(access.keys), context.random.choice
-    drawn = (choose(keys) for _ in range(-count))
-    return Slices(_repeated(context, map(show, drawn), -count * items))
+    else:
+        keys = list(access.keys)
+        drawn = (context.random.choice(keys) for _ in range(-count))
+    work = Slices(_repeated(context, map(show, drawn), -count * items))
+    return work if -count > SLICE_ELEMENTS else run_to_end(work)
 
 
 def _repeated(
