@@ -213,6 +213,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "not fill its memory.",
     ),
     KnownDifference(
+        "script-tables",
+        "next and table.insert on _G, a library or the reply OK in a script",
+        "next lists the table; only the reply can be changed",
+        "next finds nothing, but pairs works; table.insert adds an item that later scripts see",
+        "Lua 5.1 has no read-only tables, so these are empty proxies that all scripts share.",
+    ),
+    KnownDifference(
         "script-patterns",
         "string.find, match, gmatch and gsub in a script",
         "accept any pattern",
