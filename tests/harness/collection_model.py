@@ -15,6 +15,7 @@ import pytest
 
 from meridian_resp.keyspace import large_collections, sharded_dict, slices, value_records
 from storage import memtable
+from tests.harness.histories import Error
 from tests.harness.simulated_server import request
 
 #: The first letter of a key names its type. All are in one slot.
@@ -67,21 +68,26 @@ class Request:
     def __repr__(self) -> str:
         return f"{self.form} {[' '.join(command)[:60] for command in self.commands]}"
 
-    def encoded(self) -> bytes:
-        plain = b"".join([request(*command) for command in self.commands])
+    def on_the_wire(self) -> list[Command]:
         if self.form == "multi":
-            return request("MULTI") + plain + request("EXEC")
+            return [["MULTI"], *self.commands, ["EXEC"]]
         if self.form == "script":  # only its first key is declared
             listed = str(self.commands).replace("'", '"')
-            return request("EVAL", _SCRIPT, 1, self.commands[0][1], listed)
-        return plain
+            return [["EVAL", _SCRIPT, "1", self.commands[0][1], listed]]
+        return self.commands
+
+    def encoded(self) -> bytes:
+        return b"".join([request(*command) for command in self.on_the_wire()])
 
     def replies_in(self, data: bytes) -> list[Any] | None:
         """Returns a reply for each command, in the model's form; None if they are incomplete."""
         replies = parsed(data)
         if len(replies) < (len(self.commands) + 2 if self.form == "multi" else 1):
             return None
-        replies = replies if self.form == "single" else replies[-1]
+        return self.normalized(replies[-1])
+
+    def normalized(self, last_reply: Any) -> list[Any]:
+        replies = [last_reply] if self.form == "single" else last_reply
         assert isinstance(replies, list), (self, replies)
         return list(map(_normalized, self.commands, replies))
 
@@ -95,7 +101,7 @@ READ_ALL = Request("multi", [*map(reading, KEYS)])
 
 
 def _normalized(command: Command, reply: Any) -> Any:
-    if isinstance(reply, Exception):
+    if isinstance(reply, Exception | Error):
         return ERROR if str(reply).startswith(("WRONGTYPE", "ERR no such")) else str(reply)
     if command[0] == "HGETALL":
         return dict(zip(reply[::2], reply[1::2], strict=True))

@@ -4,6 +4,8 @@ The simulation of the replication core has a model of the server. This one runs 
 in virtual time: sessions, forwarding, cached values, storage. Only the control plane is missing.
 
 Every third history has planned changes only. Its clients must see no error.
+
+With `--mixed`, the clients are those of mixed_clients.py, and most events are moves and splits.
 """
 
 from __future__ import annotations
@@ -13,21 +15,26 @@ import errno
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from random import Random
 from unittest.mock import patch
 
+import pytest
 import trio
 import trio.testing
 
 from cluster.metadata.commands import ReportVoters
 from cluster.transfers import RECLAIM_AFTER_S
 from meridian_resp.config.choices import AppendFsync
+from meridian_resp.server.reactor import Reactor
 from storage.group_state import key_ranges, other_slots
+from tests.harness.collection_model import use_small_limits
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.histories import Error, History, ask
-from tests.harness.joined_servers import JoinedServers, joined
+from tests.harness.joined_servers import Client, JoinedServers, joined
+from tests.harness.mixed_clients import MixedClients
 from tests.harness.simulated_server import request
 from tests.sim.collection_client import CollectionClient
 from tests.sim.replication.maps import Maps, wanted
@@ -35,6 +42,7 @@ from tests.sim.replication.maps import Maps, wanted
 _NUMBERS = (1, 2, 3, 4)
 _FAULTS = 10
 _SETTLE_S = 60
+_SLICE_S = 0.01
 #: Keys that never change, so each scan must find them.
 _FIXED = sorted(f"fixed{number}" for number in range(40))
 #: Commands that take special ways through a cluster. Their results are not checked.
@@ -105,6 +113,41 @@ class _World:
         self.counts += self.history.check()
         errors = [one for one in self.history.errors if not one.is_of_stopped_node]
         assert not (is_planned and errors), f"a planned change has caused errors: {errors}"
+
+    async def run_mixed(self) -> None:
+        random, stop = self.random, trio.Event()
+        clients = MixedClients(self._connect, random, self.levels[0], elements=30)
+
+        async def flush_all(number: int) -> None:
+            await clients.flush()
+
+        events = [self.drain, self.split, self.kill] * 3 + [flush_all, self.hand_over, self.hold]
+        random.shuffle(events)
+        async with trio.open_nursery() as background:
+            background.start_soon(self._spread_maps)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(clients.run, stop)
+                nursery.start_soon(self._flush_memtables, stop)
+                for event in events:
+                    number = random.choice(_NUMBERS)
+                    self.trace(f"{event.__name__} {number}")
+                    nursery.start_soon(event, number)
+                    await trio.sleep(random.uniform(0, 2))
+                stop.set()
+            await self._settle(with_leaders=True)
+            await trio.sleep(3)  # keys expire, and split partitions count theirs
+            size = sum([await self.servers.ask(number, "DBSIZE") for number in _NUMBERS])
+            assert size == len(await self.servers.ask(1, "KEYS *")), "wrong number of keys"
+            await clients.check()
+            await self._check_storage()
+            background.cancel_scope.cancel()
+        self.counts += clients.counts
+
+    @asynccontextmanager
+    async def _connect(self) -> AsyncIterator[Client]:
+        client = self.servers.connect(self.random.choice(list(self.servers.running)))
+        yield client
+        client.socket.reset()
 
     def trace(self, text: str) -> None:
         if self._trace is not None:
@@ -234,6 +277,11 @@ class _World:
         others = [node_id(other) for other in _NUMBERS if other != number]
         self.maps.move(self._choose_partition(), self.random.sample(others, 3))
 
+    async def drain(self, number: int) -> None:
+        others = [node_id(other) for other in _NUMBERS if other != number]
+        for partition in self.maps.newest.partitions:
+            self.maps.move(partition, self.random.sample(others, 3))
+
     async def split(self, number: int) -> None:
         self.maps.split(self._choose_partition())
 
@@ -301,7 +349,22 @@ class _World:
             rule.active = False
 
 
-def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Counter[str]:
+def _slow_down_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets each slice take virtual time, so that other tasks run in the middle of a command."""
+    tick = Reactor.tick
+
+    def tick_and_pause(self: Reactor, events: list[tuple[int, int]]) -> None:
+        tick(self, events)
+        if self._long_commands.slices:
+            self._turns.pressure_s = _SLICE_S
+
+    monkeypatch.setattr(Reactor, "tick", tick_and_pause)
+    monkeypatch.setattr("meridian_resp.server.reactor._PAUSE_ALL_S", _SLICE_S / 2)
+
+
+def run_seed(
+    seed: int, trace: Callable[[str], None] | None = None, *, is_mixed: bool = False
+) -> Counter[str]:
     """Runs one history, and returns what has happened in it.
 
     Raises:
@@ -316,7 +379,7 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Counter[s
             replication_backlog_mb=random.choice((0, 1024)),
         ) as servers:
             world = _World(servers, random, trace)
-            await world.run(is_planned=seed % 3 == 0)
+            await (world.run_mixed() if is_mixed else world.run(is_planned=seed % 3 == 0))
         return world.counts
 
     # Trio runs tasks in a random order, and has no public way to seed it.
@@ -325,14 +388,19 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Counter[s
         patch("meridian_resp.keyspace.slices.SLICE_ELEMENTS", 5),
         patch("meridian_resp.keyspace.sharded_dict.PLAIN_KEYS_MAX", 70),
         patch.multiple("storage.memtable", _LAYER_RECORDS=40, _GROUPING_PUTS=20),
+        pytest.MonkeyPatch.context() as monkeypatch,
     ):
+        if is_mixed:
+            use_small_limits(monkeypatch)
+            _slow_down_slices(monkeypatch)
         try:
             return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
         except ExceptionGroup as group:
             error: Exception = group
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
-    error.add_note(f"replay with: python -m tests.sim.server_simulation --first {seed} --trace")
+    options = f"--first {seed} --trace" + " --mixed" * is_mixed
+    error.add_note(f"replay with: python -m tests.sim.server_simulation {options}")
     raise error
 
 
@@ -341,13 +409,14 @@ def main() -> None:
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=1, help="number of histories")
     parser.add_argument("--trace", action="store_true", help="print the faults and the logs")
+    parser.add_argument("--mixed", action="store_true", help="all data types and FLUSHALL")
     options = parser.parse_args()
     if not options.trace:
         logging.disable(logging.ERROR)
     counts: Counter[str] = Counter()
     started = time.monotonic()
     for seed in range(options.first, options.first + options.seeds):
-        counts += run_seed(seed, print if options.trace else None)
+        counts += run_seed(seed, print if options.trace else None, is_mixed=options.mixed)
     seconds = time.monotonic() - started
     print(f"{options.seeds} histories in {seconds:.1f} s without a violation: {dict(counts)}")
 

@@ -21,6 +21,7 @@ SLEEPS: Mapping[str, str] = {
     "tests/process/failovers.py": "lets clients work between two faults of processes",
     "tests/harness/histories.py": "paces its clients",
     "tests/meridian_resp/routing/test_disk_space.py": "waits in virtual time",
+    "tests/harness/mixed_clients.py": "waits in virtual time",
     "tests/sim/collection_client.py": "waits in virtual time",
     "tests/sim/server_simulation.py": "waits in virtual time",
     "compat_tests/both.py": "polls what a server shows of its own time, with a deadline",

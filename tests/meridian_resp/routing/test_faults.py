@@ -24,6 +24,12 @@ def test_random_histories_are_linearizable(seed: int) -> None:
     assert counts["answered"] and not counts["undecided"]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(effort(1, 30)))
+def test_all_data_types_survive_moves_splits_and_kills(seed: int) -> None:
+    assert run_seed(seed, is_mixed=True)["replies"] > 100
+
+
 def repeat_unanswered_writes(patch: pytest.MonkeyPatch) -> None:
     lose = Forwarding._lose
 
@@ -71,6 +77,17 @@ def test_random_histories_find_a_planted_bug(
         for seed in range(1, 300, 3):
             run_seed(seed)
     print(*found.value.__notes__)
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+def test_mixed_clients_find_drafts_that_compaction_has_dropped(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("storage.compaction.merge.DRAFT_MARKER", b"missing")
+    with pytest.raises(AssertionError, match=r"a collection has|wrong"):
+        for seed in range(20):
+            run_seed(seed, is_mixed=True)
 
 
 @pytest.mark.parametrize("number", [1, 4])
