@@ -167,7 +167,8 @@ def _log_troubles(port: ClusterPort) -> Iterable[str]:
             f"({', '.join(lost)}): the map can't be changed until one is back. If their disks are "
             "lost: meridian-ctl recover --accept-loss NODE [NODE ...]"
         )
-    elif status.leader is None and status.term:  # a map follower has no term, and only hints
+    elif status.leader is None and status.term and status.role != "learner":
+        # A map follower has no term. A former voter stays a learner that no leader contacts.
         yield (
             "this node knows no leader of the metadata log, so it can't change the map. If this "
             "lasts, check the disks of the voters and the connections between them"

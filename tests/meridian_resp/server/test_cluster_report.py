@@ -51,3 +51,10 @@ async def test_live_voters_without_a_leader_are_reported() -> None:
     cluster.metadata_status = evolve(METADATA, role="candidate", leader=None)
     document = await report_of(cluster).describe()
     assert "no leader of the metadata log" in str(document["troubles"])
+
+
+async def test_a_former_voter_needs_no_leader() -> None:
+    cluster = fake_cluster(first_map(3))
+    voters = METADATA.voters[1:]
+    cluster.metadata_status = evolve(METADATA, role="learner", leader=None, voters=voters)
+    assert (await report_of(cluster).describe())["troubles"] == []
