@@ -214,9 +214,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "script-tables",
-        "next and table.insert on _G, a library or the reply OK in a script",
-        "next lists the table; only the reply can be changed",
-        "next finds nothing, but pairs works; table.insert adds an item that later scripts see",
+        "`_G`, the libraries and the reply OK in a script",
+        "`next` lists them; only the reply can be changed",
+        "`next` finds nothing, but `pairs` works; none can be changed",
         "Lua 5.1 has no read-only tables, so these are empty proxies that all scripts share.",
     ),
     KnownDifference(

@@ -270,6 +270,15 @@ function globals.rawset(t, key, value)
   return rawset(t, key, value)
 end
 
+local insert = table.insert
+
+function table.insert(...)
+  if contents[(...)] then
+    error(READ_ONLY, 0)
+  end
+  insert(...)
+end
+
 function globals.setmetatable(t, metatable)
   if contents[t] then
     error(READ_ONLY, 0)
@@ -448,7 +457,7 @@ local function c_string(text)
   return match(text, '^[^%z]*')
 end
 
--- Without line ends at both sides. A single pattern would take quadratic time.
+-- Removes leading and trailing line ends. A single pattern would take quadratic time.
 local function trimmed(text)
   local first = find(text, '[^\r\n]')
   return first and match(text, '^.*[^\r\n]', first) or ''
@@ -705,7 +714,8 @@ local function run(f, protocol, keys, arguments)
   end
   value = copied(value) -- without its metatable, whose errors nothing would catch here
   local text = type(value.err) == 'table' and 'ERR unknown error' or value.err
-  local place = value.line and value.source and value.source .. ':' .. value.line or nil
+  local has_place = type(value.source) == 'string' and type(value.line) == 'number'
+  local place = has_place and value.source .. ':' .. value.line or nil
   return encoded({err = tostring(text)}), value.ignore_error_stats_update == true, place
 end
 

@@ -19,6 +19,13 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         ("return {unpack({1}, 1 - 2^31)}", TOO_MANY),
         ("return {unpack({[0] = 7, 8}, 0)}", b"*2\r\n:7\r\n:8\r\n"),
         ("local s = ('-'):rep(20000) return {s:find(s, 1, true)}", b":20000"),
+        (
+            "return coroutine.wrap(function() error({err='MINE', line=1, source={}}) end)()",
+            b"-MINE",
+        ),
+        ("table.insert(_G, 1)", b"readonly table"),
+        ("table.insert(redis.call('set', 'a', 1), 1)", b"readonly table"),
+        ("local t = {} table.insert(t, 2) table.insert(t, 1, 1) return t", b":1\r\n:2\r\n"),
         ("redis.log(0 / 0, 'text')", b"Invalid debug level"),
         (f"return {FAILING}", b"-MINE"),
         (f"error({FAILING})", b"-MINE"),
