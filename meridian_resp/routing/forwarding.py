@@ -268,7 +268,7 @@ class Forwarding:
             raise NotYet
 
     def abandon(self, request: Request) -> None:
-        """Stops waiting for a request without effects, so that it delays no later command."""
+        """Stops waiting for a request, which must not write, so that it delays no other one."""
         if request.is_settled:
             return
         if request.route is None:

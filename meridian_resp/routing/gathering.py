@@ -239,26 +239,30 @@ class Gathering:
         """
         copies = 0
         requests: list[tuple[Request, int]] = []
-        with trio.move_on_after(timeout_s):
-            while copies < wanted:
-                requests = []
-                for number in session.written or list(self._partitions)[:1]:
-                    if number not in self._partitions:
+        try:
+            with trio.move_on_after(timeout_s):
+                while copies < wanted:
+                    requests = []
+                    for number in session.written or list(self._partitions)[:1]:
+                        if number not in self._partitions:
+                            session.written.clear()
+                            return 0
+                        slot = self._partitions[number].slots.ranges[0][0]
+                        one = self._forwarding.forward(
+                            session, slot, [], "ALL", False, Kind.CONFIRM
+                        )
+                        one.message.count = -(copies + 1) if is_fsynced else copies + 1
+                        requests.append((one, session.written.get(number, 0)))
+                    if {await self._forwarding.wait_reply(one) for one, _ in requests} != {OK}:
+                        await trio.sleep(_RETRY_S)
+                    elif any(term and term != one.message.term for one, term in requests):
                         session.written.clear()
                         return 0
-                    slot = self._partitions[number].slots.ranges[0][0]
-                    one = self._forwarding.forward(session, slot, [], "ALL", False, Kind.CONFIRM)
-                    one.message.count = -(copies + 1) if is_fsynced else copies + 1
-                    requests.append((one, session.written.get(number, 0)))
-                if {await self._forwarding.wait_reply(one) for one, _ in requests} != {OK}:
-                    await trio.sleep(_RETRY_S)
-                elif any(term and term != one.message.term for one, term in requests):
-                    session.written.clear()
-                    return 0
-                else:
-                    copies += 1
-        for one, _ in requests:
-            self._forwarding.abandon(one)
+                    else:
+                        copies += 1
+        finally:
+            for one, _ in requests:
+                self._forwarding.abandon(one)
         for number in session.written:
             if number in self._partitions and 2 * copies > len(self._partitions[number].voters):
                 session.written[number] = 0

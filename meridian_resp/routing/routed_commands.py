@@ -236,7 +236,6 @@ class RoutedCommands:
         if not command.is_blocking:
             return request
         self._forwarding.block(request, command.spec)
-        session.is_blocked = True
         return Later(partial(self._wait_unblocked, context, request), is_wait=True)
 
     async def _wait_unblocked(self, context: Context, request: Request) -> bytes:
