@@ -62,8 +62,8 @@ from storage.keys import (
 _AMPLE_ROOM_BYTES: Final = 64 << 20
 _TRIM_PERIOD_MS: Final = 5
 _LONG_RECORD_BYTES: Final = 16384
-#: If the batch may hold this many bytes of older versions of a string, only its last version is
-#: added. A script that repeats SETBIT or APPEND would otherwise keep a copy for each call.
+#: An overwritten string is written at the end of the tick if its size times the number of batch
+#: entries exceeds this. A script that repeats APPEND would otherwise keep a copy for each call.
 _VERSIONS_BYTES_MAX: Final = 4 << 20
 _crc16 = binascii.crc_hqx
 _OPEN_BRACE = ord("{")

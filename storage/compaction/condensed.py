@@ -50,7 +50,7 @@ def read_pieces(
         start = position + _HEAD.size
         body = bytes(data[start : start + length])
         if not length or len(body) != length or checksum(body) != crc:
-            raise CorruptionError(name, position, "the checksum of a piece does not match")
+            raise CorruptionError(name, position, "a piece is empty or has a wrong checksum")
         position = start + length
         keys, records = marshal.loads(
             body
