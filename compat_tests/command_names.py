@@ -33,6 +33,10 @@ SORTED_SETS = (
     "zremrangebyrank", "zremrangebyscore", "zrevrange", "zrevrangebylex", "zrevrangebyscore",
     "zrevrank", "zscan", "zscore", "zunion", "zunionstore",
 )  # fmt: skip
+STREAMS = (
+    "xack", "xadd", "xautoclaim", "xclaim", "xdel", "xgroup", "xinfo", "xlen", "xpending",
+    "xrange", "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim",
+)  # fmt: skip
 GEO = (
     "geoadd", "geodist", "geohash", "geopos", "georadius", "georadius_ro", "georadiusbymember",
     "georadiusbymember_ro", "geosearch", "geosearchstore",
@@ -57,7 +61,7 @@ SCRIPTING = ("eval", "eval_ro", "evalsha", "evalsha_ro", "function", "script")
 
 COMMANDS = (
     *CONNECTION, *STRINGS, *BITMAPS, *HYPERLOGLOGS, *HASHES, *LISTS, *BLOCKING, *SETS,
-    *SORTED_SETS, *GEO, *GENERIC, *SERVER, *CLUSTER, *TRANSACTIONS, *PUBSUB, *SCRIPTING,
+    *SORTED_SETS, *STREAMS, *GEO, *GENERIC, *SERVER, *CLUSTER, *TRANSACTIONS, *PUBSUB, *SCRIPTING,
 )  # fmt: skip
 
 SUBCOMMANDS = {
@@ -127,5 +131,7 @@ SUBCOMMANDS = {
     "object": ("encoding", "freq", "help", "idletime", "refcount"),
     "script": ("debug", "exists", "flush", "help", "kill", "load"),
     "slowlog": ("get", "help", "len", "reset"),
+    "xgroup": ("create", "createconsumer", "delconsumer", "destroy", "help", "setid"),
+    "xinfo": ("consumers", "groups", "help", "stream"),
 }
 QUALIFIED = tuple(f"{parent}|{name}" for parent, names in SUBCOMMANDS.items() for name in names)

@@ -19,7 +19,8 @@ from random import Random
 
 #: Each has a rule for its commands, and one with the suffix `_write` that creates values.
 GROUPS = (
-    "strings", "bitmaps", "hyperloglogs", "hashes", "lists", "sets", "sorted_sets", "geo", "keys",
+    "strings", "bitmaps", "hyperloglogs", "hashes", "lists", "sets", "sorted_sets", "geo",
+    "streams", "keys",
 )  # fmt: skip
 CONNECTIONS = 3
 

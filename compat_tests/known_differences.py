@@ -146,6 +146,42 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "The command runs again. So queues keep their priorities.",
     ),
     KnownDifference(
+        "stream-reads",
+        "XREAD, XREADGROUP",
+        "answer a blocked client with one stream, and at most 1000 entries without COUNT",
+        "run again, and answer with all streams that have new entries, as Redis does from 7.2 on. "
+        "If XREADGROUP repeats a key, it reads new and pending entries once each",
+        "The commands have one implementation, which never delivers an entry twice.",
+    ),
+    KnownDifference(
+        "stream-trimming",
+        "XADD, XTRIM with `~`",
+        "removes only whole nodes of up to 100 entries",
+        "trims exactly, but at most LIMIT entries (default 10,000)",
+        "Each entry is a record, so exact trimming costs no more.",
+    ),
+    KnownDifference(
+        "stream-tree",
+        "XINFO STREAM",
+        "`radix-tree-keys` and `radix-tree-nodes` describe its tree",
+        "both are 0",
+        "Meridian has no radix tree.",
+    ),
+    KnownDifference(
+        "stream-watch",
+        "WATCH of a stream",
+        "ignores changes of consumer groups, and XSETID",
+        "counts them as changes of the key, also deliveries and XACK",
+        "Groups are stored with their stream, and change its version.",
+    ),
+    KnownDifference(
+        "stream-entry-size",
+        "XADD",
+        "an entry may have 1 GB",
+        "all fields and values of an entry count together towards value-size-max-bytes",
+        "An entry is one record.",
+    ),
+    KnownDifference(
         "pushes-in-transactions",
         "PUBLISH in a transaction, to a channel that the client itself has subscribed to",
         "the message is in the middle of EXEC's reply",
@@ -182,8 +218,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "dump-payloads",
         "DUMP, RESTORE",
         "DUMP writes compact, compressed encodings; IDLETIME and FREQ influence eviction",
-        "DUMP writes plain encodings, which Redis reads. RESTORE always checks the whole payload, "
-        "limits its decompressed size, and refuses streams. IDLETIME and FREQ have no effect",
+        "DUMP writes plain encodings, which Redis reads. RESTORE always checks the whole payload "
+        "and limits its decompressed size. IDLETIME and FREQ have no effect",
         "Meridian has other data structures, and records neither time nor number of reads.",
     ),
     KnownDifference(
@@ -449,7 +485,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "later-commands",
-        "streams, ACL SETUSER",
+        "ACL SETUSER and the other subcommands that manage users",
         "all commands of 7.0",
         "missing; the reply is `unknown command`",
         "They are not implemented yet. docs/commands.md lists all commands that are.",

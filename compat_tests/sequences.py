@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
-from compat_tests.both import Both, is_close, shown
+from compat_tests.both import CLOCK_TOLERANCE_MS, Both, is_close, shown
 from compat_tests.grammar import CONNECTIONS, Step
 from compat_tests.known_differences import reason_for
 from compat_tests.raw_client import Argument, RawClient, parse, split_elements
@@ -52,10 +52,16 @@ def agree(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
         and b"ALPHA" in map(bytes.upper, command)
     ):
         return _up_to_zero_bytes(one) == _up_to_zero_bytes(other)
+    if name in ("XINFO", "XPENDING"):
+        return _agree_up_to_times(_stream_facts(one), _stream_facts(other), name)
     if name == "RANDOMKEY":
         return (one is None) == (other is None)
     if name == "SCAN":
         return set(other[1]) <= set(one[1])  # an iteration may need several calls
+    return _agree_up_to_order(name, one, other)
+
+
+def _agree_up_to_order(name: str, one: Any, other: Any) -> bool:
     if name in _UNORDERED:
         return sorted(one) == sorted(other)
     if name == "ZRANDMEMBER" and len(one) == len(other):
@@ -70,6 +76,42 @@ def agree(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
     if name in ("HSCAN", "ZSCAN"):
         return sorted(_pairs_of(one[1])) == sorted(_pairs_of(other[1]))
     return False
+
+
+def _stream_facts(reply: Any) -> Any:
+    """Returns a reply of XINFO with lists in place of maps, and without the sizes of the tree."""
+    reason_for("stream-tree")
+    if isinstance(reply, dict):
+        reply = [item for pair in reply.items() for item in pair]
+    if not isinstance(reply, list):
+        return reply
+    if reply[2:3] == [b"radix-tree-keys"]:
+        reply = reply[:2] + reply[6:]
+    return [*map(_stream_facts, reply)]
+
+
+def _agree_up_to_times(one: Any, other: Any, name: str = "") -> bool:
+    """Unix times, and the idle times in XPENDING and XINFO CONSUMERS, may differ a little."""
+    if not (isinstance(one, list) and isinstance(other, list)):
+        is_time = isinstance(one, int) and one > 10**12
+        return is_close(one, other, CLOCK_TOLERANCE_MS * is_time)
+    is_pending = name == "XPENDING" and [*map(type, one)] == [bytes, bytes, int, int]
+    idle_at = 2 if is_pending else 5 if one[4:5] == [b"idle"] else None
+    return len(one) == len(other) and all(
+        is_close(*pair, CLOCK_TOLERANCE_MS) if at == idle_at else _agree_up_to_times(*pair, name)
+        for at, pair in enumerate(zip(one, other, strict=True))
+    )
+
+
+def stream_contents(client: RawClient, key: bytes) -> Any:
+    """Returns the entries, counters, groups and pending entries of a stream, without times."""
+
+    def without_times(item: Any) -> Any:
+        if isinstance(item, list):
+            return [*map(without_times, item)]
+        return "time" if isinstance(item, int) and item > 10**12 else item
+
+    return without_times(_stream_facts(client.value("XINFO", "STREAM", key, "FULL", "COUNT", 0)))
 
 
 def _up_to_zero_bytes(items: list[bytes | None]) -> list[bytes | None]:
@@ -175,6 +217,7 @@ READING: dict[bytes, tuple[Argument, ...]] = {
     b"list": ("LRANGE", 0, -1),
     b"set": ("SMEMBERS",),
     b"zset": ("ZRANGE", 0, -1, "WITHSCORES"),
+    b"stream": ("XLEN",),
 }
 
 
@@ -200,6 +243,8 @@ def contents(client: RawClient) -> dict[tuple[int, bytes], tuple[Any, Any, int]]
             elif kind == b"string" and value.startswith(b"HYLL"):
                 reason_for("hyperloglog")
                 whole = client.value("PFCOUNT", key)
+            elif kind == b"stream":
+                whole = stream_contents(client, key)
             elif kind == b"zset":
                 whole = [b"0" if item == b"-0" else item for item in value]
             found[database, key] = (whole, kind, expiry)

@@ -9,6 +9,7 @@ import attrs
 
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.numbers import parse_int64
+from meridian_resp.session.outcomes import stream_options
 from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
 
 NO_KEYS = "ERR The command has no key arguments"
@@ -69,6 +70,13 @@ def flags_in_use(spec: CommandSpec, keys: Keys, arguments: list[bytes]) -> tuple
             return ("RW", "access", "update")
         return ("OW", "update")
     return tuple(flag for flag in keys.flags if flag not in ("variable_flags", "incomplete"))
+
+
+def stream_keys(arguments: list[bytes]) -> list[int]:
+    """Returns the indexes of the keys of XREAD or XREADGROUP; none if the call is invalid."""
+    first = stream_options(arguments).get(b"STREAMS", len(arguments))
+    count, is_odd = divmod(len(arguments) - first, 2)
+    return [] if is_odd else list(range(first, first + count))
 
 
 def _places(keys: Keys, arguments: list[bytes]) -> list[int]:

@@ -30,7 +30,7 @@ FRAME: Final = Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
 QUICK: Final = FRAME | Flag.FAST | Flag.ALLOW_BUSY
 #: Commands that need the elements of their keys.
 _ELEMENT_GROUPS: Final = (
-    Group.HASH, Group.LIST, Group.SET, Group.SORTED_SET, Group.GEO, Group.SCRIPTING,
+    Group.HASH, Group.LIST, Group.SET, Group.SORTED_SET, Group.GEO, Group.STREAM, Group.SCRIPTING,
 )  # fmt: skip
 _ELEMENT_COMMANDS: Final = frozenset({"copy", "move", "rename", "renamenx", "sort", "sort_ro"})
 

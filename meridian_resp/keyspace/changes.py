@@ -35,7 +35,7 @@ class Elements:
 
 @attrs.define(eq=False)
 class LongRemoval(Elements):
-    """Removes long ranges of a list or sorted set. Call `Collection.prepare` first."""
+    """Removes long ranges of a list, sorted set or stream. Call `Collection.prepare` first."""
 
     #: (index, count) of disjoint ranges, the last range first.
     change: list[tuple[int, int]]

@@ -1,4 +1,4 @@
-"""The base class of hashes, lists, sets and sorted sets."""
+"""The base class of hashes, lists, sets, sorted sets and streams."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Collection(abc.ABC):
         """Applies a change that was passed to `Effects.change`. Must not fail."""
 
     def remove_range(self, index: int, count: int) -> None:
-        """Removes consecutive elements of a list or sorted set. Call `prepare` first."""
+        """Removes consecutive elements of a list, sorted set or stream. Call `prepare` first."""
         raise TypeError(f"the elements of a {self.kind.name} have no indexes")
 
     def prepare(self) -> None:

@@ -433,6 +433,10 @@ class KeyspaceState:
             self.changed.append(database)
         database.changed[key] = None
 
+    def wake_all(self, database: Database) -> None:
+        """Makes clients that wait for keys of a database check its new contents."""
+        self.ready.update(dict.fromkeys([(database, key) for key in database.awaited]))
+
     def write_changes(self) -> None:
         """Writes the records of all changed keys to the batches, one per key.
 

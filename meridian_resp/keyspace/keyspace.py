@@ -204,9 +204,7 @@ class Keyspace:
                     self.numbered.has_new_counts = True
                     hot[key] = change
                 else:
-                    database.cache_bytes += live_bytes(key, change) - live_bytes(key, old)
-                    self._replace(database, key, old, change)
-                    self.large.discard(old)
+                    self._replace_by_string(database, key, old, change)
                 entries, size = database.batch.entries, len(change)
                 if old is not NEVER and size * len(entries) > _VERSIONS_BYTES_MAX:
                     self.state.note_change(database, key)
@@ -218,6 +216,13 @@ class Keyspace:
             if self.state.observers is not None or self.jobs.by_place:
                 self._tell(database, key, change, old)
         pending.clear()
+
+    def _replace_by_string(self, database: Database, key: bytes, old: Live, new: bytes) -> None:
+        database.cache_bytes += live_bytes(key, new) - live_bytes(key, old)
+        self._replace(database, key, old, new)
+        self.large.discard(old)
+        if key in database.awaited:
+            self.ready[database, key] = None
 
     def _tell(self, database: Database, key: bytes, change: Change, old: Live) -> None:
         if not isinstance(change, SetExpiry):
@@ -449,6 +454,7 @@ class Keyspace:
         self.state.write_changes()
         self.state.garbage.extend(database.drop_cache())
         database.count = database.expiring = 0
+        self.state.wake_all(database)
         if database.log is None:
             self.numbered.renew_id(database)
         else:

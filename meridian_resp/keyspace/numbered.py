@@ -251,12 +251,8 @@ class NumberedDatabases:
         first.expiring, second.expiring = second.expiring, first.expiring
         first.cache_bytes, second.cache_bytes = second.cache_bytes, first.cache_bytes
         self._write_ids(first)
-        self._wake_all(first)
-        self._wake_all(second)
-
-    def _wake_all(self, database: Database) -> None:
-        """Makes clients that wait for keys of a database check its new contents."""
-        self._state.ready.update(dict.fromkeys([(database, key) for key in database.awaited]))
+        self._state.wake_all(first)
+        self._state.wake_all(second)
 
     def _write_ids(self, database: Database) -> None:
         self._state.version += 1
@@ -268,4 +264,4 @@ class NumberedDatabases:
     def _restore_id(self, database: Database, keyspace_id: int) -> None:
         database.keyspace_id = keyspace_id
         self._state.garbage.extend(database.drop_cache())
-        self._wake_all(database)
+        self._state.wake_all(database)

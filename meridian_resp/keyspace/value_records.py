@@ -150,12 +150,16 @@ def _summary_of(encoded: bytes, kind: int) -> Summary:
         raise CorruptionError("", None, f"a collection can't be decoded: {failure}") from None
     end = left = summary.count
     for index, count in summary.removals:
-        if not 0 <= index < index + count <= end or kind not in (Kind.LIST, Kind.SORTED_SET):
+        if not 0 <= index < index + count <= end or not _is_removable(kind, index):
             raise CorruptionError("", None, "a collection has an invalid removed range")
         end, left = index, left - count
     if left <= 0 or summary.content_bytes < 0:
         raise CorruptionError("", None, "a collection has an invalid size")
     return summary
+
+
+def _is_removable(kind: int, index: int) -> bool:
+    return kind in (Kind.LIST, Kind.SORTED_SET) or (kind == Kind.STREAM and not index)
 
 
 # --- fields and members ---

@@ -25,13 +25,14 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
 from meridian_resp.routing.messages import ANY_TERM, ForwardedReply, Kind, Status
 from meridian_resp.routing.routing import common_slot
+from meridian_resp.session.outcomes import with_last_arguments
 from meridian_resp.session.registry import Flag, Group
 from meridian_resp.session.replies import LongReply
 from meridian_resp.session.session import InternalSession
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
     from meridian_resp.routing.connections import Peer
     from meridian_resp.routing.messages import ForwardedRequest
@@ -84,6 +85,12 @@ class ProxySession(InternalSession):
     request: ForwardedRequest
     #: None for a read that any replica may answer.
     partition: Partition | None
+
+    def replace_last_arguments(self, last: Sequence[bytes]) -> None:
+        """Changes the blocked request here and at its sender; see `WaitForKeys`."""
+        request = self.request
+        request.commands[0] = with_last_arguments(request.commands[0], last)
+        self.peer.replies.append(ForwardedReply(request.number, b" ".join(last), Status.RUNNING))
 
 
 class _Lane:

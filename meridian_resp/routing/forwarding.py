@@ -28,7 +28,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, error
 from meridian_resp.routing.messages import ForwardedRequest, Kind, Status
 from meridian_resp.routing.replicas import ONE, note_write
-from meridian_resp.session.outcomes import NotYet, with_less_time
+from meridian_resp.session.outcomes import NotYet, with_last_arguments, with_less_time
 from meridian_resp.session.replies import PendingReply
 
 if TYPE_CHECKING:
@@ -313,6 +313,9 @@ class Forwarding:
             if answer.status is _RUNNING:
                 if request.blocking is None:
                     request.since = self._monotonic()
+                else:
+                    commands = request.message.commands
+                    commands[0] = with_last_arguments(commands[0], answer.reply.split())
                 continue
             del in_flight[answer.number]
             peer.request_bytes -= request.size

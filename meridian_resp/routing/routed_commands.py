@@ -40,6 +40,7 @@ from meridian_resp.session.outcomes import (
     RunAgain,
     Slices,
     WaitForKeys,
+    may_block,
     run_to_end,
 )
 from meridian_resp.session.registry import WRITING, Flag, Group
@@ -222,6 +223,9 @@ class RoutedCommands:
         self, command: _Command, context: Context, arguments: list[bytes], slot: int, level: str
     ) -> Outcome:
         session = context.session
+        is_blocking = command.is_blocking and may_block(command.spec, arguments)
+        if is_blocking and command.is_for_replicas and level in ONE:
+            level = "QUORUM"  # only the leader wakes blocked clients
         if level in ONE and command.is_for_replicas and slot not in session.forwarded:
             outcome = self._read_copy(command, context, arguments, slot)
             if outcome is not None:
@@ -233,7 +237,7 @@ class RoutedCommands:
         if command.is_script:
             arguments = _with_source(context, command.spec, arguments)
         request = self._forwarding.forward(session, slot, [arguments], level, command.is_write)
-        if not command.is_blocking:
+        if not is_blocking:
             return request
         self._forwarding.block(request, command.spec)
         return Later(partial(self._wait_unblocked, context, request), is_wait=True)

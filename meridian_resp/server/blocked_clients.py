@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import heapq
 import itertools
-from collections import OrderedDict
-from collections.abc import Callable
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -63,6 +63,8 @@ class BlockedClients:
         #: In order of arrival. Repeatedly removing the first entry of a plain dict would become
         #: slower each time.
         self._queues: dict[tuple[Database, bytes], OrderedDict[BlockedCommand, None]] = {}
+        #: How many commands of each queue have `WaitForKeys.needs_keys`.
+        self._needing: Counter[tuple[Database, bytes]] = Counter()
         #: (Unix ms, number of the wait, command), a heap.
         self._deadlines: list[tuple[int, int, BlockedCommand]] = []
         self._numbers = itertools.count()
@@ -77,6 +79,8 @@ class BlockedClients:
         for key in wait.keys:
             database.awaited.add(key)
             self._queues.setdefault((database, key), OrderedDict())[command] = None
+        if wait.needs_keys:
+            self._needing.update({(database, key) for key in wait.keys})
         if wait.until_ms:
             heapq.heappush(self._deadlines, (wait.until_ms, next(self._numbers), command))
             if len(self._deadlines) > 2 * len(self._commands) + _STALE_DEADLINES_MAX:
@@ -94,8 +98,10 @@ class BlockedClients:
                 place = command.database, key
                 queue = self._queues[place]
                 del queue[command]
+                if command.wait.needs_keys:
+                    self._needing[place] -= 1
                 if not queue:
-                    del self._queues[place]
+                    del self._queues[place], self._needing[place]
                     command.database.awaited.remove(key)
         return command
 
@@ -138,17 +144,23 @@ class BlockedClients:
         self, place: tuple[Database, bytes], run_again: Callable[[BlockedCommand], bool]
     ) -> None:
         queue = self._queues[place]
-        kept = []
+        kept, kind = [], _kind_at(*place)
+        unanswered: set[Hashable] = set()
         for _ in range(len(queue)):
-            kind = _kind_at(*place)
-            if kind == Kind.ABSENT:
+            if kind == Kind.ABSENT and not self._needing[place]:
                 break
             command = next(iter(queue))
-            if kind in (command.wait.kind, None) and run_again(command):
-                self.remove(command.session)
-            else:
-                queue.move_to_end(command)
-                kept.append(command)
+            wait = command.wait
+            if (kind in (wait.kind, None) or wait.needs_keys) and wait.question not in unanswered:
+                is_served = run_again(command)
+                kind = _kind_at(*place)
+                if is_served:
+                    self.remove(command.session)
+                    continue
+                if wait.question is not None:
+                    unanswered.add(wait.question)
+            queue.move_to_end(command)
+            kept.append(command)
         for command in reversed(kept):
             queue.move_to_end(command, last=False)
 

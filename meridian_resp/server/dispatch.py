@@ -31,6 +31,7 @@ from meridian_resp.session.outcomes import (
     Slices,
     WaitForKeys,
     run_to_end,
+    with_last_arguments,
 )
 from meridian_resp.session.registry import CommandSpec, Flag
 from meridian_resp.session.replies import PushedMessage
@@ -449,6 +450,10 @@ class Dispatcher:
             level = session.consistency
             database = self._keyspace.state.find_database(session.database.index, outcome.keys[0])
             assert database is not None
+            if outcome.last_arguments:
+                arguments = with_last_arguments(arguments, outcome.last_arguments)
+                if isinstance(session, ProxySession):
+                    session.replace_last_arguments(outcome.last_arguments)
             self.blocked.add(
                 BlockedCommand(session, runnable, arguments, level, database, outcome)
             )

@@ -10,17 +10,22 @@ whenever one of the keys has changed.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator, Sequence
-from typing import TYPE_CHECKING, Union
+import sys
+from collections.abc import Awaitable, Callable, Generator, Hashable, Sequence
+from typing import Final, Union
 
 import attrs
 
 from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.protocol.numbers import INT64_MAX, parse_double, parse_int64
 from meridian_resp.protocol.replies import Reply
+from meridian_resp.session.registry import CommandSpec, Group
 
-if TYPE_CHECKING:
-    from meridian_resp.session.registry import CommandSpec
+#: The options of XREAD and XREADGROUP with their numbers of values. STREAMS has all that follow.
+_STREAM_OPTIONS: Final = {
+    b"BLOCK": 1, b"COUNT": 1, b"GROUP": 2, b"NOACK": 0, b"STREAMS": sys.maxsize,
+}  # fmt: skip
 
 
 @attrs.define(eq=False)
@@ -79,11 +84,19 @@ class WaitForKeys:
     Attributes:
         kind: the command runs again only when a key has a value of this type.
         until_ms: Unix milliseconds, 0 for no timeout.
+        last_arguments: replace the last arguments whenever the command runs again, also on
+            another node. They contain no spaces. XREAD replaces `$` by the id that it stands for.
+        question: if a command must still wait, others with an equal question must wait too, and
+            are not run. None is equal to no other question.
+        needs_keys: the command also runs again when a key is deleted or gets another type.
     """
 
     kind: Kind
     keys: Sequence[bytes]
     until_ms: int
+    last_arguments: Sequence[bytes] = ()
+    question: Hashable = None
+    needs_keys: bool = False
 
 
 Outcome = Union[Reply, Slices, Later, WaitForKeys]
@@ -94,21 +107,51 @@ def run_to_end(outcome: Slices) -> Reply:
     return finish(outcome.steps)
 
 
+def may_block(spec: CommandSpec, arguments: list[bytes]) -> bool:
+    """Returns whether a call of a command with the flag BLOCKING has a timeout."""
+    return _timeout_place(spec, arguments) is not None
+
+
 def with_timeout(spec: CommandSpec, arguments: list[bytes], seconds: float) -> list[bytes]:
     """Returns a blocking command with another timeout, of at least a millisecond."""
-    changed = list(arguments)
-    changed[_timeout_place(spec)] = b"%.3f" % max(seconds, 0.001)
+    changed, place, seconds = list(arguments), _timeout_place(spec, arguments), max(seconds, 0.001)
+    assert place is not None
+    if spec.group is Group.STREAM:
+        changed[place] = b"%d" % min(round(seconds * 1000), INT64_MAX)
+    else:
+        changed[place] = b"%.3f" % seconds
     return changed
 
 
 def with_less_time(spec: CommandSpec, arguments: list[bytes], passed_s: float) -> list[bytes]:
     """Returns a blocking command with `passed_s` subtracted from its timeout, if it has one."""
-    try:
-        seconds = float(arguments[_timeout_place(spec)])
-    except ValueError:
-        return arguments
+    place = _timeout_place(spec, arguments)
+    assert place is not None
+    if spec.group is Group.STREAM:
+        seconds = (parse_int64(arguments[place]) or 0) / 1000
+    else:
+        seconds = parse_double(arguments[place]) or 0
     return with_timeout(spec, arguments, seconds - passed_s) if seconds > 0 else arguments
 
 
-def _timeout_place(spec: CommandSpec) -> int:
+def with_last_arguments(arguments: list[bytes], last: Sequence[bytes]) -> list[bytes]:
+    """Returns a command whose last arguments are replaced. Its name is never replaced."""
+    return [*arguments[: -len(last)], *last] if 0 < len(last) < len(arguments) else arguments
+
+
+def stream_options(arguments: list[bytes]) -> dict[bytes, int]:
+    """Returns the options of XREAD or XREADGROUP, each with the index of the argument after it.
+
+    A search for their names would be wrong, because a group may be called STREAMS or BLOCK.
+    """
+    found, at = {}, 1
+    while at < len(arguments) - 1 and (name := arguments[at].upper()) in _STREAM_OPTIONS:
+        found[name] = at + 1
+        at += 1 + _STREAM_OPTIONS[name]
+    return found
+
+
+def _timeout_place(spec: CommandSpec, arguments: list[bytes]) -> int | None:
+    if spec.group is Group.STREAM:
+        return stream_options(arguments).get(b"BLOCK")
     return 1 if spec.name.endswith("mpop") else -1

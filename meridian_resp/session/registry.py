@@ -102,7 +102,7 @@ class Keys:
     `first + count_at`, and the keys follow it.
 
     `search` is for keys that no such rule describes. It returns the indexes of the keys. COMMAND
-    shows these specifications as unknown.
+    shows these specifications as unknown, unless a `keyword` describes the usual calls.
     """
 
     flags: tuple[str, ...]

@@ -1,12 +1,12 @@
-"""Decodes the compact encodings of Redis: LZF, intsets, listpacks and ziplists.
+"""The encodings of Redis: lengths, strings, LZF, intsets, listpacks and ziplists.
 
-The bytes come from clients. Malformed ones raise CommandError. A claimed length alone never
-causes an allocation.
+Decoded bytes come from clients. Malformed ones raise CommandError. A claimed length alone
+never causes an allocation.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from meridian_resp.errors import CommandError
@@ -46,12 +46,62 @@ class Cursor:
         self.at += 1
         return self._data[self.at - 1]
 
+    def length(self, first: int | None = None) -> int:
+        """Reads a length. `first` is its first byte, if that was read already."""
+        first = self.byte() if first is None else first
+        if first < 0x40:
+            return first
+        if first < 0x80:
+            return (first & 0x3F) << 8 | self.byte()
+        require(first in (0x80, 0x81))
+        return int.from_bytes(self.take(4 if first == 0x80 else 8))
+
     def unsigned(self, length: int) -> int:
         return int.from_bytes(self.take(length), "little")
 
     def decimal(self, length: int) -> bytes:
         """Reads a signed integer; returns it as text."""
         return b"%d" % int.from_bytes(self.take(length), "little", signed=True)
+
+
+def encode_length(length: int) -> bytes:
+    if length < 1 << 6:
+        return length.to_bytes(1)
+    if length < 1 << 14:
+        return (0x4000 | length).to_bytes(2)
+    return b"\x80" + length.to_bytes(4) if length < 1 << 32 else b"\x81" + length.to_bytes(8)
+
+
+def encode_string(text: bytes) -> bytes:
+    return encode_length(len(text)) + text
+
+
+def encode_listpack(items: Sequence[bytes | int]) -> bytes:
+    """Encodes strings and signed 64-bit integers."""
+    pieces: list[bytes] = []
+    for item in items:
+        if isinstance(item, int):
+            is_small = 0 <= item < 0x80
+            entry = (
+                bytes([item]) if is_small else b"\xf4" + item.to_bytes(8, "little", signed=True)
+            )
+        elif len(item) < 0x40:
+            entry = bytes([0x80 | len(item)]) + item
+        else:
+            entry = b"\xf0" + len(item).to_bytes(4, "little") + item
+        size = len(entry)
+        highest, *lower = range(7 * _back_length_bytes(size) - 7, -1, -7)
+        pieces += entry, bytes([size >> highest, *[size >> one & 0x7F | 0x80 for one in lower]])
+    body, count = b"".join(pieces), min(len(items), _UNKNOWN_COUNT)
+    return (len(body) + 7).to_bytes(4, "little") + count.to_bytes(2, "little") + body + b"\xff"
+
+
+def _back_length_bytes(length: int) -> int:
+    """Returns the size of the length that follows an entry of a listpack, 7 bits per byte.
+
+    Some of these lengths have a leading zero byte.
+    """
+    return 1 if length < 128 else -(-(length + 1).bit_length() // 7)
 
 
 def decompress(data: bytes, length: int) -> Steps[bytes]:
@@ -91,9 +141,8 @@ def listpack_items(data: bytes) -> Iterator[bytes]:
     claimed, count = cursor.unsigned(2), 0
     while (start := cursor.at) < cursor.end:
         item = _listpack_item(cursor)
-        # The length of the entry follows, 7 bits per byte. Some have a leading zero byte.
         length, repeated = cursor.at - start, 0
-        for byte in cursor.take(1 if length < 128 else -(-(length + 1).bit_length() // 7)):
+        for byte in cursor.take(_back_length_bytes(length)):
             repeated = repeated << 7 | byte & 0x7F
         require(repeated == length)
         count += 1

@@ -9,7 +9,7 @@ import enum
 import math
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from typing import Final, cast
 
@@ -22,15 +22,19 @@ from meridian_resp.transfer.encodings import (
     BAD_FORMAT,
     Cursor,
     decompress,
+    encode_length,
+    encode_string,
     intset_items,
     listpack_items,
     require,
     ziplist_items,
 )
+from meridian_resp.transfer.streams import StreamReader, write_stream
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.lists.value import List, Splice
 from meridian_resp.types.sets.value import Set
 from meridian_resp.types.sorted_sets.value import SortedSet
+from meridian_resp.types.streams.value import Stream
 
 RDB_VERSION: Final = 10
 WRONG_FOOTER: Final = "ERR DUMP payload version or checksum are wrong"
@@ -67,9 +71,11 @@ class RdbType(enum.IntEnum):
     SORTED_SET_ZIPLIST = 12
     HASH_ZIPLIST = 13
     LIST_OF_ZIPLISTS = 14
+    STREAM_WITHOUT_COUNTERS = 15
     HASH_LISTPACK = 16
     SORTED_SET_LISTPACK = 17
     LIST_OF_LISTPACKS = 18
+    STREAM = 19
 
 
 _Unpack = Callable[[bytes], Iterator[bytes]]
@@ -94,9 +100,15 @@ _COLLECTIONS: Final[dict[int, tuple[type[Collection], _Unpack | None]]] = {
 def write_payload(value: bytes | Collection) -> Steps[bytes]:
     """Encodes a value, which must not change in the meantime."""
     if isinstance(value, bytes):
-        return (yield from with_footer([bytes([RdbType.STRING]), _length(len(value)), value]))
+        return (
+            yield from with_footer([bytes([RdbType.STRING]), encode_length(len(value)), value])
+        )
+    if isinstance(value, Stream):
+        return (
+            yield from with_footer([bytes([RdbType.STREAM]), *(yield from write_stream(value))])
+        )
     rdb_type, elements = _encoded_elements(value)
-    pieces = [bytes([rdb_type]), _length(len(value))]
+    pieces = [bytes([rdb_type]), encode_length(len(value))]
     count = slice_length(len(value), value.content_bytes)
     while piece := b"".join(islice(elements, count)):
         pieces.append(piece)
@@ -106,7 +118,7 @@ def write_payload(value: bytes | Collection) -> Steps[bytes]:
 
 def write_libraries(codes: Iterable[bytes]) -> Steps[bytes]:
     """Encodes the payload of FUNCTION DUMP."""
-    return with_footer([bytes([_LIBRARY]) + _string(code) for code in codes])
+    return with_footer([bytes([_LIBRARY]) + encode_string(code) for code in codes])
 
 
 def with_footer(pieces: list[bytes]) -> Steps[bytes]:
@@ -141,13 +153,15 @@ class PayloadReader:
 
     def read_collection(self) -> Steps[Collection]:
         cursor, rdb_type = self._cursor, (yield from self._read_type())
+        if rdb_type in (RdbType.STREAM, RdbType.STREAM_WITHOUT_COUNTERS):
+            return (yield from self._read_stream(has_counters=rdb_type == RdbType.STREAM))
         require(rdb_type in _COLLECTIONS)
         collection, unpack = _COLLECTIONS[rdb_type]
         value, paused_at = collection(), 0
         if unpack is not None:
             yield from self._read_packed(value, unpack)
         else:
-            for _ in range(self._length(cursor.byte())):
+            for _ in range(cursor.length()):
                 yield from self._read_entry(value, rdb_type)
                 if len(self._items) >= _SLICE_ITEMS or cursor.at > paused_at + _SLICE_BYTES:
                     self._add_items(value)
@@ -182,6 +196,14 @@ class PayloadReader:
         if version > RDB_VERSION or checksum != (yield from _checksum(self._payload, end + 2)):
             raise CommandError(WRONG_FOOTER)
 
+    def _read_stream(self, *, has_counters: bool) -> Steps[Stream]:
+        cursor, string = self._cursor, partial(self._string, is_value=False)
+        value = yield from StreamReader(
+            cursor, string, self._check, has_counters=has_counters
+        ).read()
+        require(cursor.at == cursor.end)
+        return value
+
     def _read_entry(self, value: Collection, rdb_type: int) -> Steps[None]:
         """Reads an element, a pair, or a node of a list."""
         cursor, items = self._cursor, self._items
@@ -189,7 +211,7 @@ class PayloadReader:
             yield from self._read_packed(value, ziplist_items)
             return
         if rdb_type == RdbType.LIST_OF_LISTPACKS:
-            node = self._length(cursor.byte())
+            node = cursor.length()
             if node == _PACKED_NODE:
                 yield from self._read_packed(value, listpack_items)
                 return
@@ -228,18 +250,13 @@ class PayloadReader:
                 value.apply(dict(zip(names, map(_score, values), strict=True)))
                 values = names
         require(len(value) == before + len(values))  # no duplicates
-        self._check_length(max(map(len, values)))
-        if value.memory_bytes() > self._memory_bytes_max:
-            raise CommandError(TOO_COMPRESSED)
+        self._check(value, max(map(len, values)))
         self._items = []
 
-    def _length(self, first: int) -> int:
-        if first < 0x40:
-            return first
-        if first < 0x80:
-            return (first & 0x3F) << 8 | self._cursor.byte()
-        require(first in (0x80, 0x81))
-        return int.from_bytes(self._cursor.take(4 if first == 0x80 else 8))
+    def _check(self, value: Collection, element_bytes: int) -> None:
+        self._check_length(element_bytes)
+        if value.memory_bytes() > self._memory_bytes_max:
+            raise CommandError(TOO_COMPRESSED)
 
     def _string(self, *, is_value: bool) -> Steps[bytes]:
         cursor = self._cursor
@@ -247,8 +264,8 @@ class PayloadReader:
         if first in _INTEGERS:
             return cursor.decimal(_INTEGERS[first])
         if first != _COMPRESSED:
-            return cursor.take(self._length(first))
-        stored, length = self._length(cursor.byte()), self._length(cursor.byte())
+            return cursor.take(cursor.length(first))
+        stored, length = cursor.length(), cursor.length()
         data = cursor.take(stored)
         if is_value:
             self._check_length(length)
@@ -270,26 +287,16 @@ def _score(text: bytes) -> float:
 
 def _encoded_elements(value: Collection) -> tuple[RdbType, Iterator[bytes]]:
     if isinstance(value, List):
-        return RdbType.LIST, map(_string, value.elements)
+        return RdbType.LIST, map(encode_string, value.elements)
     if isinstance(value, Set):
-        return RdbType.SET, map(_string, value.members)
+        return RdbType.SET, map(encode_string, value.members)
     if isinstance(value, Hash):
-        return RdbType.HASH, (_string(name) + _string(text) for name, text in value.fields.items())
+        return RdbType.HASH, (
+            encode_string(name) + encode_string(text) for name, text in value.fields.items()
+        )
     assert isinstance(value, SortedSet), value.kind
     scores = value.scores.items()
-    return RdbType.SORTED_SET, (_string(name) + _SCORE.pack(score) for name, score in scores)
-
-
-def _length(length: int) -> bytes:
-    if length < 1 << 6:
-        return length.to_bytes(1)
-    if length < 1 << 14:
-        return (0x4000 | length).to_bytes(2)
-    return b"\x80" + length.to_bytes(4)
-
-
-def _string(text: bytes) -> bytes:
-    return _length(len(text)) + text
+    return RdbType.SORTED_SET, (encode_string(name) + _SCORE.pack(score) for name, score in scores)
 
 
 def _checksum(data: bytes, end: int) -> Steps[int]:

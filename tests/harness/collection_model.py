@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import hiredis
 import pytest
@@ -18,17 +18,22 @@ from storage import memtable
 from tests.harness.histories import Error
 from tests.harness.simulated_server import request
 
+#: Hashes, lists, sets, sorted sets, streams.
+KINDS = "hlszx"
 #: The first letter of a key names its type. All are in one slot.
-KEYS = [f"{kind}{number}{{t}}" for kind in "hlsz" for number in (1, 2)]
+KEYS = [f"{kind}{number}{{t}}" for kind in KINDS for number in (1, 2)]
 _SCRIPT = """
 local replies = {}
 for i, command in ipairs(cjson.decode(ARGV[1])) do replies[i] = redis.pcall(unpack(command)) end
 return replies
 """
 _READING = {"h": "HGETALL {}", "l": "LRANGE {} 0 -1", "s": "SMEMBERS {}"} | {
-    "z": "ZRANGE {} 0 -1 WITHSCORES"
+    "z": "ZRANGE {} 0 -1 WITHSCORES",
+    "x": "XINFO STREAM {} FULL COUNT 0",
 }
 ERROR = "error"
+#: The errors that the model expects.
+ERRORS = ("WRONGTYPE", "ERR no such", "NOGROUP", "BUSYGROUP")
 
 Command = list[str]
 State = dict[str, Any]
@@ -73,7 +78,7 @@ class Request:
             return [["MULTI"], *self.commands, ["EXEC"]]
         if self.form == "script":  # only its first key is declared
             listed = str(self.commands).replace("'", '"')
-            return [["EVAL", _SCRIPT, "1", self.commands[0][1], listed]]
+            return [["EVAL", _SCRIPT, "1", _key_of(self.commands[0]), listed]]
         return self.commands
 
     def encoded(self) -> bytes:
@@ -94,7 +99,7 @@ class Request:
     def run(self, state: State) -> tuple[State, list[Any]]:
         """Returns the state afterwards, and the replies."""
         state = {key: copy.copy(value) for key, value in state.items()}
-        return state, [_run(state, *command) for command in self.commands]
+        return state, [_run(state, command) for command in self.commands]
 
 
 READ_ALL = Request("multi", [*map(reading, KEYS)])
@@ -102,7 +107,11 @@ READ_ALL = Request("multi", [*map(reading, KEYS)])
 
 def _normalized(command: Command, reply: Any) -> Any:
     if isinstance(reply, Exception | Error):
-        return ERROR if str(reply).startswith(("WRONGTYPE", "ERR no such")) else str(reply)
+        return ERROR if str(reply).startswith(ERRORS) else str(reply)
+    if command[0] == "XREADGROUP" and reply:
+        return [[_key_of(command), reply[0][1]]]  # clients may have changed the tag of the key
+    if command[0] == "XINFO":
+        return _Stream.described(reply)
     if command[0] == "HGETALL":
         return dict(zip(reply[::2], reply[1::2], strict=True))
     return sorted(reply) if command[0] == "SMEMBERS" else reply
@@ -111,7 +120,10 @@ def _normalized(command: Command, reply: Any) -> Any:
 def random_request(rng: Random, kind: str) -> Request:
     form = rng.choice(["single"] * 5 + ["multi", "script"])
     count = 1 if form == "single" else rng.randint(1, 4)
-    return Request(form, [_random_command(rng, kind) for _ in range(count)])
+    commands = [_random_command(rng, kind) for _ in range(count)]
+    if commands[0][0] == "XADD" and form != "single":
+        commands += commands[:1] * 12
+    return Request(form, commands)
 
 
 def _random_command(rng: Random, kind: str) -> Command:
@@ -139,13 +151,28 @@ def _random_command(rng: Random, kind: str) -> Command:
             ["ZRANGESTORE", key, other, low, high],
             ["ZCARD", key],
         ],
+        "x": [
+            ["XADD", key, "1-*", *pairs[0]],
+            ["XADD", key, "MAXLEN", low, "1-*", *pairs[0]],
+            ["XTRIM", key, "MAXLEN", low],
+            ["XDEL", key, *[f"1-{rng.randrange(30)}" for _ in names]],
+            ["XACK", key, "g", *[f"1-{rng.randrange(30)}" for _ in names]],
+            *[["XGROUP", "CREATE", key, "g", "0", "MKSTREAM"]] * 2,
+            *[["XREADGROUP", "GROUP", "g", "c", "COUNT", low, "STREAMS", key, ">"]] * 3,
+        ],
     }[kind]
     general = [["DEL", key], ["RENAME", key, other], ["COPY", key, other, "REPLACE"], reading(key)]
     general.append(["EXPIRE", key, "100000"] if rng.random() < 0.8 else ["SET", key, "text"])
     return rng.choice(rng.choice([own[:1], own, general]))
 
 
-def _run(state: State, name: str, key: str, *words: str) -> Any:
+def _key_of(command: Command) -> str:
+    return next(word for word in command if word in KEYS)
+
+
+def _run(state: State, command: Command) -> Any:
+    name, key = command[0], _key_of(command)
+    words = tuple(command[command.index(key) + 1 :])
     if name == "SET":
         state[key] = words[0]
         return "OK"
@@ -156,6 +183,8 @@ def _run(state: State, name: str, key: str, *words: str) -> Any:
             return 0 if name == "COPY" else ERROR
         state[words[0]] = copy.copy(state[key]) if name == "COPY" else state.pop(key)
         return 1 if name == "COPY" else "OK"
+    if key[0] == "x":
+        return ERROR if isinstance(state.get(key), str) else _run_on_stream(state, key, command)
     sources = {"SUNIONSTORE": words, "ZRANGESTORE": words[:1]}.get(name, [key])
     values = [state.get(source, [] if key[0] == "l" else {}) for source in sources]
     if any(isinstance(value, str) for value in values):
@@ -168,6 +197,67 @@ def _run(state: State, name: str, key: str, *words: str) -> Any:
     if not value:
         del state[key]
     return reply
+
+
+class _Stream(NamedTuple):
+    """Ids are `1-n`, given as n. There is at most one group, which has read below `unread`."""
+
+    entries: dict[int, list[str]]
+    added: int = 0
+    unread: int | None = None
+    pending: frozenset[int] = frozenset()
+
+    @staticmethod
+    def described(reply: list[Any]) -> _Stream:
+        """Parses the reply of XINFO STREAM FULL."""
+        fields = dict(zip(reply[::2], reply[1::2], strict=True))
+        entries = {int(name[2:]): words for name, words in fields["entries"]}
+        if not fields["groups"]:
+            return _Stream(entries, fields["entries-added"])
+        (flat,) = fields["groups"]
+        group = dict(zip(flat[::2], flat[1::2], strict=True))
+        last, pending = group["last-delivered-id"], group["pending"]
+        unread = 0 if last == "0-0" else int(last[2:]) + 1
+        numbers = frozenset(int(one[0][2:]) for one in pending)
+        return _Stream(entries, fields["entries-added"], unread, numbers)
+
+    def only(self, numbers: Any) -> _Stream:
+        return self._replace(entries={number: self.entries[number] for number in numbers})
+
+    def trimmed(self, length: str) -> _Stream:
+        return self.only([*self.entries][max(len(self.entries) - int(length), 0) :])
+
+
+def _run_on_stream(state: State, key: str, command: Command) -> Any:
+    old: _Stream = state.get(key) or _Stream({})
+    named = {int(word[2:]) for word in command if word[:2] == "1-" and word[2:].isdigit()}
+    match command[0]:
+        case "XADD":
+            new = _Stream(old.entries | {old.added: command[-2:]}, old.added + 1, *old[2:])
+            state[key] = new.trimmed(command[3]) if command[2] == "MAXLEN" else new
+            return f"1-{old.added}"
+        case "XGROUP" if old.unread is None:
+            state[key] = old._replace(unread=0)
+            return "OK"
+        case "XINFO" if key in state:
+            return old
+        case "XREADGROUP" if old.unread is not None:
+            read = [one for one in old.entries if one >= old.unread][: int(command[5]) or None]
+            if not read:
+                return None
+            state[key] = old._replace(unread=read[-1] + 1, pending=old.pending | {*read})
+            return [[key, [[f"1-{one}", old.entries[one]] for one in read]]]
+        case "XGROUP" | "XINFO" | "XREADGROUP":
+            return ERROR
+        case "XTRIM":
+            new = old.trimmed(command[3])
+        case "XDEL":
+            new = old.only([one for one in old.entries if one not in named])
+        case _:
+            new = old._replace(pending=old.pending - named)
+    if key in state:
+        state[key] = new
+    return len(old.entries) - len(new.entries) + len(old.pending) - len(new.pending)
 
 
 def _between(items: list[Any], low: str, high: str) -> list[Any]:

@@ -29,6 +29,7 @@ from cluster.requests import (
 from cluster.slots import SlotSet
 from cluster.statistics import ClusterStatistics
 from cluster.transport.statistics import LinkView
+from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata import maps
 from tests.harness.cluster_statistics import METADATA, STATISTICS, statistics_of
 
@@ -62,6 +63,7 @@ def map_of(
             gossip_endpoint(number),
             client_port=client_port(number),
             config_epoch=number,
+            protocol_max=PROTOCOL_MAX,
             replicates=node_id(masters[number]) if number in masters else None,
         )
         for number in slots
@@ -85,6 +87,7 @@ def map_of(
         members=members,
         partitions=partitions,
         next_partition=max(slots, default=0) + 1,
+        protocol=PROTOCOL_MAX,
     )
     made.check_invariants()
     return made

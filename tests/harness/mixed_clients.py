@@ -76,7 +76,7 @@ class MixedClients:
                 await client(stop, *arguments)
 
         async with trio.open_nursery() as nursery:
-            for kind in "hlsz":
+            for kind in model.KINDS:
                 nursery.start_soon(repeat, self._change_slot, kind)
             nursery.start_soon(repeat, self._share)
             nursery.start_soon(repeat, self._scan)
@@ -213,7 +213,7 @@ class MixedClients:
 
 def _has_failed(reply: Any) -> bool:
     """Returns whether a reply reports a fault of the cluster. Fails for undocumented errors."""
-    if not isinstance(reply, Error) or reply.startswith(("WRONGTYPE", "ERR no such key")):
+    if not isinstance(reply, Error) or reply.startswith(model.ERRORS):
         return False
     may_have_effect(reply)
     return True

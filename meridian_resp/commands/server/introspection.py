@@ -300,7 +300,7 @@ def _key_specification(keys: Keys) -> Reply:
     if keys.notes is not None:
         pairs.append((text("notes"), text(keys.notes)))
     pairs.append((text("flags"), flag_set(ordered_key_flags(keys.flags))))
-    if keys.search is not None:
+    if keys.search is not None and keys.keyword is None:
         unknown = _search("unknown", [])
         return Map([*pairs, (text("begin_search"), unknown), (text("find_keys"), unknown)])
     if keys.keyword is None:

@@ -9,12 +9,20 @@ import pytest
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import finish
 from meridian_resp.transfer import payloads
+from meridian_resp.transfer.encodings import encode_listpack, encode_string
 from meridian_resp.transfer.payloads import PayloadReader, with_footer, write_payload
 from meridian_resp.types.sets.value import Set
 from tests.harness.documents import hex_example
 
 LISTPACK = b"\x13\x13\0\0\0\x04\0\x81a\x02\x05\x01\xdf\xff\x02\xf1ab\x03\xff"
 ZIPLIST = b"\x10\x10\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xf2\xff"
+ID = (5 << 64).to_bytes(16)
+#: The entry 5-0, which is pending for the consumer c of the group g.
+STREAM = (
+    b"\x13\x01\x10" + ID + encode_string(encode_listpack([1, 0, 1, b"f", 0, 2, 0, 0, b"v", 4]))
+    + b"\x01\x05\0\x05\0\0\0\x01" + b"\x01\x01g\x05\0\x01\x01" + ID + bytes(8) + b"\x01"
+    + b"\x01\x01c" + bytes(8) + b"\x01" + ID
+)  # fmt: skip
 BODIES = [
     b"\0\xc3\x05\x0a\0a\xe0\0\0",
     b"\x03\x01\x01a\x031.5",
@@ -24,11 +32,17 @@ BODIES = [
     b"\x0e\x01" + ZIPLIST,
     b"\x11" + LISTPACK,
     b"\x12\x02\x01\x01a\x02" + LISTPACK,
+    STREAM,
+    b"\x0f\0\0\x05\0\x01\x01g\x05\0\0\0",
 ]
 
 
+def payload_of(body: bytes) -> bytes:
+    return finish(with_footer([body]))
+
+
 def read(body: bytes, value_bytes_max: int = 1000):
-    reader = PayloadReader(finish(with_footer([body])), value_bytes_max)
+    reader = PayloadReader(payload_of(body), value_bytes_max)
     return finish(reader.read_string() if reader.is_string else reader.read_collection())
 
 
@@ -43,7 +57,7 @@ def test_damage_gives_an_error_or_a_usable_value(body: bytes) -> None:
         with pytest.raises(CommandError, match="Bad data format"):
             read(wrong)
     for at in range(len(body)):
-        for byte in range(256):
+        for byte in range(0, 256, 17 if body is STREAM else 1):
             with suppress(CommandError):
                 finish(write_payload(read(body[:at] + bytes([byte]) + body[at + 1 :])))
 

@@ -17,6 +17,7 @@ import trio
 
 from meridian_resp.keyspace.values import live_bytes
 from tests.harness.collection_model import (
+    KINDS,
     READ_ALL,
     Request,
     State,
@@ -128,7 +129,7 @@ def test_crashes_leave_the_acknowledged_state(seed: int, monkeypatch: pytest.Mon
     history, crashes = History(rng, CrashableFileSystem(), [{}]), 0
     for _ in range(ROUNDS):
         history.server.files.on_call = history.crash_sometimes
-        kind = rng.choice("hlsz")
+        kind = rng.choice(KINDS)
         history.play([random_request(rng, kind) for _ in range(rng.randint(1, 3))])
         history.server.files.on_call = None
         if len(history.states) > 3:

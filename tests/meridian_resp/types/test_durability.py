@@ -52,10 +52,20 @@ SORTED_SETS: Ticks = (
     ("SET h string", "DEL h", "ZADD h 1 again"),
     ("ZMPOP 2 none s MAX COUNT 5",),
 )
+STREAMS: Ticks = (
+    ("XADD h 1 f a", "XGROUP CREATE h g 0"),
+    ("XADD h 2 f b", "XREADGROUP GROUP g c COUNT 1 STREAMS h >"),
+    ("COPY h copy", "XTRIM h MAXLEN 0"),
+    (f"XADD h 3 f {'x' * 2000}", "SET s text"),
+    ("MULTI", "XREADGROUP GROUP g d STREAMS h >", "XACK h g 1", "RENAME copy s", "EXEC"),
+    ("PEXPIREAT s 1900000000000", "XCLAIM h g c 0 3", "XDEL s 1"),
+    ("XGROUP DELCONSUMER s g c", "XGROUP DESTROY h g"),
+    ("SET h string", "DEL h", "XGROUP CREATE h again $ MKSTREAM"),
+)
 KEYS = ("h", "copy", "s")
 READING = (
     "TYPE {}", "HGETALL {}", "LRANGE {} 0 -1", "SMEMBERS {}", "ZRANGE {} 0 -1 WITHSCORES",
-    "PEXPIRETIME {}",
+    "XRANGE {} - +", "XINFO GROUPS {}", "XPENDING {} g", "PEXPIRETIME {}",
 )  # fmt: skip
 
 
@@ -73,7 +83,7 @@ def play(files: CrashableFileSystem, ticks: Ticks) -> int:
         server = SimulatedServer(files=files).open()
         client = server.connect()
         for tick in ticks:
-            assert b"-" not in server.ask(client, *tick)
+            assert b"\n-" not in b"\n" + server.ask(client, *tick)
             acknowledged += 1
     except SimulatedCrash:
         pass
@@ -81,7 +91,9 @@ def play(files: CrashableFileSystem, ticks: Ticks) -> int:
 
 
 @pytest.mark.parametrize(
-    "ticks", [HASHES, LISTS, SETS, SORTED_SETS], ids=["hashes", "lists", "sets", "sorted-sets"]
+    "ticks",
+    [HASHES, LISTS, SETS, SORTED_SETS, STREAMS],
+    ids=["hashes", "lists", "sets", "sorted-sets", "streams"],
 )
 def test_a_kill_at_every_system_call(ticks: Ticks) -> None:
     server = SimulatedServer().open()

@@ -1,0 +1,10 @@
+"""Streams, with consumer groups."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meridian_resp.types.streams.value import Stream
+
+VALUE: Final = Stream
+MODULES: Final = ("adding", "reading", "consumer_groups", "pending", "inspecting")

@@ -1,0 +1,98 @@
+"""Streams through any node of a cluster, and across changes of the leader."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.abc import Clock
+
+from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.simulated_server import request
+from tests.meridian_resp.transfer.test_payloads import STREAM, payload_of
+
+A, B, _ = KEYS.values()
+
+
+def delivery(entry_id: str) -> list[object]:
+    return [[A, [[entry_id, ["f", "v"]]]]]
+
+
+@pytest.mark.parametrize("number", [1, 2, 4])
+@pytest.mark.parametrize("level", ["QUORUM", "ONE"])
+async def test_blocked_readers_and_consumers_follow_the_leader(
+    servers: JoinedServers, autojump_clock: Clock, number: int, level: str
+) -> None:
+    reader, consumer = servers.connect(number), servers.connect(number)
+    await servers.ask(3, f"XADD {A} 1 f v", f"XGROUP CREATE {A} g $")
+    reader.send(f"CONSISTENCY {level} XREAD BLOCK 0 STREAMS {A} $")
+    consumer.send(f"XREADGROUP GROUP g c BLOCK 20000 STREAMS {A} >")
+    assert await reader.take() == await consumer.take() == []
+    await servers[1].serving.resign()
+    await servers.ask(3, f"XADD {A} 2 f v")
+    assert await reader.replies(1) == await consumer.replies(1) == [delivery("2-0")]
+    assert await servers.ask(4, f"XPENDING {A} g") == [1, "2-0", "2-0", [["c", "1"]]]
+
+
+async def test_a_reader_misses_no_entry_that_is_added_before_it_finds_the_new_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    reader = servers.connect(4)
+    await servers.ask(3, f"XADD {A} 1 f v")
+    reader.send(f"XREAD BLOCK 0 STREAMS {A} $")
+    assert await reader.take() == []
+    servers.held |= {(4, 2), (4, 3)}
+    servers.kill(1)
+    assert await servers.ask(3, f"XADD {A} 2 f v") == "2-0"
+    servers.heal()
+    assert await reader.replies(1) == [delivery("2-0")]
+
+
+async def test_deliveries_survive_the_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    await client.ask(*[f"XADD {A} {n} f v" for n in range(1, 200)], f"XGROUP CREATE {A} g 0")
+    await client.ask(f"XREADGROUP GROUP g c COUNT 2 STREAMS {A} >", f"XACK {A} g 1")
+    servers.kill(1)
+    assert await client.ask(f"XLEN {A}") == 199
+    assert await client.pipeline(
+        f"XREADGROUP GROUP g c STREAMS {A} 0", f"XREADGROUP GROUP g d COUNT 1 STREAMS {A} >"
+    ) == [delivery("2-0"), delivery("3-0")]
+
+
+@pytest.mark.parametrize("number", [1, 4])
+async def test_a_blocked_reader_keeps_its_deadline(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    client, started = servers.connect(number), trio.current_time()
+    client.send(f"XREAD BLOCK 3000 COUNT 1 STREAMS {A} $")
+    await trio.sleep(2)
+    await servers[1].serving.resign()
+    assert await client.replies(1) == [None]
+    assert 3 <= trio.current_time() - started < 3.5
+
+
+async def test_commands_are_routed_by_their_real_keys(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(2)
+    await client.ask(f"XADD {A} 1 f v", f"XGROUP CREATE {A} streams 0")
+    assert await client.ask(f"XREADGROUP COUNT 1 GROUP streams {B} STREAMS {A} >") == delivery(
+        "1-0"
+    )
+    assert await client.ask(f"CONSISTENCY ONE XREAD STREAMS {A} 0") == delivery("1-0")
+    assert (await client.ask(f"XREAD STREAMS {A} {B} 0 0")).startswith("CROSSSLOT")
+
+
+async def test_no_stream_is_created_while_a_node_could_not_read_it(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    assert servers.map is not None
+    servers.set_map(replace(servers.map, epoch=servers.map.epoch + 1, protocol=2))
+    for command in (
+        f"XADD {A} * f v",
+        f"XGROUP CREATE {A} g $ MKSTREAM",
+        request("RESTORE", A, "0", payload_of(STREAM)),
+    ):
+        assert "when all nodes of the cluster are upgraded" in await servers.ask(4, command)
