@@ -16,6 +16,7 @@ MODULES = ROOT / ".venv" / "node" / "node_modules"
 PROGRAM = ROOT / "compat_tests" / "node" / "applications.js"
 RESULTS = {
     "bull": "5 1 1",
+    "bullmq": "5 1 1",
     "bee-queue": "5 1 0",
     "rate-limiter-flexible": "1 0 refused",
     "rate-limit-redis": "1 2 1",

@@ -147,8 +147,57 @@ def test_arq(url: str) -> None:
     assert asyncio.run(_arq(url)) == 5
 
 
+def test_rq(client: Any) -> None:
+    """RQ keeps the results of a job in a stream."""
+    rq = pytest.importorskip("rq")
+    queue = rq.Queue(connection=client)
+    good, bad = (queue.enqueue("operator.floordiv", 6, divisor) for divisor in (2, 0))
+    rq.SimpleWorker([queue], connection=client).work(burst=True)
+    assert good.latest_result(timeout=DEADLINE_S).return_value == 3
+    assert "ZeroDivisionError" in bad.results()[0].exc_string
+    assert bad in queue.failed_job_registry
+
+
+async def _taskiq(url: str) -> Any:
+    taskiq_redis = pytest.importorskip("taskiq_redis")
+    receiver = pytest.importorskip("taskiq.receiver")
+    results = taskiq_redis.RedisAsyncResultBackend(url)
+    broker = taskiq_redis.RedisStreamBroker(url).with_result_backend(results)
+
+    @broker.task(task_name="add")
+    async def add(a: int, b: int) -> int:
+        return a + b
+
+    await broker.startup()
+    try:
+        task = await add.kiq(2, 3)
+        await receiver.Receiver(broker).callback(await anext(broker.listen()))
+        return (await task.wait_result(timeout=DEADLINE_S)).return_value
+    finally:
+        await broker.shutdown()
+
+
+def test_taskiq_with_a_consumer_group(client: Any, url: str) -> None:
+    assert asyncio.run(_taskiq(url)) == 5
+    (group,) = client.xinfo_groups("taskiq")
+    assert (group["entries-read"], group["pending"]) == (1, 0)
+
+
+def test_walrus_consumer_groups(url: str, failover: Callable[[], None]) -> None:
+    with pytest.importorskip("walrus").Database.from_url(url) as database:
+        group = database.consumer_group("workers", {"{app}events": "0"}, consumer="first")
+        group.create(mkstream=True)
+        events = group.streams["{app}events"]
+        first, second = (events.add({"number": number}) for number in (1, 2))
+        assert events.read(count=1) == [(first, {b"number": b"1"})]
+        failover()
+        assert [one["message_id"] for one in events.pending()] == [first]
+        assert events.ack(first) == 1
+        assert events.read(block=1000) == [(second, {b"number": b"2"})]
+
+
 def test_rq_scheduler(client: Any) -> None:
-    """It queues jobs when they are due. The workers of RQ need streams."""
+    """It queues jobs when they are due."""
     scheduler = pytest.importorskip("rq_scheduler").Scheduler(connection=client)
     due = scheduler.enqueue_in(timedelta(seconds=-5), "operator.add", 2, 3)
     later = scheduler.enqueue_in(timedelta(hours=1), "operator.add", 1, 1)

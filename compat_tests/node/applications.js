@@ -25,6 +25,23 @@ const applications = {
     return [result, completed, delayed];
   },
 
+  async bullmq() {
+    const { Queue, QueueEvents, Worker } = require("bullmq");
+    const options = { prefix: "{app}bullmq", connection: { host, port } };
+    const queue = new Queue("jobs", options);
+    // The result arrives through a stream of events.
+    const events = new QueueEvents("jobs", { ...options, lastEventId: "0" });
+    const completed = once(events, "completed");
+    await queue.add("sum", { a: 2, b: 3 });
+    await failover();
+    const worker = new Worker("jobs", async ({ data }) => data.a + data.b, options);
+    const [{ returnvalue }] = await completed;
+    await queue.add("later", {}, { delay: 3600000 });
+    const counts = await queue.getJobCounts();
+    await Promise.all([worker, events, queue].map((one) => one.close()));
+    return [returnvalue, counts.completed, counts.delayed];
+  },
+
   async "bee-queue"() {
     const Queue = require("bee-queue");
     const queue = new Queue("jobs", { prefix: "{app}bee", redis: { host, port } });
