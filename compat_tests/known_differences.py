@@ -163,9 +163,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     KnownDifference(
         "stream-tree",
         "XINFO STREAM",
-        "`radix-tree-keys` and `radix-tree-nodes` describe its tree",
-        "both are 0",
-        "Meridian has no radix tree.",
+        "`radix-tree-keys` and `radix-tree-nodes` describe its tree; counters overflow",
+        "both are 0; counters stop at 2^63 - 1",
+        "Meridian has no radix tree, and a negative count would be wrong.",
     ),
     KnownDifference(
         "stream-watch",

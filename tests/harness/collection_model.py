@@ -107,6 +107,8 @@ READ_ALL = Request("multi", [*map(reading, KEYS)])
 
 def _normalized(command: Command, reply: Any) -> Any:
     if isinstance(reply, Exception | Error):
+        if command[0] == "XINFO" and str(reply).startswith("ERR no such key"):
+            return None
         return ERROR if str(reply).startswith(ERRORS) else str(reply)
     if command[0] == "XREADGROUP" and reply:
         return [[_key_of(command), reply[0][1]]]  # clients may have changed the tag of the key
@@ -239,15 +241,15 @@ def _run_on_stream(state: State, key: str, command: Command) -> Any:
         case "XGROUP" if old.unread is None:
             state[key] = old._replace(unread=0)
             return "OK"
-        case "XINFO" if key in state:
-            return old
+        case "XINFO":
+            return state.get(key)
         case "XREADGROUP" if old.unread is not None:
             read = [one for one in old.entries if one >= old.unread][: int(command[5]) or None]
             if not read:
                 return None
             state[key] = old._replace(unread=read[-1] + 1, pending=old.pending | {*read})
             return [[key, [[f"1-{one}", old.entries[one]] for one in read]]]
-        case "XGROUP" | "XINFO" | "XREADGROUP":
+        case "XGROUP" | "XREADGROUP":
             return ERROR
         case "XTRIM":
             new = old.trimmed(command[3])
