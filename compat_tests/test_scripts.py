@@ -145,6 +145,15 @@ cjson.encode = 1
 string.x = 1
 rawset(_G, 'x', 1)
 rawset(redis, 'x', 1)
+rawset(getmetatable(''), 'x', 1)
+setmetatable(string, nil)
+setmetatable({}, {__newindex = redis}).x = 1
+getmetatable('').__index.x = 1
+table.insert(_G, 1)
+table.insert(redis, 1, 'x')
+table.insert(getmetatable(''), 1)
+table.insert({}, 1, 2, 3)
+table.setn(_G, 3)
 print('x')
 dofile('x')
 loadfile('x')
@@ -312,6 +321,16 @@ def test_errors(both2: Both, script: str) -> None:
     """An error names the script and the line."""
     both2.do("EVAL", script, "0")
     both2.do("EVAL", f"local x = 1\n\n{script}", "0")
+
+
+@pytest.mark.parametrize("function", ["table.insert", "table.remove", "table.sort", "rawset"])
+def test_a_script_cannot_change_the_tables_of_the_next_one(both2: Both, function: str) -> None:
+    shared = "{_G, redis, string, table, math, coroutine, cjson, cmsgpack, struct, bit}"
+    for arguments in ("t", "t, 1", "t, 1, 1"):
+        change = f"found[i] = pcall({function}, {arguments})"
+        for body in (change, "found[i] = #t"):
+            loop = f"for i, t in ipairs({shared}) do {body} end"
+            both2.do("EVAL", f"local found = {{}} {loop} return found", "0")
 
 
 @pytest.mark.parametrize("script", lines(JSON) + lines(BINARY))
