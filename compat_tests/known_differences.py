@@ -249,6 +249,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "not fill its memory.",
     ),
     KnownDifference(
+        "transaction-size",
+        "EVAL, FCALL, MULTI, EXEC",
+        "write any amount of data",
+        "write at most transaction-size-max-bytes: 64 MB, or 1 GB when started from a "
+        "redis.conf. Beyond it they are undone, and the other commands of their tick fail too",
+        "All their writes are one record of the log, which must fit into memory.",
+    ),
+    KnownDifference(
         "script-tables",
         "`_G`, the libraries and the reply OK in a script",
         "`next` lists them; only the reply can be changed",

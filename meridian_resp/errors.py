@@ -25,6 +25,14 @@ class CommandError(Exception):
         self.is_counted = is_counted
 
 
+class TickAbandoned(StorageError):
+    """A tick was undone instead of logged. `text` is the error reply for its commands."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.text = text
+
+
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 SYNTAX: Final = "ERR syntax error"
 NOT_INTEGER: Final = "ERR value is not an integer or out of range"
@@ -115,6 +123,8 @@ def writes_refused(reason: str) -> str:
 
 def append_failed(failure: StorageError) -> str:
     """Returns the error for the commands of a tick that could not be logged."""
+    if isinstance(failure, TickAbandoned):
+        return failure.text
     if isinstance(failure, UncertainWriteError):
         return (
             f"UNKNOWN Meridian cannot write to its log: {failure}; the write may still take effect"
@@ -135,4 +145,21 @@ def value_too_long(given_bytes: int, bytes_max: int) -> str:
     return (
         f"ERR value is too long: {given_bytes} bytes given, at most {bytes_max} allowed "
         "(option value-size-max-bytes)"
+    )
+
+
+def queue_too_long(bytes_max: int) -> str:
+    """Returns the error for a command that MULTI cannot queue."""
+    return (
+        f"ERR transaction is too large: at most {bytes_max} bytes allowed. Use several smaller "
+        "ones, or raise the option transaction-size-max-bytes"
+    )
+
+
+def too_much_written(bytes_max: int) -> str:
+    """Returns the error for all commands of a tick in which one has written too much."""
+    return (
+        f"ERR A script or transaction has exceeded the limit of {bytes_max} written bytes. It was "
+        "undone, with the commands that ran at the same time. Divide it into smaller ones, or "
+        "raise the option transaction-size-max-bytes"
     )

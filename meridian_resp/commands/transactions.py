@@ -45,7 +45,7 @@ def multi(context: Context, arguments: list[bytes]) -> Reply:
     session = context.session
     if session.queue is not None:
         raise CommandError(NESTED_MULTI)
-    session.queue = []
+    session.queue, session.queue_bytes = [], 0
     session.queue_error = False
     context.server.change_state(session)
     return OK
@@ -64,20 +64,19 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError(EXEC_WITHOUT_MULTI)
     if not (session.watch_dirty or session.queue_error):
         _prepare_keys(context, session.queue)
+    context.keyspace.begin_transaction()
     watches = context.keyspace.watches
     has_changed = session.watch_dirty or watches.has_expired(session)
     has_failed = session.queue_error
     # Remove the watches before the commands run, so that the transaction's own writes do not
     # trigger them.
     _unwatch(context)
-    if has_failed or has_changed:
-        _end(context)
+    try:
         if has_failed:
             raise CommandError(EXEC_ABORT)
-        return NULL_ARRAY
-    try:
-        return context.server.execute_queued(session)
+        return NULL_ARRAY if has_changed else context.server.execute_queued(session)
     finally:
+        context.keyspace.end_transaction()
         _end(context)
 
 

@@ -178,6 +178,12 @@ class Parameters:
         " larger one are refused.",
         maximum=_REDIS_VALUE_BYTES_MAX, redis_default=_REDIS_VALUE_BYTES_MAX,
     )
+    transaction_size_max_bytes: int = memory(
+        "transaction-size-max-bytes", 64 * _MEGABYTE, _MEGABYTE, Section.LIMITS,
+        "Most data that a script or transaction may write, or that MULTI may queue. Each key and"
+        " element counts 160 bytes more than its size. Beyond it nothing is written.",
+        maximum=1024 * _MEGABYTE, redis_default=1024 * _MEGABYTE,
+    )
     proto_max_bulk_len_bytes: int = memory(
         "proto-max-bulk-len", _REDIS_VALUE_BYTES_MAX, _MEGABYTE, Section.LIMITS,
         "Largest argument of a command. The connection of a client that sends a larger one is"

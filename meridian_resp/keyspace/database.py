@@ -394,6 +394,11 @@ class KeyspaceState:
         #: Size of long records in this tick. APPEND can create megabytes from a few bytes of
         #: input.
         self.long_bytes = 0
+        #: Estimated size of the writes since `Keyspace.begin_transaction`. A record counts with
+        #: `OVERHEAD_BYTES`. A value that is changed again in the same tick counts with its growth.
+        self.written_bytes = 0
+        #: False outside of transactions, where frequent writes skip `written_bytes` for speed.
+        self.is_counting = False
         #: Databases with changed keys, in the order of their first change.
         self.changed: list[Database] = []
         #: Changed keys that blocked clients wait for, in order.

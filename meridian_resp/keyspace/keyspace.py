@@ -18,7 +18,7 @@ import binascii
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from meridian_resp.errors import CommandError, key_too_long
+from meridian_resp.errors import CommandError, TickAbandoned, key_too_long, too_much_written
 from meridian_resp.keyspace.changes import (
     EVICTED,
     EXPIRED,
@@ -33,6 +33,7 @@ from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.database import SHARD_MASK, Database, KeyspaceState
 from meridian_resp.keyspace.effects import Effects
 from meridian_resp.keyspace.eviction import Eviction
+from meridian_resp.keyspace.jobs import NotInMemory, Steps
 from meridian_resp.keyspace.large_collections import LargeCollections
 from meridian_resp.keyspace.memory_limit import MemoryLimit
 from meridian_resp.keyspace.numbered import NumberedDatabases
@@ -49,7 +50,6 @@ from meridian_resp.keyspace.values import (
     live_bytes,
 )
 from meridian_resp.keyspace.watches import Watches, watched_version
-from storage import StorageError
 from storage.entry_format import next_keyspace
 from storage.keys import (
     PACK_SHORT_KEY,
@@ -57,6 +57,9 @@ from storage.keys import (
     parse_key,
 )
 
+#: Size of long values written in a tick after which the current turn ends, and scripts and
+#: transactions wait for the next tick.
+TICK_BATCH_BYTES_MAX: Final = 16 << 20
 #: With this much free cache, most ticks skip summing the cache sizes. That saves 10 % of a short
 #: tick.
 _AMPLE_ROOM_BYTES: Final = 64 << 20
@@ -119,13 +122,15 @@ class Keyspace:
         self.cache_bytes_max = cache_bytes_max
         #: Maximum length of a written key; the server sets it from `key-size-max-bytes`.
         self.key_bytes_max = 1 << 29
+        #: Limit of `written_bytes`; the server sets it from `transaction-size-max-bytes`.
+        self.transaction_bytes_max = 1 << 30
         self._trimmed_at_ms = 0
         self.numbered = NumberedDatabases(state, databases)
         state.databases += self.numbered.databases
         state.all_databases += self.numbered.databases
         #: None without a cluster.
         self.partitions: Partitions | None = None
-        #: If not empty, the reason why this tick must not be logged.
+        #: If not empty, this tick must not be logged, and its commands get this error.
         self._abandoned = ""
         self.large = LargeCollections(state)
         self._eviction = Eviction(state.all_databases, state.jobs.by_place, self.large.discard)
@@ -188,11 +193,13 @@ class Keyspace:
                 if not self._change(database, key, old, change):
                     continue
             else:
-                if _OPEN_BRACE in key or 0 in key or len(key) > SHORT_KEY_BYTES_MAX:
-                    storage_key = database.storage_key(key)
-                else:
-                    slot = _crc16(key, 0) & 16383
-                    storage_key = PACK_SHORT_KEY[len(key)](slot, database.keyspace_id, key)
+                storage_key = (
+                    database.storage_key(key)
+                    if _OPEN_BRACE in key or 0 in key or len(key) > SHORT_KEY_BYTES_MAX
+                    else PACK_SHORT_KEY[len(key)](
+                        _crc16(key, 0) & 16383, database.keyspace_id, key
+                    )
+                )
                 if old is None:
                     old = database.load(key, storage_key)
                 if old.__class__ is bytes:
@@ -207,8 +214,10 @@ class Keyspace:
                     self._replace_by_string(database, key, old, change)
                 entries, size = database.batch.entries, len(change)
                 if old is not NEVER and size * len(entries) > _VERSIONS_BYTES_MAX:
-                    self.state.note_change(database, key)
+                    self._defer(database, key, old, size)
                 else:
+                    if self.state.is_counting:
+                        self.state.written_bytes += len(key) + size + OVERHEAD_BYTES
                     version = self.state.version = self.state.version + 1
                     entries.append((storage_key, plain_header(0, version) + change))
                 if size > _LONG_RECORD_BYTES:
@@ -223,6 +232,13 @@ class Keyspace:
         self.large.discard(old)
         if key in database.awaited:
             self.ready[database, key] = None
+
+    def _defer(self, database: Database, key: bytes, old: Live, size: int) -> None:
+        """Leaves the record of a plain string to the end of the tick."""
+        if key in database.changed and isinstance(old, bytes):
+            size = max(size - len(old), 0)
+        self.state.written_bytes += len(key) + size + OVERHEAD_BYTES
+        self.state.note_change(database, key)
 
     def _tell(self, database: Database, key: bytes, change: Change, old: Live) -> None:
         if not isinstance(change, SetExpiry):
@@ -244,7 +260,10 @@ class Keyspace:
         length = len(key)
         if length > SHORT_KEY_BYTES_MAX or length > self.key_bytes_max:
             return False
-        self.state.version = version = self.state.version + 1
+        state = self.state
+        state.version = version = state.version + 1
+        if state.is_counting:
+            state.written_bytes += length + len(value) + OVERHEAD_BYTES
         database.cache_bytes += len(value) - len(old)
         hot[key] = value
         database.batch.entries.append(
@@ -253,7 +272,7 @@ class Keyspace:
                 plain_header(0, version) + value,
             )
         )
-        if self.state.observers is not None or self.jobs.by_place:
+        if state.observers is not None or self.jobs.by_place:
             self._tell(database, key, value, old)
         return True
 
@@ -282,6 +301,8 @@ class Keyspace:
             storage_key = PACK_SHORT_KEY[len(key)](_crc16(key, 0) & 16383, keyspace_id, key)
             entries.append((storage_key, header + value))
         database.cache_bytes += growth
+        if state.is_counting:
+            state.written_bytes += sum(map(len, pairs)) + len(found) * OVERHEAD_BYTES
         state.version += 1
         return True
 
@@ -319,9 +340,11 @@ class Keyspace:
             value: Collection = old.value  # type: ignore[assignment] # the handler has loaded it
             count, content_bytes = value.count, value.content_bytes
             value.apply(change.change)
-            database.cache_bytes += (value.count - count) * value.element_bytes + (
-                value.content_bytes - content_bytes
-            ) * value.copies
+            added, growth = value.count - count, value.content_bytes - content_bytes
+            database.cache_bytes += added * value.element_bytes + growth * value.copies
+            if self.state.is_counting:
+                overhead = (added if added > 0 else 1) * (len(key) + OVERHEAD_BYTES)
+                self.state.written_bytes += overhead + growth if growth > 0 else overhead
             if not value.count:
                 self._change_value(database, key, old, None)
             elif value.changes is None and value.content_bytes > _LONG_RECORD_BYTES:
@@ -362,6 +385,12 @@ class Keyspace:
         is_long = size > _LONG_RECORD_BYTES and (isinstance(new, bytes) or not new.generation)
         if is_long and key not in database.changed:
             self.state.long_bytes += size
+        if self.state.is_counting and (isinstance(new, bytes) or not new.generation):
+            if key in database.changed:
+                size = size - before if size > before else 0
+            if isinstance(new, Entry) and new.kind and not isinstance(change, SetExpiry):
+                size += len(new.value) * (len(key) + OVERHEAD_BYTES)
+            self.state.written_bytes += size
         return True
 
     def _replace(self, database: Database, key: bytes, old: Live, new: Live) -> None:
@@ -388,6 +417,36 @@ class Keyspace:
         self.apply()
         return [watched_version(database, key) for key in wanted]
 
+    # --- scripts and transactions ---
+
+    def begin_transaction(self) -> None:
+        """Starts to count the writes of an EXEC, or of a script outside of one.
+
+        Raises:
+            NotInMemory: the batch of this tick is large, so it must run in the next tick.
+        """
+        state = self.state
+        if state.long_bytes > TICK_BATCH_BYTES_MAX:
+            raise NotInMemory(_no_steps())
+        state.written_bytes, state.is_counting = 0, True
+
+    def limit_transaction(self) -> str:
+        """Abandons the tick if the transaction has written too much; returns the error, or "".
+
+        The writes of one transaction cannot be undone without those of the rest of its tick.
+        """
+        if self.state.written_bytes <= self.transaction_bytes_max:
+            return ""
+        self.abandon_tick(too_much_written(self.transaction_bytes_max))
+        return self._abandoned
+
+    def end_transaction(self) -> None:
+        state = self.state
+        state.is_counting = False
+        if state.written_bytes > _LONG_RECORD_BYTES:
+            state.long_bytes += state.written_bytes
+            self.limit_transaction()
+
     # --- the end of a tick ---
 
     @property
@@ -397,14 +456,18 @@ class Keyspace:
             return True
         return any(database.batch.entries for database in self.state.all_databases)
 
-    def abandon_tick(self, reason: str) -> None:
-        """Makes `commit` undo this tick instead of logging it."""
-        self._abandoned = reason
+    def abandon_tick(self, text: str) -> None:
+        """Makes `commit` undo this tick instead of logging it. Its commands get this error."""
+        self._abandoned = text
+
+    @property
+    def is_abandoned(self) -> bool:
+        return bool(self._abandoned)
 
     def take_abandonment(self) -> str:
-        """Returns why this tick must not be logged, and forgets it; empty if it may be."""
-        reason, self._abandoned = self._abandoned, ""
-        return reason
+        """Returns the error of `abandon_tick`, and forgets it; empty if the tick may be logged."""
+        text, self._abandoned = self._abandoned, ""
+        return text
 
     def commit(self) -> int | None:
         """Appends all changes since the last commit to the log.
@@ -420,7 +483,7 @@ class Keyspace:
             return None
         if self._abandoned:
             self.numbered.undo_tick()
-            raise StorageError(self.take_abandonment())
+            raise TickAbandoned(self.take_abandonment())
         return self.numbered.commit()
 
     def take_writes(self) -> list[PartitionWrite]:
@@ -515,3 +578,7 @@ class Keyspace:
             return
         self._trimmed_at_ms = self.state.now_ms
         self.counters.evicted_keys += self._eviction.trim(self._trimmed_bytes_max)
+
+
+def _no_steps() -> Steps[None]:
+    yield from ()

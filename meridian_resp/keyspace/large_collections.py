@@ -23,7 +23,7 @@ from meridian_resp.keyspace.collection import Collection, Unloaded
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.slices import slice_length
 from meridian_resp.keyspace.value_records import element_records
-from meridian_resp.keyspace.values import Entry, Live
+from meridian_resp.keyspace.values import OVERHEAD_BYTES, Entry, Live
 from storage import StorageError
 from storage.keys import DRAFT_MARKER, element_prefix, user_key_of
 from storage.records import Record, RecordType, encode_record
@@ -66,6 +66,7 @@ class LargeCollections:
         marker = Record(generation, type=RecordType.ELEMENT, expiry_ms=state.now_ms)
         database.batch.put(prefix + DRAFT_MARKER, encode_record(marker))
         self.drafts[prefix + DRAFT_MARKER] = job_name
+        state.written_bytes += len(value) * (len(key) + OVERHEAD_BYTES) + value.content_bytes
         elements, length = value.records(), slice_length(len(value), value.content_bytes)
         while part := list(islice(elements, length)):
             if not database.may_write(key):

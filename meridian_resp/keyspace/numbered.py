@@ -31,6 +31,7 @@ from meridian_resp.keyspace.system_records import (
     encode_libraries,
     encode_number,
 )
+from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from storage import StorageError, WriteBatch
 from storage.keys import (
     is_system_key,
@@ -259,6 +260,7 @@ class NumberedDatabases:
         ids = [database.keyspace_id for database in self.databases]
         record = encode_keyspaces(self._state.version, ids, self._next_keyspace_id)
         database.batch.entries.append((KEYSPACES_KEY, record))
+        self._state.written_bytes += len(record) + OVERHEAD_BYTES
         self.has_new_counts = True
 
     def _restore_id(self, database: Database, keyspace_id: int) -> None:

@@ -25,7 +25,7 @@ from cluster.replication.sender import Write
 from cluster.slots import SLOT_COUNT
 from cluster.transfers import Transfers
 from meridian_resp.config.component_options import replication_options
-from meridian_resp.errors import CommandError, append_failed, writes_refused
+from meridian_resp.errors import CommandError, append_failed
 from meridian_resp.protocol.replies import error
 from storage.entry_format import KeyCounts
 from storage.errors import StorageError
@@ -381,7 +381,8 @@ class Replicas:
                 session.needs = []
         refusal = self._keyspace.take_abandonment()
         if refusal:
-            self._fail(core.give_up_tick(), writes_refused(refusal))
+            logger.error("The last commands were undone: %s", refusal)
+            self._fail(core.give_up_tick(), refusal)
         result = core.finish(now, () if refusal else writes)
         if result.error is not None and writes:
             logger.error("The log could not be written, so writes were undone: %s", result.error)

@@ -2,7 +2,7 @@
 
 A script runs completely within one tick, so all its writes are in one batch of the log. After
 `busy-reply-threshold`, other clients get BUSY, and the script can be killed while it has not
-written data.
+written data. If it writes more than `transaction-size-max-bytes`, it ends and its tick is undone.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import attrs
 
 from meridian_resp.commands.arguments import integer_argument, shown
-from meridian_resp.errors import BUSY, BUSY_FUNCTION, OUT_OF_MEMORY, CommandError
+from meridian_resp.errors import BUSY, BUSY_FUNCTION, OUT_OF_MEMORY, CommandError, writes_refused
 from meridian_resp.protocol.inline import split_inline
 from meridian_resp.scripting.interpreter import LOAD_TIMEOUT, CompileError, Failure, Interpreter
 
@@ -116,7 +116,11 @@ class Caller(Protocol):
     allows_all: bool
 
     def begin(self, run: Run) -> None:
-        """Must be called before a script, which runs for the current client."""
+        """Must be called before a script, which runs for the current client.
+
+        Raises:
+            NotInMemory: the script must wait for the next tick.
+        """
 
     def end(self, run: Run, took_s: float) -> None:
         """Must be called after a script."""
@@ -351,6 +355,8 @@ class Scripts:
             return LOAD_TIMEOUT if self._monotonic() > self._load_until_s else None
         if run is None:
             return None  # the hook also fires while a script is being compiled
+        if run.has_written and (refusal := self._context.keyspace.limit_transaction()):
+            return refusal.encode()
         if self._monotonic() < run.serve_at_s:
             return run.end
         if not run.is_busy:
@@ -383,7 +389,7 @@ class Scripts:
         if self.running is not None:
             if self.running.has_written:
                 self._context.keyspace.abandon_tick(
-                    "a script was ended because the server is stopping"
+                    writes_refused("a script was ended because the server is stopping")
                 )
             self.running.end = STOPPED
 

@@ -19,6 +19,8 @@ from meridian_resp.commands.consistency import refusal_of_level, split_level
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import NotInMemory
+from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX
+from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
@@ -51,8 +53,6 @@ logger = logging.getLogger(__name__)
 
 #: Size of replies after which a client's turn ends.
 TURN_OUTPUT_BYTES_MAX: Final = 1 << 20
-#: Size of long values written in a tick after which the current turn ends.
-TICK_BATCH_BYTES_MAX: Final = 16 << 20
 #: Only replies larger than this count towards `TURN_OUTPUT_BYTES_MAX`.
 _BIG_REPLY_BYTES: Final = 16384
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
@@ -224,11 +224,12 @@ class Dispatcher:
     def serve_blocked(self) -> None:
         """Runs blocked commands whose keys have changed. Switches the context to other sessions.
 
-        While writes are paused or refused, or a script is running, the keys stay ready.
+        While writes are paused or refused, a script is running, or the tick will be undone, the
+        keys stay ready.
         """
         is_script_running = self._conditions.is_busy
         if self._keyspace.state.may_log and not (
-            self._keyspace.state.is_paused or is_script_running
+            self._keyspace.state.is_paused or is_script_running or self._keyspace.is_abandoned
         ):
             self.blocked.serve(self._run_again)
 
@@ -391,6 +392,10 @@ class Dispatcher:
             except CommandError as failure:
                 return self._refuse(session, runnable, failure.text)
         assert session.queue is not None, "queued outside of MULTI"
+        session.queue_bytes += sum(map(len, given)) + OVERHEAD_BYTES
+        bytes_max = self._keyspace.transaction_bytes_max
+        if session.queue_bytes > bytes_max:
+            return self._refuse(session, runnable, errors.queue_too_long(bytes_max))
         session.queue.append((runnable.spec, given))
         return QUEUED
 
@@ -508,6 +513,8 @@ class Dispatcher:
                 outcome = self.complete(session, runnable, arguments, outcome)
             assert not isinstance(outcome, (Later, WaitForKeys)), f"{spec.full_name}: NO_MULTI"
             replies.append(session.encode(outcome))
+            if refusal := self._keyspace.limit_transaction():
+                raise CommandError(refusal)
         return b"*%d\r\n%b" % (len(replies), b"".join(replies))
 
     def complete(

@@ -265,7 +265,7 @@ class Node:
             (("slowlog-max-len",), self._take_slow_log_length),
             (("cache-size-mb",), self._take_cache_size),
             (("maxmemory", "maxmemory-policy"), self._take_memory_limit),
-            (("key-size-max-bytes",), self._take_key_size),
+            (("key-size-max-bytes", "transaction-size-max-bytes"), self._take_sizes),
             (("proto-max-bulk-len",), self._take_bulk_length),
             (("client-output-buffer-limit",), self._take_output_limits),
             (("notify-keyspace-events",), self._take_events),
@@ -299,8 +299,9 @@ class Node:
         self.dispatcher.follow_memory()
         self.value_loading.wake()
 
-    def _take_key_size(self) -> None:
+    def _take_sizes(self) -> None:
         self.keyspace.key_bytes_max = self.settings.key_size_max_bytes
+        self.keyspace.transaction_bytes_max = self.settings.transaction_size_max_bytes
 
     def _take_bulk_length(self) -> None:
         self.limits.bulk_bytes_max = self.settings.proto_max_bulk_len_bytes

@@ -345,9 +345,7 @@ class Reactor:
 
     def _fail_tick(self, failure: StorageError) -> None:
         """Replaces all replies of the tick by errors. The keyspace has already undone it."""
-        logger.error(
-            "The log could not be written, and the last commands were undone: %s", failure
-        )
+        logger.error("The last commands were not logged, and were undone: %s", failure)
         refusal = error(append_failed(failure))
         self._long_commands.fail_tick(refusal)
         for session in self._output.dirty:

@@ -79,6 +79,8 @@ class ScriptCalls:
 
     def begin(self, run: Run) -> None:
         context, session = self._context, self._session
+        if not context.server.is_in_transaction:
+            self._keyspace.begin_transaction()
         self._run = run
         self._client = context.session
         if self._router is not None:
@@ -94,8 +96,10 @@ class ScriptCalls:
         context.server.is_in_transaction = self._was_in_transaction
         if run.is_busy:
             self._busy.end()
-        if context.keyspace.ready and not self._was_in_transaction:
-            self._dispatcher.serve_blocked()
+        if not self._was_in_transaction:
+            self._keyspace.end_transaction()
+            if self._keyspace.ready:
+                self._dispatcher.serve_blocked()
         context.enter(client)
         if took_s > _SLOW_S or not self._conditions.is_plain:
             self._dispatcher.accounting.report_slow(client, NO_FLAGS, run.command, took_s)

@@ -115,6 +115,7 @@ class Session:
         "patterns",
         "protocol",
         "queue",
+        "queue_bytes",
         "queue_error",
         "read_bytes",
         "replies",
@@ -173,6 +174,8 @@ class Session:
         self.is_monitor = False
         #: Commands queued by MULTI; None outside a transaction.
         self.queue: list[tuple[CommandSpec, list[bytes]]] | None = None
+        #: Estimated memory of the commands that were sent for `queue`.
+        self.queue_bytes = 0
         #: A command was refused in MULTI, so EXEC returns EXECABORT.
         self.queue_error = False
         #: Watched keys as (database index, key).

@@ -9,8 +9,8 @@ import pytest
 
 from meridian_resp.config.choices import ConsistencyLevel
 from meridian_resp.keyspace.jobs import NotInMemory
+from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX
 from meridian_resp.protocol.replies import Reply
-from meridian_resp.server.dispatch import TICK_BATCH_BYTES_MAX
 from meridian_resp.session.context import Context
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices
