@@ -5,8 +5,12 @@ backtracking could take exponential time. But every part between two stars has a
 its leftmost match is always sufficient, and an atomic group prevents the engine from trying
 others. The most common patterns, a fixed text with a final star, need no regular expression.
 
+Compiling takes about 20 us per byte, and `re` keeps the results. So a long pattern is matched in
+Python instead, part by part in the same way.
+
 As in Redis, an unclosed class ends with the pattern; `[z-a]` means `[a-z]`; an empty class matches
-nothing and `[^]` anything; only the empty pattern matches the empty text.
+nothing and `[^]` anything; only the empty pattern matches the empty text; a pattern with more
+than 1000 runs of stars before its end matches nothing.
 """
 
 from __future__ import annotations
@@ -20,6 +24,17 @@ Matcher = Callable[[bytes], bool]
 _SPECIAL: Final = re.compile(rb"[*?\[\\]")
 _ANYTHING: Final = b"(?s:.)"
 _NOTHING: Final = b"(?!)"
+_ALL_BYTES: Final = bytes(range(256))
+_COMPILED_BYTES_MAX: Final = 256
+_STARS_MAX: Final = 1000
+#: In a class: an escaped byte, a range, or a byte.
+_MEMBER: Final = re.compile(rb"\\.|[^\]]-.|[^\]]", re.DOTALL)
+#: The last alternative is a literal text. A backslash at the end of the pattern is one, too.
+_TOKEN: Final = re.compile(
+    rb"(?P<stars>\*+)|(?P<any>\?+)|\[(?P<negation>\^?)(?P<members>(?:%b)*+)\]?|\\(?P<escaped>.)"
+    rb"|.[^*?\[\\]*" % _MEMBER.pattern,
+    re.DOTALL,
+)
 
 
 def matcher(pattern: bytes) -> Matcher:
@@ -32,6 +47,8 @@ def matcher(pattern: bytes) -> Matcher:
         fixed = pattern.rstrip(b"*")
         if _SPECIAL.search(fixed) is None:
             return lambda text: text.startswith(fixed)
+    if len(pattern) > _COMPILED_BYTES_MAX:
+        return _LongPattern(pattern).matches
     fullmatch = re.compile(translate(pattern)).fullmatch
     return lambda text: text != b"" and fullmatch(text) is not None
 
@@ -52,49 +69,113 @@ def translate(pattern: bytes) -> bytes:
 
 def _split_at_stars(pattern: bytes) -> list[bytes]:
     """Returns the expressions of the parts between the stars."""
-    parts: list[list[bytes]] = [[]]
-    at = 0
-    while at < len(pattern):
-        byte = pattern[at : at + 1]
-        at += 1
-        if byte == b"*":
-            parts.append([])
-        elif byte == b"?":
-            parts[-1].append(_ANYTHING)
-        elif byte == b"[":
-            expression, at = _translate_class(pattern, at)
-            parts[-1].append(expression)
+    parts = [b""]
+    for token in _TOKEN.finditer(pattern):
+        kind = token.lastgroup
+        if kind == "stars":
+            parts.append(b"")
+        elif kind == "any":
+            parts[-1] += _ANYTHING * len(token[0])
+        elif kind != "members":
+            parts[-1] += re.escape(token["escaped"] or token[0])
+        elif ranges := [b"\\x%02x-\\x%02x" % one for one in _ranges(token["members"])]:
+            parts[-1] += b"[%b%b]" % (token["negation"], b"".join(ranges))
         else:
-            if byte == b"\\" and at < len(pattern):
-                byte = pattern[at : at + 1]
-                at += 1
-            parts[-1].append(re.escape(byte))
-    return [b"".join(part) for part in parts]
+            parts[-1] += _ANYTHING if token["negation"] else _NOTHING
+    return parts
 
 
-def _translate_class(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """Returns the expression of a class whose content begins at `at`, and the position after
-    it.
-    """
-    is_negated = pattern[at : at + 1] == b"^"
-    at += is_negated
-    members: list[bytes] = []
-    while at < len(pattern) and pattern[at : at + 1] != b"]":
-        if pattern[at : at + 1] == b"\\" and at + 1 < len(pattern):
-            members.append(_in_class(pattern[at + 1 : at + 2]))
-            at += 2
-        elif pattern[at + 1 : at + 2] == b"-" and at + 2 < len(pattern):
-            low, high = sorted((pattern[at : at + 1], pattern[at + 2 : at + 3]))
-            members.append(b"%b-%b" % (_in_class(low), _in_class(high)))
-            at += 3
+def _ranges(members: bytes) -> list[tuple[int, int]]:
+    """Returns the lowest and highest byte of each member of a class."""
+    found = dict.fromkeys(_MEMBER.findall(members))
+    ends = [one[::2] if len(one) == 3 else one[-1:] for one in found]
+    return [(min(one), max(one)) for one in ends]
+
+
+class _Part:
+    """The tokens between two stars: literals and the bytes of classes, with their offsets."""
+
+    __slots__ = ("classes", "length", "literals")
+
+    def __init__(self) -> None:
+        self.length = 0
+        self.literals: list[tuple[int, bytes]] = []
+        self.classes: list[tuple[int, bytes]] = []
+
+    def is_at(self, text: bytes, start: int) -> bool:
+        """Returns whether it matches at `start`. The text must be long enough."""
+        for offset, literal in self.literals:
+            if not text.startswith(literal, start + offset):
+                return False
+        return all(text[start + offset] in allowed for offset, allowed in self.classes)
+
+    def find(self, text: bytes, start: int, end: int) -> int:
+        """Returns the position of the first match within `text[start:end]`, or -1."""
+        offset, literal = self.literals[0] if self.literals else (0, b"")
+        while True:
+            start = text.find(literal, start + offset, end) - offset
+            if start < 0 or start + self.length > end:
+                return -1
+            if self.is_at(text, start):
+                return start
+            start += 1
+
+
+class _LongPattern:
+    """Matches without a regular expression, and parses only as much as the texts require."""
+
+    def __init__(self, pattern: bytes) -> None:
+        self._tokens = _TOKEN.finditer(pattern)
+        self._parts = [_Part()]
+        #: Length of the shortest text that matches the tokens parsed so far.
+        self._length = 0
+        self._classes: dict[bytes, bytes] = {}
+
+    def matches(self, text: bytes) -> bool:
+        while self._may_match(text) and (token := next(self._tokens, None)):
+            self._add(token)
+        if not self._may_match(text):
+            return False
+        first, last = self._parts[0], self._parts[-1]
+        if first is last:
+            return first.length == len(text) and first.is_at(text, 0)
+        start, end = first.length, len(text) - last.length
+        if not (first.is_at(text, 0) and last.is_at(text, end)):
+            return False
+        for part in self._parts[1:-1]:
+            start = part.find(text, start, end)
+            if start < 0:
+                return False
+            start += part.length
+        return True
+
+    def _may_match(self, text: bytes) -> bool:
+        stars = len(self._parts) - (1 if self._parts[-1].length else 2)
+        return self._length <= len(text) and stars <= _STARS_MAX
+
+    def _add(self, token: re.Match[bytes]) -> None:
+        kind, part, length = token.lastgroup, self._parts[-1], 1
+        if kind == "stars":
+            self._parts.append(_Part())
+            return
+        if kind == "any":
+            length = len(token[0])
+        elif kind == "members":
+            part.classes.append((part.length, self._allowed(token)))
         else:
-            members.append(_in_class(pattern[at : at + 1]))
-            at += 1
-    at += 1
-    if not members:
-        return (_ANYTHING if is_negated else _NOTHING), at
-    return b"[%b%b]" % (b"^" if is_negated else b"", b"".join(members)), at
+            literal = token["escaped"] or token[0]
+            part.literals.append((part.length, literal))
+            length = len(literal)
+        part.length += length
+        self._length += length
 
-
-def _in_class(byte: bytes) -> bytes:
-    return b"\\x%02x" % byte[0]
+    def _allowed(self, token: re.Match[bytes]) -> bytes:
+        """Returns the bytes that a class matches."""
+        allowed = self._classes.get(token[0])
+        if allowed is None:
+            listed = [_ALL_BYTES[low : high + 1] for low, high in _ranges(token["members"])]
+            allowed = _ALL_BYTES.translate(None, b"".join(listed))
+            if not token["negation"]:
+                allowed = _ALL_BYTES.translate(None, allowed)
+            self._classes[token[0]] = allowed
+        return allowed

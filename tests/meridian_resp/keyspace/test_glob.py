@@ -5,6 +5,7 @@ expression; both were compared with redis-server 7.0 on random patterns.
 from __future__ import annotations
 
 import time
+import tracemalloc
 
 import pytest
 from hypothesis import given
@@ -98,3 +99,32 @@ def test_many_stars_take_no_exponential_time() -> None:
     started = time.process_time()
     assert not fits_pattern(b"a" * 3000)
     assert time.process_time() - started < 1
+
+
+@given(st.lists(alphabet, max_size=9), st.lists(st.lists(alphabet, max_size=9), max_size=4))
+def test_a_long_pattern_equals_the_reference(rest: list[bytes], texts: list[list[bytes]]) -> None:
+    start = b"[" + b"x" * 1000 + b"]"
+    fits_pattern = matcher(start + b"".join(rest))
+    for text in [b"x" + b"".join(one) for one in texts]:
+        assert fits_pattern(text) == fits(b"x" + b"".join(rest), text)
+
+
+@pytest.mark.parametrize(("item", "text"), [(b"a?", b"ab"), (b"[a-c]", b"b"), (b"\\*", b"*")])
+def test_a_huge_pattern_is_neither_compiled_nor_kept(item: bytes, text: bytes) -> None:
+    pattern = item * 20_000
+    tracemalloc.start()
+    try:
+        assert not matcher(pattern)(text * 10)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+        assert matcher(pattern)(text * 20_000)
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 2 * len(pattern)
+    assert kept_bytes < 10 * len(pattern)
+
+
+@pytest.mark.parametrize("end", [b"", b"*"])
+def test_more_than_1000_stars_match_nothing(end: bytes) -> None:
+    assert matcher(b"**a" * 1000 + end)(b"ba" * 1100)
+    assert not matcher(b"**a" * 1001 + end)(b"ba" * 1100)
