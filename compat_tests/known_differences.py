@@ -458,6 +458,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Any client can use any node.",
     ),
     KnownDifference(
+        "cluster-publish-limit",
+        "PUBLISH, SPUBLISH and keyspace notifications on a node of a cluster",
+        "queue any amount of messages for other nodes",
+        "a message has at most 8 MB. While half of peer-queue-max (32 MB) waits for the end of a "
+        "script or for a commit, the commands return an error and notifications are dropped",
+        "A loop in a script should not take all memory.",
+    ),
+    KnownDifference(
         "cluster-changes",
         "CLUSTER ADDSLOTS, DELSLOTS, FLUSHSLOTS, SETSLOT, FORGET, REPLICATE, RESET, BUMPEPOCH",
         "change the node's own view at once; gossip spreads it",

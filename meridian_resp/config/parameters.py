@@ -564,7 +564,8 @@ class Parameters:
     peer_queue_max_bytes: int = memory(
         "peer-queue-max", 64 * _MEGABYTE, 16 * _MEGABYTE, Section.CLUSTER,
         "Data that may wait to be sent to another node. Beyond it, that node is disconnected"
-        " and catches up later.", change=Change.NEVER,
+        " and catches up later. Published messages that wait may take half of it.",
+        change=Change.NEVER,
     )
     phi_threshold: float = row(
         "phi-threshold", DecimalType(1.0, 300.0), 8.0, Section.CLUSTER,

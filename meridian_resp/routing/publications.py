@@ -27,8 +27,10 @@ _OVERHEAD_BYTES: Final = 16
 class _Batch:
     """The messages of a tick. Implements `Held`."""
 
-    def __init__(self, messages: list[Publication]) -> None:
+    def __init__(self, messages: list[Publication], size: int) -> None:
         self.messages = messages
+        #: Their share of `PubSub.queued_bytes`.
+        self.size = size
         self.is_released = False
 
     def release(self) -> None:
@@ -47,10 +49,12 @@ class Publishing:
         self._replicas = replicas
         self._pubsub = pubsub
         self.batches: deque[_Batch] = deque()
+        self._batches_bytes = 0
 
     def take_tick(self, writes: list[Write]) -> None:
         """Queues the messages of this tick. Must be called before its writes are appended."""
-        batch = _Batch(self._pubsub.outgoing)
+        batch = _Batch(self._pubsub.outgoing, self._pubsub.queued_bytes - self._batches_bytes)
+        self._batches_bytes += batch.size
         self._pubsub.outgoing = []
         self.batches.append(batch)
         if writes and any(one.awaits_commit for one in batch.messages):
@@ -63,7 +67,10 @@ class Publishing:
         part: list[tuple[bool, bytes, bytes]] = []
         size = 0
         while self.batches and self.batches[0].is_released:
-            for one in self.batches.popleft().messages:
+            batch = self.batches.popleft()
+            self._batches_bytes -= batch.size
+            self._pubsub.queued_bytes -= batch.size
+            for one in batch.messages:
                 message = one.is_for_shard, one.channel, one.text
                 self._pubsub.receive([message])
                 if not one.is_local:

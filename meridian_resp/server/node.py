@@ -133,6 +133,8 @@ class Node:
             self.output.mark_dirty,
             self.output.close_flooded,
             forwarded_bytes_max=None if cluster is None else PUBLICATION_BYTES_MAX,
+            # They are sent at once, and must leave room on each link for other messages.
+            queued_bytes_max=settings.peer_queue_max_bytes // 2,
         )
         self.long_commands = LongCommands(self.context, self.output)
         self._sync_wanted = Wakeup()

@@ -7,6 +7,7 @@ because a transaction may have published changes that were undone.
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meridian_resp.errors import CommandError
@@ -19,6 +20,10 @@ if TYPE_CHECKING:
 
     from meridian_resp.session.session import Session
 
+logger = logging.getLogger(__name__)
+
+#: What a queued message counts besides its channel and text, so that empty ones are limited too.
+_OVERHEAD_BYTES: Final = 64
 #: Bytes of messages between two checks of the output limits. One command can publish gigabytes,
 #: so the check at the end of the tick is not enough.
 _UNCHECKED_BYTES_MAX: Final = 8 << 20
@@ -94,10 +99,12 @@ class PubSub:
         mark_dirty: makes the reactor send the session's replies at the end of the tick.
         close_flooded: closes the subscribers above their hard output limit.
         forwarded_bytes_max: size limit of a message to other nodes; None without a cluster.
+        queued_bytes_max: on a cluster node, no message is queued while more than this waits.
 
     Attributes:
         outgoing: on a cluster node, the messages of this tick. routing/publications.py delivers
             them on all nodes, including this one.
+        queued_bytes: size of the messages of this and earlier ticks that it has not delivered.
     """
 
     def __init__(
@@ -106,12 +113,15 @@ class PubSub:
         close_flooded: Callable[[], None],
         *,
         forwarded_bytes_max: int | None = None,
+        queued_bytes_max: int = 0,
     ) -> None:
         self._mark_dirty = mark_dirty
         self._close_flooded = close_flooded
         self._unchecked_bytes = 0
         self._forwarded_bytes_max = forwarded_bytes_max
+        self._queued_bytes_max = queued_bytes_max
         self.outgoing: list[Publication] = []
+        self.queued_bytes = 0
         self.channels = Topics(b"", lambda session: session.channels, _count_common)
         self.patterns = Topics(b"p", lambda session: session.patterns, _count_common)
         self.shard_channels = Topics(
@@ -133,27 +143,44 @@ class PubSub:
         """Sends a message to the subscribers on all nodes; returns the number of local ones.
 
         Raises:
-            CommandError: the message is too long for other nodes.
+            CommandError: the message is too long for other nodes, or too many are queued.
         """
         most = self._forwarded_bytes_max
         if most is None:
             return (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
         if len(channel) + len(text) > most:
             raise CommandError(f"ERR A message to other nodes has at most {most} bytes")
-        self.outgoing.append(Publication(is_for_shard, channel, text, awaits_commit))
+        if not self._queue(Publication(is_for_shard, channel, text, awaits_commit)):
+            raise CommandError(
+                f"ERR More than {self._queued_bytes_max} bytes of messages wait for other nodes. "
+                "Publish less at a time, or raise the option peer-queue-max"
+            )
         if is_for_shard:
             return len(self.shard_channels.subscribers.get(channel, ()))
         by_pattern = [len(subscribers) for _, subscribers in self._matching(channel)]
         return len(self.channels.subscribers.get(channel, ())) + sum(by_pattern)
 
     def notify(self, channel: bytes, text: bytes, *, is_local: bool) -> None:
-        """Publishes a keyspace notification."""
+        """Publishes a keyspace notification. It is dropped if too many messages are queued."""
         most = self._forwarded_bytes_max
         if most is None:
             self.deliver(channel, text)
         else:
             is_local = is_local or len(channel) + len(text) > most
-            self.outgoing.append(Publication(False, channel, text, True, is_local))
+            self._queue(Publication(False, channel, text, True, is_local))
+
+    def _queue(self, message: Publication) -> bool:
+        """Returns False if there is no room."""
+        if self.queued_bytes > self._queued_bytes_max:
+            return False
+        self.outgoing.append(message)
+        self.queued_bytes += len(message.channel) + len(message.text) + _OVERHEAD_BYTES
+        if self.queued_bytes > self._queued_bytes_max:
+            logger.warning(
+                "Published messages fill half of peer-queue-max. Until they are sent, PUBLISH "
+                "fails and notifications are dropped"
+            )
+        return True
 
     def receive(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
         """Delivers (is_shard, channel, text) messages from any node to the local subscribers."""

@@ -7,7 +7,7 @@ import hashlib
 import trio
 from trio.abc import Clock
 
-from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.harness.simulated_server import request
 
 A, B, C = KEYS.values()
@@ -78,3 +78,45 @@ async def test_a_blocked_client_is_disconnected_when_the_leader_dies(
     assert await worker.take() == []
     assert worker.socket.is_closed
     assert await servers.ask(4, f"GET {B}") is None
+
+
+async def test_publish_fails_while_too_many_messages_wait(autojump_clock: Clock) -> None:
+    flood = (
+        "for i = 1, 100 do local reply = redis.pcall('publish', 'news', ('x'):rep(1e6)) "
+        "if reply ~= 0 then return {i - 1, reply.err} end end return {100, ''}"
+    )
+    async with joined(peer_queue_max_bytes=16 << 20) as servers:
+        subscriber = servers.connect(2)
+        await subscriber.ask("SUBSCRIBE news")
+        for _ in range(2):
+            count, refusal = await servers.ask(1, request("EVAL", flood, 0))
+            assert count == 9
+            assert "peer-queue-max" in refusal
+            assert len(await subscriber.replies(count)) == count
+
+
+async def test_messages_that_wait_for_a_commit_count_too(autojump_clock: Clock) -> None:
+    script = (
+        "redis.call('incr', KEYS[1]) for i = 1, 9 do redis.call('publish', 1, ('x'):rep(1e6)) end"
+    )
+    async with joined(peer_queue_max_bytes=16 << 20) as servers:
+        author = servers.connect(1)
+        servers.isolate(1)
+        author.send(request("EVAL", script, 1, A))
+        await author.take()
+        assert "peer-queue-max" in await servers.ask(1, "PUBLISH news text")
+        servers.heal()
+        assert await author.replies(1) == [None]
+        assert await servers.ask(1, "PUBLISH news text") == 0
+
+
+async def test_notifications_are_dropped_while_too_many_wait(autojump_clock: Clock) -> None:
+    script = "for i = 1, 100 do redis.call('get', '{' .. KEYS[1] .. '}' .. ('x'):rep(1e5)) end"
+    async with joined(peer_queue_max_bytes=16 << 20) as servers:
+        await servers.ask(1, "CONFIG SET notify-keyspace-events Em")
+        subscriber = servers.connect(2)
+        await subscriber.ask("SUBSCRIBE __keyevent@0__:keymiss")
+        assert await servers.ask(1, request("EVAL", script, 1, A)) is None
+        assert len(await subscriber.replies(1)) == 84
+        await servers.ask(1, f"GET {A}")
+        assert len(await subscriber.replies(1)) == 1
