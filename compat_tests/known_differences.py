@@ -309,13 +309,6 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "The libraries are written in Lua, where a tail call loses the line of the caller.",
     ),
     KnownDifference(
-        "unblock-wait",
-        "CLIENT UNBLOCK of a client in WAIT",
-        "ends the wait",
-        "returns 0, and the client continues to wait",
-        "It is not implemented yet. CLIENT KILL ends the wait.",
-    ),
-    KnownDifference(
         "script-memory",
         "used_memory_lua in INFO",
         "about 30 KB without scripts",

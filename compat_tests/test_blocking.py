@@ -260,6 +260,18 @@ def test_unblock(both: Both) -> None:
     waiting.silence()
 
 
+def test_unblock_ends_wait(both: Both) -> None:
+    waiting = both.another()
+    numbers = waiting.values("CLIENT", "ID")
+    for reason in ((), ("ERROR",), ("TIMEOUT",)):
+        block(waiting, "WAIT", 1, 0)
+        for client, number in zip((both.redis, both.meridian), numbers, strict=True):
+            assert client.value("CLIENT", "UNBLOCK", number, *reason) == 1
+            assert client.value("CLIENT", "UNBLOCK", number, *reason) == 0
+        waiting.reply()
+        waiting.do("PING")
+
+
 def test_pause(both: Both) -> None:
     """CLIENT PAUSE WRITE delays blocking pops."""
     waiting = both.another()

@@ -230,7 +230,7 @@ class Gathering:
     # --- WAIT ---
 
     async def wait_copies(
-        self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool
+        self, session: Session, wanted: int, timeout: trio.CancelScope, *, is_fsynced: bool
     ) -> int:
         """Waits until this many replicas have all writes of a client; returns how many do.
 
@@ -240,7 +240,7 @@ class Gathering:
         copies = 0
         requests: list[tuple[Request, int]] = []
         try:
-            with trio.move_on_after(timeout_s):
+            with timeout:
                 while copies < wanted:
                     requests = []
                     for number in session.written or list(self._partitions)[:1]:

@@ -75,6 +75,19 @@ class Load:
         return session.backlog[session.backlog_at] is self._arguments
 
 
+@attrs.define(eq=False)
+class Wait:
+    """A running WAIT or WAITAOF.
+
+    Attributes:
+        timeout: cancelling it makes the command reply with what it has found so far.
+        refusal: an error that replaces this reply.
+    """
+
+    timeout: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    refusal: bytes | None = None
+
+
 _Work = Union[Slices, Load]
 
 
@@ -94,6 +107,7 @@ class LongCommands:
         # The channel needs no bound, because each client has at most one such command.
         self._tasks, self._started = trio.open_memory_channel[tuple[Session, Later]](float("inf"))
         self._scopes: dict[Session, trio.CancelScope] = {}
+        self.waits: dict[Session, Wait] = {}
 
     def start(self, session: Session, work: Slices | Later) -> None:
         """Starts a long command of a session that is marked busy."""
@@ -102,6 +116,8 @@ class LongCommands:
         if isinstance(work, Slices):
             self.slices.append((session, work))
         else:
+            if work.can_time_out:
+                self.waits[session] = Wait()
             self._tasks.send_nowait((session, work))
 
     def load(self, session: Session, missing: NotInMemory) -> None:
@@ -124,6 +140,7 @@ class LongCommands:
 
     def forget(self, session: Session) -> None:
         """Stops the work for a session that is being closed."""
+        self.waits.pop(session, None)
         scope = self._scopes.pop(session, None)
         if scope is not None:
             scope.cancel()
@@ -269,6 +286,9 @@ class LongCommands:
     def _complete_task(
         self, turns: TurnsPort, session: Session, later: Later, reply: Reply | RunAgain
     ) -> None:
+        wait = self.waits.pop(session, None)
+        if wait is not None and wait.refusal is not None:
+            reply = wait.refusal
         if later.before_reply is not None:
             try:
                 later.before_reply()

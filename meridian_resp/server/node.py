@@ -171,7 +171,7 @@ class Node:
             self.long_commands,
             router=self._router,
         )
-        self.turns = Turns(io, self.dispatcher, output, self.settings, self.unblock)
+        self.turns = Turns(io, self.dispatcher, output, self.settings, self._end_wait_for_keys)
         self._starting_until_s = io.monotonic() + _STARTING_S
         self._repaired = 0
         #: None without a cluster.
@@ -472,6 +472,15 @@ class Node:
             self.keyspace.state.is_paused = False
 
     def unblock(self, session: Session, refusal: str | None) -> bool:
+        wait = self.long_commands.waits.get(session)
+        if wait is None or wait.timeout.cancel_called:
+            return self._end_wait_for_keys(session, refusal)
+        wait.timeout.cancel()
+        if refusal is not None:
+            wait.refusal = self.accounting.count_error(refusal)
+        return True
+
+    def _end_wait_for_keys(self, session: Session, refusal: str | None) -> bool:
         if self.dispatcher.unblock(session, refusal):
             return True
         return self.serving is not None and self.serving.forwarding.end_wait(
@@ -515,11 +524,13 @@ class Node:
     async def wait_copies(
         self, session: Session, wanted: int, timeout_s: float, *, is_fsynced: bool
     ) -> int:
+        timeout = self.long_commands.waits[session].timeout
+        timeout.relative_deadline = timeout_s
         if self.serving is not None:
             gathering = self.serving.gathering
-            return await gathering.wait_copies(session, wanted, timeout_s, is_fsynced=is_fsynced)
+            return await gathering.wait_copies(session, wanted, timeout, is_fsynced=is_fsynced)
         copies = 0
-        with trio.move_on_after(timeout_s):
+        with timeout:
             if is_fsynced:
                 await self.engine.sync()
             copies = 1

@@ -52,11 +52,13 @@ class Later:
     Attributes:
         before_reply: called in the tick that adds the reply. It may raise `RunAgain`.
         is_wait: the work may wait forever, so the end of the client's input cancels it.
+        can_time_out: the work calls `ServerPort.wait_copies`, which CLIENT UNBLOCK can end.
     """
 
     work: Callable[[], Awaitable[Reply]]
     before_reply: Callable[[], None] | None = None
     is_wait: bool = False
+    can_time_out: bool = False
 
 
 class NotYet(Exception):

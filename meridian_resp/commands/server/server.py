@@ -84,7 +84,7 @@ def wait(context: Context, arguments: list[bytes]) -> Outcome:
         copies = await server.wait_copies(session, wanted + 1, timeout_s, is_fsynced=False)
         return integer(max(copies - 1, 0))
 
-    return Later(work, is_wait=True)
+    return Later(work, is_wait=True, can_time_out=True)
 
 
 @command(
@@ -106,7 +106,7 @@ def waitaof(context: Context, arguments: list[bytes]) -> Outcome:
         copies = await server.wait_copies(session, others + 1, timeout_s, is_fsynced=True)
         return array([integer(min(copies, 1)), integer(max(copies - 1, 0))])
 
-    return Later(work, is_wait=True)
+    return Later(work, is_wait=True, can_time_out=True)
 
 
 def _timeout_s(given: bytes) -> float:

@@ -320,3 +320,14 @@ async def test_cluster_clients_are_not_sent_to_a_dead_leader(
     await trio.sleep(0.01)
     leaders = [row[2][1] for row in await servers.ask(4, "CLUSTER SLOTS")]
     assert leaders and client_port(1) not in leaders
+
+
+async def test_unblock_ends_wait_with_the_replicas_so_far(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    identifier = await client.ask(f"SET {KEYS[1]} 1", "CLIENT ID")
+    client.send("WAIT 5 0", f"GET {KEYS[1]}")
+    assert await client.take() == []
+    assert await servers.ask(4, f"CLIENT UNBLOCK {identifier}") == 1
+    assert await client.replies(2) == [2, "1"]
