@@ -169,3 +169,11 @@ def test_payloads_pass_in_both_directions(both2: Both) -> None:
     for entry_id in (f"1000-{PART_MAX}", "1001-0", f"{2**63 + 2000}-5", f"{PART_MAX}-1"):
         both2.do("XADD", "k", entry_id, *NUMBERS)
     exchange()
+
+
+def test_a_payload_may_have_a_node_of_deleted_entries(both2: Both) -> None:
+    both2.pipeline(*[("XADD", "k", "0-*", "f", "v")] * 3)
+    both2.do("XDEL", "k", "0-3")
+    both2.do("XTRIM", "k", "MINID", "0-3")
+    both2.do("RESTORE", "copy", 0, both2.values("DUMP", "k")[0])
+    assert both2.do("XADD", "copy", "0-*", "f", "v") == b"0-4"

@@ -151,7 +151,7 @@ class StreamReader:
             return taken
 
         live, deleted, shared = number(), number(), take(number())
-        require(live > 0 and deleted >= 0 and number() == 0)
+        require(live >= 0 and deleted >= 0 and number() == 0)
         expected = len(self._stream.entries) + live
         for _ in range(live + deleted):
             flags, milliseconds = number(), (base_id >> 64) + number() & PART_MAX
