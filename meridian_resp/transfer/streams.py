@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
-from meridian_resp.keyspace.collection import ChangedElement
+from meridian_resp.keyspace.collection import Element
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.slices import slice_length
 from meridian_resp.protocol.numbers import INT64_MAX, INT64_MIN, parse_int64
@@ -36,8 +36,10 @@ from meridian_resp.types.streams.value import (
 _DELETED, _SAME_FIELDS = 1, 2
 #: The default limits of a node in Redis.
 _NODE_ENTRIES, _NODE_BYTES = 100, 4096
-#: Records that are decoded in one slice.
-_SLICE_RECORDS: Final = 100
+#: Records and listpack items that are decoded in one slice.
+_SLICE_ITEMS: Final = 300
+#: Copying this many bytes counts as decoding an item.
+_ITEM_BYTES: Final = 256
 _TIME: Final = struct.Struct("<q")
 
 
@@ -144,31 +146,32 @@ class StreamReader:
             require(value is not None)
             return value or 0
 
-        def take(count: int) -> list[bytes]:
-            require(0 < count <= INT64_MAX)
-            taken = list(islice(items, count))
+        def take(count: int) -> Steps[list[bytes]]:
+            require(count > 0)
+            self._check(self._stream, count)  # empty strings take memory, too
+            taken: list[bytes] = []
+            for item in islice(items, count):
+                taken.append(item)
+                yield from self._pause()
             require(len(taken) == count)
             return taken
 
-        live, deleted, shared = number(), number(), take(number())
+        live, deleted, shared = number(), number(), (yield from take(number()))
         require(live >= 0 and deleted >= 0 and number() == 0)
         expected = len(self._stream.entries) + live
         for _ in range(live + deleted):
             flags, milliseconds = number(), (base_id >> 64) + number() & PART_MAX
             entry_id = milliseconds << 64 | base_id + number() & PART_MAX
             if flags & _SAME_FIELDS:
-                pairs = zip(shared, take(len(shared)), strict=True)
+                pairs = zip(shared, (yield from take(len(shared))), strict=True)
                 words, stored = [word for pair in pairs for word in pair], len(shared)
             else:
-                words = take(2 * number())
+                words = yield from take(2 * number())
                 stored = len(words) + 1
             require(number() == stored + 3)
-            if flags & _DELETED:
-                yield from self._pause()
-            else:
+            if not flags & _DELETED:
                 require(entry_id > self._stream.entries.last_id)
-                size = sum(map(len, words))
-                self._check(self._stream, size)
+                self._check(self._stream, sum(map(len, words)))
                 yield from self._put(entry_record(entry_id, words))
         require(next(items, None) is None and len(self._stream.entries) == expected)
 
@@ -208,11 +211,13 @@ class StreamReader:
         require(at_ms >= 0)
         return at_ms
 
-    def _put(self, record: ChangedElement) -> Steps[None]:
+    def _put(self, record: Element) -> Steps[None]:
         self._stream.apply(Edit("", [record]))
+        self._decoded += len(record[1]) // _ITEM_BYTES
         return self._pause()
 
     def _pause(self) -> Steps[None]:
         self._decoded += 1
-        if not self._decoded % _SLICE_RECORDS:
+        if self._decoded >= _SLICE_ITEMS:
+            self._decoded = 0
             yield

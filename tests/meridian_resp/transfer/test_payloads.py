@@ -78,3 +78,23 @@ def test_decompression_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(payloads, "MEMORY_BYTES_MAX", bytes_max)
         with pytest.raises(CommandError, match="too much memory"):
             read(body)
+
+
+def stream_node(items: list[bytes | int], entries: int) -> bytes:
+    """Returns a stream without groups that has one node."""
+    node = encode_string(encode_listpack(items))
+    return b"\x0f\x01\x10%b%b%c\x06\0\0" % (ID, node, entries)
+
+
+def test_the_fields_of_a_stream_entry_are_limited() -> None:
+    with pytest.raises(CommandError, match="value-size-max-bytes"):
+        read(stream_node([1, 0, 2000, *[b""] * 2000, 0], 1))
+
+
+@pytest.mark.parametrize(("fields", "field_bytes"), [(1000, 0), (1, 100_000)])
+def test_large_stream_entries_are_decoded_in_slices(fields: int, field_bytes: int) -> None:
+    items: list[bytes | int] = [20, 0, fields, *[bytes(field_bytes)] * fields, 0]
+    for sequence in range(20):
+        items += [2, 0, sequence, *[b""] * fields, fields + 3]
+    reader = PayloadReader(payload_of(stream_node(items, 20)), 1 << 20)
+    assert len(list(reader.read_collection())) >= 20
