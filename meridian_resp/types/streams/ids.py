@@ -143,9 +143,8 @@ class Timeline:
         item: bytes = self._items.pop(0)
         return item
 
-    def free(self, count: int) -> bool:
-        """Drops up to `count` items; returns whether there were any."""
-        had_items = bool(self._items)
-        for _ in range(min(count, len(self._items))):
+    def freeing(self) -> Iterator[None]:
+        """Drops one item in each step."""
+        while self._items:
             self._items.pop()
-        return had_items
+            yield

@@ -13,6 +13,7 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import attrs
@@ -313,10 +314,23 @@ class Stream(Collection):
         return _ENTRY + first_id.to_bytes(ID_BYTES) if first_id else _STATE, ALL_ELEMENTS[1]
 
     def free(self, count: int) -> bool:
-        timelines = [self.entries]
-        for group in self.groups.values():
-            timelines += [group.pending, *[one.pending for one in group.consumers.values()]]
-        return any(timeline.free(count) for timeline in timelines)
+        return len(list(islice(self._freeing(), count))) == count
+
+    def _freeing(self) -> Iterator[None]:
+        """Drops one object in each step. A new call continues where the last one has stopped."""
+        yield from self.entries.freeing()
+        while self._states:
+            self._states.popitem()
+            yield
+        while self.groups:
+            group = next(reversed(self.groups.values()))
+            yield from group.pending.freeing()
+            while group.consumers:
+                yield from next(reversed(group.consumers.values())).pending.freeing()
+                group.consumers.popitem()
+                yield
+            self.groups.popitem()
+            yield
 
     def encoding(self, settings: Settings) -> str:
         del settings

@@ -57,3 +57,19 @@ def test_a_malformed_record_is_refused(index: int) -> None:
 def test_missing_and_repeated_records_are_refused(indexes: list[int]) -> None:
     with pytest.raises(CorruptionError):
         Stream.unpack(msgspec.msgpack.encode([[RECORDS[index] for index in indexes]]))
+
+
+@pytest.mark.parametrize("has_pending", [False, True])
+def test_consumers_are_freed_in_full_slices(has_pending: bool) -> None:
+    stream = Stream()
+    stream.load(RECORDS[:3])
+    for number in range(1, 1001):
+        name = b"%d" % number
+        stream.load([GROUP.consumer_record(name, 0)])
+        if has_pending:
+            stream.load([GROUP.delivery_record(number, tag_of(name), 0, 1)])
+    slices = 0
+    while stream.free(100):
+        slices += 1
+    assert 10 <= slices <= 50
+    assert not stream.groups
