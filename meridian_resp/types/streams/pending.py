@@ -167,6 +167,7 @@ class _Claim:
     records: list[ChangedElement] = attrs.Factory(list)
     #: The time and count of each claimed entry, for an id that the command repeats.
     _deliveries: dict[int, tuple[int, int]] = attrs.Factory(dict)
+    _tag: bytes = attrs.Factory(lambda self: tag_of(self.consumer), takes_self=True)
 
     def examine(self, entry_id: int) -> None:
         entry, pending = self.stream.entries.get(entry_id), self.group.pending.get(entry_id)
@@ -186,8 +187,7 @@ class _Claim:
             return
         count = self.count if self.count >= 0 else count + (not self.has_only_ids)
         self._deliveries[entry_id] = self.at_ms, count
-        tag = tag_of(self.consumer)
-        self.records.append(self.group.delivery_record(entry_id, tag, self.at_ms, count))
+        self.records.append(self.group.delivery_record(entry_id, self._tag, self.at_ms, count))
         self.claimed.append(id_reply(entry_id) if self.has_only_ids else entry_reply(entry))
 
     def record(self, context: Context, key: bytes) -> None:

@@ -272,8 +272,9 @@ def xreadgroup(context: Context, arguments: list[bytes]) -> Outcome:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     # Effects are applied after the handler, so reading new entries twice would repeat them.
     sources: dict[tuple[bytes, bool], tuple[Stream, ConsumerGroup, int]] = {}
+    tag = tag_of(read.group)
     for key, text in zip(read.keys, read.ids, strict=True):
-        stream, group = _group_to_read(context, key, read.group)
+        stream, group = _group_to_read(context, key, read.group, tag)
         if text == b"$":
             raise CommandError(DOLLAR_IN_GROUP)
         after = ID_MAX if text == b">" else id_argument(text)
@@ -296,12 +297,14 @@ def xreadgroup(context: Context, arguments: list[bytes]) -> Outcome:
     return WaitForKeys(Kind.STREAM, read.keys, read.until_ms, (), question, needs_keys=True)
 
 
-def _group_to_read(context: Context, key: bytes, name: bytes) -> tuple[Stream, ConsumerGroup]:
+def _group_to_read(
+    context: Context, key: bytes, name: bytes, tag: bytes
+) -> tuple[Stream, ConsumerGroup]:
     is_blocked = context.session.is_blocked
     if is_blocked and getattr(context.database.get(key), "kind", None) != Kind.STREAM:
         raise CommandError(KEY_GONE)
     stream = read_collection(context, key, Stream)
-    group = None if stream is None else stream.find_group(name)
+    group = None if stream is None else stream.groups.get(tag)
     if stream is not None and group is not None:
         return stream, group
     if is_blocked:
