@@ -150,6 +150,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "XREAD, XREADGROUP",
         "answer a blocked client with one stream, and at most 1000 entries without COUNT",
         "run again, and answer with all streams that have new entries, as Redis does from 7.2 on. "
+        "So XGROUP SETID can wake a consumer, and a key that has got another type is an error. "
         "If XREADGROUP repeats a key, it reads new and pending entries once each",
         "The commands have one implementation, which never delivers an entry twice.",
     ),
