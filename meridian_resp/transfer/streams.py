@@ -132,7 +132,7 @@ class StreamReader:
         require(self._cursor.length() == len(entries))
         last_id, deleted_id, added = self._id(), 0, len(entries)
         if self._has_counters:
-            self._id()  # the first id, which the entries have shown
+            self._id()  # the id of the first entry, which is redundant
             deleted_id, added = self._id(), self._cursor.length()
         require(last_id >= entries.last_id and len(entries) <= added <= INT64_MAX)
         yield from self._put(counters_record(last_id, deleted_id, added))

@@ -148,7 +148,7 @@ class _Claim:
         consumer: the name of the new owner.
         idle_ms: an entry is claimed only if its last delivery is at least this old.
         at_ms: the time of delivery that claimed entries get.
-        count: the number of deliveries that they get. If negative, they count on.
+        count: their new number of deliveries; negative without RETRYCOUNT.
         is_forced: entries that are not pending are claimed, too.
         deleted: replies for pending entries that are no longer in the stream.
     """

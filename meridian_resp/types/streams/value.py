@@ -164,7 +164,7 @@ class Stream(Collection):
     def added_until(self, entry_id: int) -> int:
         """Returns how many entries were ever added up to an id, or `UNKNOWN`.
 
-        The counters tell this only at the ends of the stream.
+        It can be computed only at the ends of the stream.
         """
         length, first_id = len(self.entries), self.entries.first_id
         is_at_end = entry_id == self.last_id or (not length and entry_id < self.last_id)
