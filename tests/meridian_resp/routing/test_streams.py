@@ -43,6 +43,7 @@ async def test_a_reader_misses_no_entry_that_is_added_before_it_finds_the_new_le
     assert await reader.take() == []
     servers.held |= {(4, 2), (4, 3)}
     servers.kill(1)
+    assert await servers.ask(3, f"XLEN {A}") == 1  # a read waits for the new leader
     assert await servers.ask(3, f"XADD {A} 2 f v") == "2-0"
     servers.heal()
     assert await reader.replies(1) == [delivery("2-0")]
