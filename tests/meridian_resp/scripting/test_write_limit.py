@@ -22,6 +22,8 @@ WRITES = {
     "queue": "redis.call('rpush', 'large', '') redis.call('lpop', 'large')",
     "collections": "redis.call('sadd', i, s)",
     "copies": "redis.call('copy', 'large', i)",
+    "stream": "redis.call('xadd', 'stream', '*', 'field', s)",
+    "capped stream": "redis.call('xadd', 'stream', 'maxlen', 9, '*', 'field', s)",
     "swapdb": "redis.call('swapdb', 0, 1)",
     "caught": "pcall(redis.pcall, 'set', i, s)",
 }
