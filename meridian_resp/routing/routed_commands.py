@@ -42,6 +42,7 @@ from meridian_resp.session.outcomes import (
     WaitForKeys,
     may_block,
     run_to_end,
+    with_last_arguments,
 )
 from meridian_resp.session.registry import WRITING, Flag, Group
 from storage import StorageError
@@ -49,6 +50,7 @@ from storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
+    from cluster.replication.quorum_waits import Failed
     from meridian_resp.keyspace.database import Database
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.connections import Connections
@@ -81,6 +83,23 @@ class _Command:
         self.is_blocking = Flag.BLOCKING in spec.flags
         self.is_script = Flag.SCRIPT in spec.flags
         self.is_for_replicas = Flag.READONLY in spec.flags and not self.is_script
+
+
+class _LastArguments:
+    """Replaces the last arguments of a blocked command on release. Implements `Held`."""
+
+    def __init__(self, session: Session, arguments: list[bytes], last: Sequence[bytes]) -> None:
+        self._session = session
+        self._arguments = arguments
+        self._last = last
+
+    def release(self) -> None:
+        self._arguments[:] = with_last_arguments(self._arguments, self._last)
+        if isinstance(self._session, ProxySession):
+            self._session.replace_last_arguments(self._last)
+
+    def fail(self, text: str, failed: Failed) -> None:
+        """Keeps the arguments, so that the next leader evaluates them again."""
 
 
 class RoutedCommands:
@@ -296,6 +315,20 @@ class RoutedCommands:
             raise CommandError(NOT_READY)
         level = level or self._replicas.default_level
         self._replicas.use(session, partition, level, is_write=False)
+
+    def restart_arguments(
+        self, session: Session, given: list[bytes], wait: WaitForKeys
+    ) -> list[bytes]:
+        """Returns the arguments with which a blocked command continues at another leader.
+
+        The list gets `wait.last_arguments` only when the data behind them is committed. Otherwise
+        XREAD could wait behind an id that the next leader gives to another entry.
+        """
+        partition, arguments = self._served[slot_of(wait.keys[0])], list(given)
+        assert partition is not None, "the command has just run here"
+        held, group = _LastArguments(session, arguments, wait.last_arguments), partition.group
+        self._replicas.core.wait(held, [(group, group.majority)])
+        return arguments
 
     # --- commands without keys ---
 

@@ -36,18 +36,22 @@ _STALE_DEADLINES_MAX: Final = 1000
 
 @attrs.frozen(eq=False)
 class BlockedCommand:
-    """A command that waits for keys, with its consistency level."""
+    """A command that waits for keys, with its consistency level.
+
+    It runs again here with `arguments`, and at another leader with `restart_arguments`.
+    """
 
     session: Session
     runnable: Runnable
     arguments: list[bytes]
+    restart_arguments: list[bytes]
     level: str
     database: Database
     wait: WaitForKeys
 
     def remainder(self, now_ms: int) -> list[bytes]:
         """Returns the arguments for a restart, with the remaining timeout and the same level."""
-        arguments = self.arguments
+        arguments = self.restart_arguments
         if self.wait.until_ms:
             left_s = (self.wait.until_ms - now_ms) / 1000
             arguments = with_timeout(self.runnable.spec, arguments, left_s)

@@ -452,17 +452,21 @@ class Dispatcher:
         if isinstance(outcome, WaitForKeys):
             if context.server.is_in_transaction:
                 return NULL_ARRAY
-            level = session.consistency
-            database = self._keyspace.state.find_database(session.database.index, outcome.keys[0])
-            assert database is not None
-            if outcome.last_arguments:
-                arguments = with_last_arguments(arguments, outcome.last_arguments)
-                if isinstance(session, ProxySession):
-                    session.replace_last_arguments(outcome.last_arguments)
-            self.blocked.add(
-                BlockedCommand(session, runnable, arguments, level, database, outcome)
-            )
+            self._block(session, runnable, arguments, outcome)
         return outcome
+
+    def _block(
+        self, session: Session, runnable: Runnable, given: list[bytes], wait: WaitForKeys
+    ) -> None:
+        database = self._keyspace.state.find_database(session.database.index, wait.keys[0])
+        assert database is not None
+        arguments = restart = with_last_arguments(given, wait.last_arguments)
+        if wait.last_arguments and self._router is not None:
+            restart = self._router.restart_arguments(session, given, wait)
+        level = session.consistency
+        self.blocked.add(
+            BlockedCommand(session, runnable, arguments, restart, level, database, wait)
+        )
 
     def _account_at_end(
         self, session: Session, runnable: Runnable, arguments: list[bytes], outcome: Slices

@@ -49,6 +49,25 @@ async def test_a_reader_misses_no_entry_that_is_added_before_it_finds_the_new_le
     assert await reader.replies(1) == [delivery("2-0")]
 
 
+@pytest.mark.parametrize("number", [1, 4])
+async def test_a_reader_does_not_wait_behind_an_entry_that_was_never_committed(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    writer, reader = servers.connect(1), servers.connect(number)
+    await writer.ask(f"XADD {A} 1 f v")
+    servers.held |= {(1, 2), (1, 3)}
+    writer.send(f"XADD {A} 2 f lost")
+    assert await writer.take() == []
+    reader.send(f"XREAD BLOCK 0 STREAMS {A} $")
+    await trio.sleep(4)
+    servers.disconnect(1, 2)
+    servers.disconnect(1, 3)
+    servers.heal()
+    await trio.sleep(4)
+    assert await servers.ask(3, f"XADD {A} 2 f v") == "2-0"
+    assert await reader.replies(1) == [delivery("2-0")]
+
+
 async def test_deliveries_survive_the_leader(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
