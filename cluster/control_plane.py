@@ -216,8 +216,8 @@ class ControlPlane:
         match request:
             case requests.ShowLoss() | commands.AcceptLoss():
                 self._recovery.request(request_id, request)
-            case commands.AcceptOldCopy():
-                self._old_copies.accept(request_id, request)
+            case requests.AcceptOldCopies():
+                self._recovery.accept_old_copies(request_id, request)
             case requests.AnnounceEpoch(epoch):
                 self._announcements.begin(request_id, epoch)
             case requests.CommitPlan():

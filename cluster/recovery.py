@@ -9,6 +9,9 @@ request creates a *new cluster* from its current map, with itself as the only vo
 3. It answers gossip from the old cluster with the new map. Remaining members then replace their
    journals too. A node that was declared lost restarts under a new id.
 
+Older copies of data directories are accepted in the same way. Their nodes stay members of the new
+cluster, and follow it when they start.
+
 Changing the voters in place would be unsafe: a majority that returns could continue with the same
 cluster id, terms and epochs.
 """
@@ -26,14 +29,22 @@ from cluster.encoding import encode
 from cluster.events import Answered, Restart
 from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.journal.records import Record, RecordKind
-from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.commands import AcceptLoss, AcceptOldCopy
 from cluster.metadata.group import initial_group
 from cluster.metadata.loss import describe_loss, partitions_at_risk
+from cluster.metadata.member_changes import accept_old_copy
 from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import ClusterMap, Predecessor
 from cluster.old_copies import OldCopies
-from cluster.requests import Answer, Done, RequestRefused, ShowLoss, new_request_id
+from cluster.requests import (
+    AcceptOldCopies,
+    Answer,
+    Done,
+    RequestRefused,
+    ShowLoss,
+    new_request_id,
+)
 from cluster.transport.messages import NodeStateReply, NodeStateRequest
 
 _RESEND_S = 0.5
@@ -45,7 +56,8 @@ _RESET_WITH_KEYS = "ERR CLUSTER RESET can't be called with master nodes containi
 class _Survey:
     """A request that waits for the state of the other remaining members."""
 
-    request: ShowLoss | AcceptLoss
+    request: ShowLoss | AcceptLoss | AcceptOldCopies
+    #: The nodes that the request names and that are not asked.
     lost: tuple[NodeId, ...]
     asked: dict[NodeId, Endpoint]
     expires_at: float
@@ -100,13 +112,37 @@ class Recovery:
         elif error := self._check_lost(lost, current):
             state.outbox.refuse(request_id, error)
         else:
-            asked = {
-                node: state.endpoint_of(node) or member.endpoint
-                for node, member in current.members.items()
-                if node not in lost and node != state.own_id
-            }
-            expires_at = state.now + state.options.survey_timeout_s
-            self._surveys[request_id] = _Survey(request, lost, asked, expires_at, state.now)
+            self._begin_survey(request_id, request, lost)
+
+    def accept_old_copies(self, request_id: int, request: AcceptOldCopies) -> None:
+        state, nodes = self._state, request.nodes
+        assert state.map is not None
+        live = [member.node for member in state.live_members() if member.node in nodes]
+        if strangers := [node for node in nodes if node not in state.map.members]:
+            state.outbox.refuse(request_id, f"ERR {strangers[0]} is not a member of this cluster")
+        elif not live:
+            self._begin_survey(request_id, request, nodes)
+        elif len(nodes) == 1:
+            self._old_copies.accept(request_id, AcceptOldCopy(nodes[0]))
+        else:
+            text = f"ERR {live[0]} is alive. If it has just stopped, try again in a moment"
+            state.outbox.refuse(request_id, text)
+
+    def _begin_survey(
+        self,
+        request_id: int,
+        request: ShowLoss | AcceptLoss | AcceptOldCopies,
+        lost: tuple[NodeId, ...],
+    ) -> None:
+        state = self._state
+        assert state.map is not None
+        asked = {
+            node: state.endpoint_of(node) or member.endpoint
+            for node, member in state.map.members.items()
+            if node not in lost and node != state.own_id
+        }
+        expires_at = state.now + state.options.survey_timeout_s
+        self._surveys[request_id] = _Survey(request, lost, asked, expires_at, state.now)
 
     def on_node_state(self, node: NodeId, start: int, reply: NodeStateReply) -> None:
         survey = self._surveys.get(reply.token)
@@ -174,6 +210,11 @@ class Recovery:
             state.outbox.refuse(request_id, error)
         elif has_leader and not survey.lost:
             state.outbox.answer(request_id, _REMOVED_ALREADY)
+        elif isinstance(survey.request, AcceptOldCopies):
+            if has_leader:
+                self._propose_old_copies(request_id, survey.lost)
+            else:
+                self._continue_with_old_copies(request_id, survey.lost, current)
         elif isinstance(survey.request, ShowLoss):
             text = _describe(survey.lost, current, has_leader=has_leader)
             state.outbox.answer(request_id, Done(text, current.epoch))
@@ -186,7 +227,7 @@ class Recovery:
         elif has_leader:
             state.propose(request_id, replace(survey.request, nodes=survey.lost))
         else:
-            self._create_successor(request_id, replace(survey.request, nodes=survey.lost), current)
+            self._continue_without(request_id, replace(survey.request, nodes=survey.lost), current)
 
     def _check_remaining(
         self, survey: _Survey, current: ClusterMap, leaderless_ms: list[int | None]
@@ -197,7 +238,7 @@ class Recovery:
             if reply is None:
                 return (
                     f"ERR {node} at {endpoint} does not answer. Without a majority of voters, all "
-                    "remaining members must take part: start it, or declare it lost too"
+                    "remaining members must take part: start it, or name it too"
                 )
             if reply.cluster != current.cluster:
                 return (
@@ -214,7 +255,24 @@ class Recovery:
             )
         return ""
 
-    def _create_successor(self, request_id: int, command: AcceptLoss, current: ClusterMap) -> None:
+    def _propose_old_copies(self, request_id: int, nodes: tuple[NodeId, ...]) -> None:
+        def on_answer(answer: Answer) -> None:
+            if isinstance(answer, Done) and nodes[1:]:
+                self._propose_old_copies(request_id, nodes[1:])
+            else:
+                self._state.outbox.answer(request_id, answer)
+
+        self._state.propose_own(AcceptOldCopy(nodes[0]), on_answer)
+
+    def _continue_with_old_copies(
+        self, request_id: int, nodes: tuple[NodeId, ...], current: ClusterMap
+    ) -> None:
+        changed = replace(current, epoch=current.epoch + 1)
+        for node in nodes:
+            changed = accept_old_copy(changed, AcceptOldCopy(node))
+        self._create_successor(request_id, current, changed, "with the older copies")
+
+    def _continue_without(self, request_id: int, command: AcceptLoss, current: ClusterMap) -> None:
         state = self._state
         changed = replace(current, epoch=current.epoch + 1)
         if command.nodes:
@@ -222,6 +280,12 @@ class Recovery:
             if not result.is_applied:
                 state.outbox.refuse(request_id, f"ERR {result.text}")
                 return
+        self._create_successor(request_id, current, changed, "without the lost nodes")
+
+    def _create_successor(
+        self, request_id: int, current: ClusterMap, changed: ClusterMap, how: str
+    ) -> None:
+        state = self._state
         cluster = ClusterId(new_id(state.rng))
         successor = replace(
             changed,
@@ -231,7 +295,7 @@ class Recovery:
             partitions={n: replace(p, epoch=changed.epoch) for n, p in changed.partitions.items()},
             results=(),
         )
-        done = Done(f"the cluster continues as {cluster}, without the lost nodes", changed.epoch)
+        done = Done(f"the cluster continues as {cluster}, {how}", changed.epoch)
         group = initial_group(cluster, (state.own_id,), successor)
         self._switch_to(successor, group, Answered(request_id, done))
 

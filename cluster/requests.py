@@ -108,6 +108,13 @@ class ShowLoss:
 
 
 @frozen
+class AcceptOldCopies:
+    """`AcceptOldCopy` for several nodes. If they are down, it needs no majority of the voters."""
+
+    nodes: tuple[NodeId, ...]
+
+
+@frozen
 class ForceSync:
     """Exchanges membership tables with all live nodes."""
 
@@ -132,7 +139,9 @@ class ScaleSuspicions:
 
 
 #: Requests whose handling depends on whether the node is in a cluster.
-MemberRequest = Union[MapCommand, DelSlots, FlushSlots, CommitPlan, AnnounceEpoch, ShowLoss]
+MemberRequest = Union[
+    MapCommand, DelSlots, FlushSlots, CommitPlan, AnnounceEpoch, ShowLoss, AcceptOldCopies
+]
 Request = Union[
     MemberRequest,
     Meet,

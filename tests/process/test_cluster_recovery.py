@@ -1,4 +1,4 @@
-"""`meridian-ctl recover` after most disks of a cluster are lost."""
+"""`meridian-ctl recover` after most disks of a cluster are lost, or were restored."""
 
 from __future__ import annotations
 
@@ -9,7 +9,13 @@ from pathlib import Path
 import pytest
 
 from cluster.slots import SlotSet, slot_of
-from tests.harness.cluster_processes import ClusterProcess, agree, cluster_of, wait_until
+from tests.harness.cluster_processes import (
+    ClusterProcess,
+    agree,
+    cluster_of,
+    wait_healthy,
+    wait_until,
+)
 from tests.harness.effort import effort
 from tests.harness.server_process import running
 from tests.process.test_cluster_operations import OPTIONS, document, join, wait_settled
@@ -87,6 +93,40 @@ def test_most_disks_are_lost(
         assert left[0].ask("GET key:1") == b"1"
         assert ctl(back, "form") == 0
         wait_until(lambda: back.ask("DBSIZE") != b":0", 20, "it serves its old keys")
+
+
+@pytest.mark.skipif(effort(True, False), reason="takes a minute; make test-long runs it")
+def test_backups_from_a_rolling_restart_are_restored(tmp_path: Path) -> None:
+    """The newest backup lacks some partitions, and the others have them in different states."""
+    with cluster_of(tmp_path, 4, options=(*OPTIONS, "--cluster-node-timeout", "3000")) as nodes:
+        join(*nodes)
+        wait_settled(nodes[0], 0)
+        *old, newest = nodes
+        ids = [node.ask("CLUSTER MYID").decode() for node in old]
+        for node in nodes:
+            for number in range(KEYS):
+                assert node.ask(f"CONSISTENCY ALL SET key:{number} {node.number}") == b"+OK"
+            node.stop()
+            shutil.copytree(node.directory, tmp_path / f"backup{node.number}")
+            node.start()
+            wait_healthy(nodes)
+        for node in nodes:
+            node.kill()
+            shutil.rmtree(node.directory)
+            shutil.move(tmp_path / f"backup{node.number}", node.directory)
+
+        newest.start()
+        refused = subprocess.run(old[0].command(), capture_output=True, timeout=30, check=False)
+        assert b"is an older copy" in refused.stdout + refused.stderr
+        accept = "recover", "--yes", "--accept-old-copy", *ids
+        wait_until(lambda: ctl(newest, *accept) == 0, 60, "the copies are accepted", pause_s=1)
+        for node in old:
+            node.start()
+        wait_until(lambda: agree(nodes), 60, "the nodes agree")
+        wait_healthy(nodes)
+        # Each partition continues from the newest of its three backups.
+        assert {old[0].ask(f"GET key:{number}") for number in range(KEYS)} == {b"2", b"3"}
+        assert ctl(newest, "repair") == 0
 
 
 def test_a_node_that_has_lost_its_id_keeps_its_keys(tmp_path: Path) -> None:

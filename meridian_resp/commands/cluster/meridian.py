@@ -49,7 +49,7 @@ HELP = (
     ("DECOMMISSION <node>", "Drain a node, and remove it once it holds nothing."),
     ("LOSS <node> [<node> ...]", "Show which data is lost if these nodes never return."),
     ("ACCEPT-LOSS <epoch> <node> [<node> ...]", "Continue without them; see LOSS for the epoch."),
-    ("ACCEPT-OLD-COPY <node>", "Let a node start from an older copy of its data directory."),
+    ("ACCEPT-OLD-COPY <node> [<node> ...]", "Let nodes start from older copies of their data."),
     ("REPLACE <old> <new>", "Move all replicas of a member to another one, then remove it."),
     ("WEIGHT <node> <weight>", "Set a member's weight; 0 restores its capacity-weight."),
     ("SETTING <name> <value>", "Change a cluster-wide setting; an empty value removes it."),

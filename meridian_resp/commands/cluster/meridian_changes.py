@@ -13,7 +13,6 @@ from cluster import requests
 from cluster.encoding import NUMBER_MAX
 from cluster.metadata.commands import (
     AcceptLoss,
-    AcceptOldCopy,
     CancelMove,
     ReplaceMember,
     SetMemberState,
@@ -158,15 +157,16 @@ def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
 
 
 @command(
-    "ACCEPT-OLD-COPY", container="meridian", arity=3, flags=CHANGE, group=Group.CLUSTER,
+    "ACCEPT-OLD-COPY", container="meridian", arity=-3, flags=CHANGE, group=Group.CLUSTER,
     since="0.1.0",
-    summary="Lets a node start from an older copy of its data directory, which lacks later"
+    summary="Lets nodes start from older copies of their data directories, which lack later"
     " writes.",
-    complexity=COMMITTED, arguments=[NODE],
+    complexity="A request to each member, and a commit to the metadata log for each node",
+    arguments=[Argument("node", multiple=True)],
 )  # fmt: skip
 def meridian_accept_old_copy(context: Context, arguments: list[bytes]) -> Later:
-    """MERIDIAN ACCEPT-OLD-COPY node."""
-    return ask(context, AcceptOldCopy(node_argument(cluster_of(context), arguments[2])))
+    """MERIDIAN ACCEPT-OLD-COPY node ..."""
+    return ask(context, requests.AcceptOldCopies(_nodes(context, arguments[2:])))
 
 
 def _nodes(context: Context, words: list[bytes]) -> tuple[NodeId, ...]:

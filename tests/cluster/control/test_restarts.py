@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.metadata.commands import AcceptOldCopy, SetSetting
-from cluster.requests import Form
+from cluster.identity import NodeId
+from cluster.metadata.commands import SetSetting
+from cluster.metadata.voters import voters_wanted
+from cluster.requests import AcceptOldCopies, Form
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.sim.cluster_world import SimulatedMachine
 
@@ -56,7 +58,7 @@ def test_an_accepted_copy_serves_and_votes_again() -> None:
     set_back(world, victim)
     world.run(3.0)
     assert victim.node is not None
-    world.must(other, AcceptOldCopy(victim.node))
+    world.must(other, AcceptOldCopies((victim.node,)))
     world.world.start(victim)
     world.run_until(lambda: victim.map is not None and world.is_agreed())
     world.must(victim, SetSetting("auto-rebalance", "no"))
@@ -77,7 +79,7 @@ def test_accepting_a_copy_does_not_stop_a_running_node() -> None:
     world = formed()
     victim = world.machines[1]
     assert victim.node is not None
-    world.must(world.machines[0], AcceptOldCopy(victim.node))
+    world.must(world.machines[0], AcceptOldCopies((victim.node,)))
     world.run_until(lambda: world.is_agreed() and map_of(victim).members[victim.node].start > 0)
     assert victim.stopped_for == ""
 
@@ -175,4 +177,62 @@ def test_no_copy_is_accepted_for_a_running_voter_that_the_log_needs(count: int) 
     world.must(voter, Form())
     world.meet()
     for asked in world.machines:
-        assert "is running" in world.refused(asked, AcceptOldCopy(voter.node))
+        assert "is running" in world.refused(asked, AcceptOldCopies((voter.node,)))
+
+
+def restore_rolling_backups(world: CalmWorld) -> tuple[NodeId, ...]:
+    """Leaves all machines stopped, with disks from a rolling restart. Returns their ids."""
+    nodes = tuple(machine.node for machine in world.machines)
+    copies = []
+    for machine in world.machines:
+        world.world.crash(machine, "kept")
+        copies.append(machine.disk.crash_clone(machine.rng, "kept"))
+        world.world.start(machine)
+        world.run(5.0)
+    for machine, copy in zip(world.machines, copies, strict=True):
+        world.world.crash(machine, "kept")
+        machine.disk = copy
+    return nodes
+
+
+@pytest.mark.parametrize("count", [2, 3, 5])
+def test_backups_from_a_rolling_restart_are_accepted_together(count: int) -> None:
+    world = formed(count, is_stop_expected=True)
+    partitions = map_of(world.machines[0]).partitions
+    *old_nodes, _ = restore_rolling_backups(world)
+    *old, newest = world.machines
+    for machine in world.machines if count > 2 else [newest]:
+        world.world.start(machine)
+    world.run(30.0)
+    assert world.world.running() == [newest]
+    if count > 3:
+        assert "does not answer" in world.refused(newest, AcceptOldCopies(tuple(old_nodes[1:])))
+    for _ in range(2):  # the answer may be lost
+        world.must(newest, AcceptOldCopies(tuple(old_nodes)))
+    for machine in old:
+        world.world.start(machine)
+        world.run(1.0)
+    world.run(10.0)
+    assert world.world.running() == world.machines and world.is_agreed()
+    assert len(newest.state.log.status.voters) == voters_wanted(count)
+    current = map_of(newest)
+    assert all(current.members[node].set_backs for node in old_nodes)
+    assert all(current.partitions[n].voters == one.voters for n, one in partitions.items())
+
+
+def test_a_newer_backup_does_not_follow_an_older_one() -> None:
+    world = formed(is_stop_expected=True)
+    nodes = restore_rolling_backups(world)
+    oldest, _, newest = world.machines
+    world.world.start(oldest)
+    world.run(30.0)
+    world.must(oldest, AcceptOldCopies(nodes[1:]))
+    world.world.start(newest)
+    world.run(10.0)
+    assert map_of(newest).cluster != map_of(oldest).cluster
+
+
+def test_several_copies_are_accepted_only_for_nodes_that_are_down() -> None:
+    world = formed()
+    nodes = tuple(machine.node for machine in world.machines[1:])
+    assert "is alive" in world.refused(world.machines[0], AcceptOldCopies(nodes))

@@ -280,8 +280,9 @@ def _add_recover(commands: Commands) -> None:
     )
     lost.add_argument(
         "--accept-old-copy",
+        nargs="+",
         metavar="NODE",
-        help="a node that will start from an older copy of its data directory; writes after the "
+        help="nodes that will start from older copies of their data directories; writes after a "
         "copy was made are lost",
     )
     command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
@@ -290,13 +291,14 @@ def _add_recover(commands: Commands) -> None:
 
 def run_recover(options: argparse.Namespace) -> Iterator[Line]:
     """Shows the loss, asks for confirmation and accepts it."""
-    nodes, node = options.accept_loss, options.accept_old_copy
+    nodes, old = options.accept_loss, options.accept_old_copy
     with cluster_of(options) as cluster:
-        if node is not None:
-            yield Line(f"All writes of {node} after the copy was made are lost.", {})
+        if old is not None:
+            for node in old:
+                yield Line(f"All writes of {node} after the copy was made are lost.", {})
             if not options.yes:
                 _confirm()
-            yield _outcome_line(cluster.document("ACCEPT-OLD-COPY", node), "start the node now")
+            yield _outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), "start the node now")
             return
         loss = cluster.document("LOSS", *nodes)
         epoch = loss.shaped(Outcome).epoch

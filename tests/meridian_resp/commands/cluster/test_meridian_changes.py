@@ -9,7 +9,6 @@ from cluster import requests as r
 from cluster.identity import Endpoint
 from cluster.metadata.commands import (
     AcceptLoss,
-    AcceptOldCopy,
     CancelMove,
     ReplaceMember,
     SetMemberState,
@@ -65,7 +64,7 @@ FIRST, SECOND = node_id(0), node_id(1)
         (f"DECOMMISSION {SECOND}", SetMemberState(SECOND, MemberState.LEAVING)),
         (f"LOSS {FIRST} {SECOND} {FIRST}", r.ShowLoss((FIRST, SECOND))),
         (f"ACCEPT-LOSS 14 {SECOND}", AcceptLoss((SECOND,), 14)),
-        (f"ACCEPT-OLD-COPY {SECOND}", AcceptOldCopy(SECOND)),
+        (f"ACCEPT-OLD-COPY {SECOND} {FIRST}", r.AcceptOldCopies((SECOND, FIRST))),
         (f"REPLACE {FIRST} {SECOND}", ReplaceMember(FIRST, SECOND)),
         (f"WEIGHT {SECOND} 2.5", SetWeight(SECOND, 2.5)),
         ("SETTING auto-rebalance no", SetSetting("auto-rebalance", "no")),

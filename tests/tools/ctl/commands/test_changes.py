@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from cluster.identity import Endpoint
 from cluster.metadata.commands import (
     AcceptLoss,
-    AcceptOldCopy,
     CancelMove,
     ReplaceMember,
     SetMemberState,
@@ -22,6 +21,7 @@ from cluster.metadata.commands import (
 )
 from cluster.metadata.values import MemberState
 from cluster.requests import (
+    AcceptOldCopies,
     Answer,
     CommitPlan,
     Done,
@@ -183,7 +183,7 @@ def test_an_older_copy_is_accepted_for_one_node(capsys: pytest.CaptureFixture[st
     told = cluster()
     code, lines, _ = ran(told, capsys, "recover", "--yes", "--accept-old-copy", LOST)
     assert (code, lines[-1]) == (0, "done (epoch 8)")
-    assert told.asked == [AcceptOldCopy(LOST)]
+    assert told.asked == [AcceptOldCopies((LOST,))]
     code, _, complaint = ran(told, capsys, "recover", "--accept-old-copy", LOST)
     assert code == 1 and "Repeat the command with --yes" in complaint
 
