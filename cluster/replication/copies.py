@@ -213,10 +213,13 @@ def may_send(state: NodeState, peer: str, number: int, term: int) -> bool:
 def snapshot_index_min(state: NodeState, peer: str, group: Group) -> int:
     """Returns the index that a snapshot for this peer must reach.
 
-    A damaged copy takes the later entries from its own log, which may not go back further.
+    A damaged copy takes the later entries from its own log, which may not go back further. Any
+    other copy must reach the terms that a probe lists, or it would need a snapshot again.
     """
-    link = state.links.get(peer)
-    return group.log.applied if link is not None and group.number in link.damaged else 0
+    link, log = state.links.get(peer), group.log
+    if link is not None and group.number in link.damaged:
+        return log.applied
+    return min(log.terms(state.options.probe_terms_max)[0][0], log.applied)
 
 
 def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | None:

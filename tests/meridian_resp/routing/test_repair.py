@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
+import attrs
 import pytest
 import trio
 from trio.abc import Clock
@@ -13,8 +14,9 @@ from meridian_resp.server.http_wiring import health
 from storage.keys import metadata_key
 from storage.records import encode_string, encode_tombstone
 from storage.sstable.metadata import TableMetadata
-from tests.harness.fake_cluster import member
+from tests.harness.fake_cluster import member, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.sim.replication.maps import Maps
 
 A = KEYS[1]
 MANY = [f"key:{number}" for number in range(300)]
@@ -204,3 +206,19 @@ async def test_a_repaired_copy_keeps_the_writes_that_it_acknowledged_meanwhile(
         await servers.start(3)
         assert await servers.ask(3, f"MGET {A} {{{A}}}deleted {{{A}}}n") == ["right", None, "1"]
         assert await compare(servers) == {"equal": 2, "missing": 1}
+
+
+async def test_a_snapshot_reaches_the_terms_that_probes_list(autojump_clock: Clock) -> None:
+    """Otherwise the receiver cannot match the logs, and asks for the same snapshot forever."""
+    async with joined(4) as servers:
+        for number in KEYS:
+            state = servers[number].serving.replicas.core.state
+            state.options = attrs.evolve(state.options, probe_terms_max=2)
+            await servers.ask(number, "SAVE")
+        maps = Maps.starting_with(servers.map)
+        for numbers in ((2, 1, 3), (1, 2, 3), (2, 1, 3), (2, 1, 3, 4)):
+            maps.move(1, map(node_id, numbers))
+            servers.set_map(maps.newest)
+            await trio.sleep(7)
+        assert servers[4].serving.replicas.transfers.installed == 1
+        assert await compare(servers) == {"equal": 4}
