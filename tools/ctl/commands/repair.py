@@ -40,20 +40,29 @@ def run_repair(options: argparse.Namespace) -> Iterator[Line]:
 
 def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Line]:
     held = cluster.document("MAP").shaped(ClusterMap)
-    numbers = numbers or [state.partition for state in held.partitions]
-    unfinished = dict.fromkeys(numbers, Comparison())
+    wanted = list(numbers) or [state.partition for state in held.partitions]
+    unfinished = dict.fromkeys(wanted, Comparison())
     repairing: set[int] = set()
+    # Only a new finding is progress. Those of an unstable cluster may alternate forever.
+    seen: set[tuple[int, Comparison]] = set()
     changed_at = pace.clock()
     while True:
-        for number, before in list(unfinished.items()):
+        for number in list(unfinished):
             found = unfinished[number] = cluster.document("REPAIR", number).shaped(Comparison)
-            if found != before:
+            if (number, found) not in seen:
+                seen.add((number, found))
                 changed_at = pace.clock()
             if found.equal and not (found.wrong or found.missing):
                 del unfinished[number]
             elif found.equal and found.wrong and number not in repairing:
                 repairing.add(number)
                 yield _line(number, found, held.names)
+        if not numbers:
+            # A split may have taken slots from a partition before it was found equal.
+            held = cluster.document("MAP").shaped(ClusterMap)
+            for number in sorted({state.partition for state in held.partitions} - {*wanted}):
+                wanted.append(number)
+                unfinished[number], changed_at = Comparison(), pace.clock()
         patience_s = pace.stuck_s if repairing & unfinished.keys() else MISSING_S
         if not unfinished or pace.clock() > changed_at + patience_s:
             break
@@ -65,8 +74,8 @@ def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Lin
             f"the copies of {plural(len(unfinished), 'partition')} are not known to be equal"
         )
     yield Line(
-        f"all copies of {plural(len(numbers), 'partition')} are equal; {len(repairing)} repaired",
-        {"partitions": len(numbers), "repaired": len(repairing)},
+        f"all copies of {plural(len(wanted), 'partition')} are equal; {len(repairing)} repaired",
+        {"partitions": len(wanted), "repaired": len(repairing)},
     )
 
 

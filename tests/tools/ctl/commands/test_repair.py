@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Callable
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
@@ -50,3 +54,51 @@ def test_it_waits_for_the_repair() -> None:
 def test_it_fails_if_the_copies_do_not_become_equal(answer: Comparison) -> None:
     with pytest.raises(Failure, match="not known to be equal"):
         run(answer)
+
+
+class Scripted:
+    """A cluster with a clock. `compare` gives the result for a partition."""
+
+    def __init__(self, compare: Callable[[int], Comparison], compare_s: float = 0.0) -> None:
+        self.partitions = [7]
+        self._compare, self._compare_s, self._now = compare, compare_s, 0.0
+
+    def document(self, question: str, number: int = 0) -> SimpleNamespace:
+        assert self._now < 1000, "the repair does not end"
+        if question == "MAP":
+            partitions = [SimpleNamespace(partition=n) for n in self.partitions]
+            value = SimpleNamespace(partitions=partitions, names={"c": "db3"})
+        else:
+            self._sleep(self._compare_s)
+            value = self._compare(number)
+        return SimpleNamespace(shaped=lambda _: value)
+
+    def _sleep(self, seconds: float) -> None:
+        self._now += seconds
+
+    def run(self) -> list[str]:
+        pace = Pace(sleep=self._sleep, clock=lambda: self._now)
+        return [line.text for line in repair(self, [], pace)]
+
+
+def test_it_ends_although_the_findings_keep_changing() -> None:
+    answers = itertools.cycle([MISSING, Comparison(), Comparison(("b", "a"), missing=("c",))])
+    with pytest.raises(Failure, match="not known to be equal"):
+        Scripted(lambda _: next(answers)).run()
+
+
+def test_it_asks_again_if_the_leader_fails_during_a_long_comparison() -> None:
+    answers = iter([Comparison(), EQUAL])
+    assert "are equal" in Scripted(lambda _: next(answers), compare_s=60).run()[-1]
+
+
+def test_it_compares_partitions_that_are_split_off_meanwhile() -> None:
+    """The wrong records of partition 7 are in partition 8 afterwards."""
+    answers = {7: [WRONG, EQUAL], 8: [WRONG, EQUAL]}
+
+    def compare(number: int) -> Comparison:
+        cluster.partitions = [7, 8]
+        return answers[number].pop(0)
+
+    cluster = Scripted(compare)
+    assert cluster.run()[-1] == "all copies of 2 partitions are equal; 2 repaired"
