@@ -222,6 +222,9 @@ class Database:
             live = self.load(key)
             if live is not NEVER:
                 self.cold[shard][key] = self.hot[shard].pop(key)
+            if isinstance(live, Entry) and live.expire_at_ms:
+                # Eviction may need the key before the expiry sweep has found it.
+                self.state.expiry_index.add(live.expire_at_ms, self.keyspace_id, key)
 
     def load(self, key: bytes, storage_key: bytes | None = None) -> Live:
         """Moves a key from `cold` or storage to `hot`, even if it has expired.

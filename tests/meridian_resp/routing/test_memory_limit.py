@@ -84,3 +84,17 @@ async def test_a_full_node_refuses_writes_only_for_its_own_keys(
         assert "EXECABORT" in await servers.ask(number, "MULTI", f"SET {A} 1", "EXEC")
         assert await servers.ask(number, f"SET {B} 1") == "OK"
         assert await servers.ask(number, "MULTI", f"SET {B} 1", "EXEC") == ["OK"]
+
+
+async def test_a_new_leader_evicts_before_the_expiry_sweep_has_found_the_keys(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await limit(servers, "volatile-ttl")
+    for number in range(30):
+        await servers.ask(1, f"SETEX {{{A}}}{number} 1000 {'x' * 700}")
+        await servers.ask(2, f"SET {{{B}}}{number} {'x' * 700}")
+    servers[2].node.expiry.is_active = False
+    servers.kill(1)
+    await trio.sleep(2)
+    assert await servers.ask(2, f"SET {B} 1") == "OK"
+    assert await servers.ask(2, "DBSIZE") < 50
