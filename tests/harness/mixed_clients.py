@@ -2,10 +2,12 @@
 
 A request without a result may take effect at any later time, and FLUSHALL reaches each slot at
 another time. So the model of a slot is the list of all states that explain the replies so far.
+An eviction may also happen at any time, in the slots whose keys may have an expiry.
 """
 
 from __future__ import annotations
 
+import enum
 import itertools
 from collections import Counter
 from collections.abc import Callable
@@ -15,11 +17,24 @@ from typing import Any
 
 import trio
 
+from cluster.slots import slot_of
 from tests.harness import collection_model as model
-from tests.harness.histories import Command, Connection, Error, ask, may_have_effect
+from tests.harness.histories import PATIENCE_S, Command, Connection, Error, ask, may_have_effect
 
-Connect = Callable[[], AbstractAsyncContextManager[Connection]]
+#: Opens a connection to the node with a client port; to any node if none is running there.
+Connect = Callable[[int], AbstractAsyncContextManager[Connection]]
+#: Size of the values that fill the memory of an evicting cluster.
+CACHED_BYTES = 10_000
 _EXPIRY = 9_999_999_999
+
+
+class Mode(enum.Enum):
+    """How the servers are configured."""
+
+    PLAIN = enum.auto()
+    #: With `maxmemory` and a volatile policy.
+    EVICTING = enum.auto()
+    REDIRECTING = enum.auto()
 
 
 class _Flushes:
@@ -35,6 +50,7 @@ class _Slot:
     def __init__(self, tag: str, flushes: _Flushes) -> None:
         self.tag = tag
         self.unknown: model.Request | None = None
+        self.is_evictable = False
         self._flushes = flushes
         #: The keys, the number of flushes that they have seen, and whether `unknown` has run.
         self._states: list[tuple[model.State, int, bool]] = [({}, flushes.ended, False)]
@@ -45,6 +61,8 @@ class _Slot:
             later = [({}, flushes + 1, has_run)] * (flushes < self._flushes.begun)
             if self.unknown and not has_run:
                 later.append((self.unknown.run(state)[0], flushes, True))
+            for evicted in state if self.is_evictable else ():
+                later.append(({k: v for k, v in state.items() if k != evicted}, flushes, has_run))
             states += [one for one in later if one not in states]
         results = [(*request.run(s), n, has_run) for s, n, has_run in states if n >= flushes_min]
         self._states = [(s, n, has_run) for s, found, n, has_run in results if found == replies]
@@ -56,19 +74,24 @@ class MixedClients:
     """The clients and their models.
 
     Args:
-        connect: opens a connection to any running node.
         elements: the size of the collections that several clients share.
     """
 
-    def __init__(self, connect: Connect, random: Random, level: str, elements: int) -> None:
+    def __init__(
+        self, connect: Connect, random: Random, level: str, elements: int, mode: Mode
+    ) -> None:
         self.counts: Counter[str] = Counter()
-        self._connect, self._random, self._level = connect, random, level
+        self._connect, self._random, self._level, self._mode = connect, random, level, mode
         self._names = [f"job{number:05}" for number in range(elements)]
         self._tags = (f"{{{random.getrandbits(40):x}}}" for _ in itertools.count())
         self._flushes = _Flushes()
         self._slots: list[_Slot] = []
         #: The tags of shared collections, with the number of flushes before they were filled.
         self._shared: dict[str, int] = {}
+        #: The keys that fill the memory, and whether each was found missing.
+        self._cached: dict[str, bool] = {}
+        #: The client port that the last MOVED has named for each slot.
+        self._ports: dict[int, int] = {}
 
     async def run(self, stop: trio.Event) -> None:
         async def repeat(client: Callable[..., Any], *arguments: str) -> None:
@@ -78,11 +101,17 @@ class MixedClients:
         async with trio.open_nursery() as nursery:
             for kind in model.KINDS:
                 nursery.start_soon(repeat, self._change_slot, kind)
+            for kind in "HSZ":
+                nursery.start_soon(repeat, self._scan_elements, kind)
             nursery.start_soon(repeat, self._share)
-            nursery.start_soon(repeat, self._scan)
+            # With redirects, SCAN and FLUSHALL may miss a partition whose leader changes.
+            if self._mode is not Mode.REDIRECTING:
+                nursery.start_soon(repeat, self._scan)
+            if self._mode is Mode.EVICTING:
+                nursery.start_soon(repeat, self._fill_memory)
 
     async def flush(self) -> None:
-        if self._flushes.begun == self._flushes.ended:
+        if self._flushes.begun == self._flushes.ended and self._mode is not Mode.REDIRECTING:
             self._flushes.begun += 1
             self._flushes.ended += await self._ask(("FLUSHALL",)) == ["OK"]
 
@@ -92,14 +121,32 @@ class MixedClients:
             assert await self._request(slot, model.READ_ALL)
         for tag in self._shared:
             assert await self._check_shared(tag)
+        if self._cached:
+            await self._check_cached(list(self._cached))
 
     async def _ask(self, *commands: Command) -> list[Any]:
+        """Sends commands to any node, and again to the node that MOVED names."""
         await trio.sleep(self._random.uniform(0, 0.2))
-        async with self._connect() as connection:
-            _, *replies = await ask(connection, ("CONSISTENCY", self._level), *commands)
-        last = replies[-1]
-        self.counts[last.split()[0] if _has_failed(last) else "replies"] += 1
-        return replies
+        port, deadline = 0, trio.current_time() + PATIENCE_S
+        while True:
+            async with self._connect(port) as connection:
+                _, *replies = await ask(connection, ("CONSISTENCY", self._level), *commands)
+            last, port = replies[-1], self._find_redirect(replies)
+            self.counts[last.split()[0] if _has_failed(last) else "replies"] += 1
+            if not (port and str(last).startswith(("MOVED", "EXECABORT"))):
+                return replies
+            assert trio.current_time() < deadline, f"endless redirects for {commands}"
+            await trio.sleep(0.05)
+
+    def _find_redirect(self, replies: list[Any]) -> int:
+        """Returns the port that a MOVED names, or 0."""
+        for reply in replies:
+            if isinstance(reply, Error) and reply.startswith("MOVED"):
+                assert self._mode is Mode.REDIRECTING, reply
+                _, slot, address = reply.split()
+                port = self._ports[int(slot)] = int(address.rpartition(":")[2])
+                return port
+        return 0
 
     # --- slots with a single client ---
 
@@ -113,6 +160,8 @@ class MixedClients:
     async def _request(self, slot: _Slot, request: model.Request) -> bool:
         """Checks the reply to a request; returns False if there was none."""
         flushes_min = self._flushes.ended
+        if self._mode is Mode.EVICTING:
+            slot.is_evictable |= any(command[0] == "EXPIRE" for command in request.commands)
         commands = [[w.replace("{t}", slot.tag) for w in one] for one in request.on_the_wire()]
         *_, reply = await self._ask(*commands)
         if request.form == "script" and "MISCONF" in str(reply):
@@ -159,7 +208,7 @@ class MixedClients:
     async def _move_watched(self, tag: str) -> None:
         """Loses or duplicates an element if EXEC misses a change of the watched list."""
         source, target = self._random.sample((f"{tag}la", f"{tag}lb"), 2)
-        async with self._connect() as connection:
+        async with self._connect(self._ports.get(slot_of(tag.encode()), 0)) as connection:
             read = ("CONSISTENCY", self._level), ("WATCH", source), ("LINDEX", source, 0)
             replies = await ask(connection, *read)
             await trio.sleep(self._random.choice((0.05, 0.2, 1)))
@@ -184,7 +233,51 @@ class MixedClients:
                 assert sorted(found) == self._names, f"wrong elements in {tag}: {reply}"
         return True
 
+    # --- collections that are scanned while they grow and shrink ---
+
+    async def _scan_elements(self, stop: trio.Event, kind: str) -> None:
+        """Each call may reach another leader, or a follower."""
+        random, key, flushes = self._random, next(self._tags), self._flushes.ended
+        # A long element keeps a collection from being returned in one call.
+        lasting, passing = {*self._names, "long" * 20}, [f"other{n}" for n in range(60)]
+        if _has_failed((await self._ask(_adding(kind, key, sorted(lasting))))[0]):
+            return
+        cursor, found = 0, set()
+        while cursor != "0":
+            some = random.sample(passing, 30)
+            removal = ("HDEL" if kind == "H" else f"{kind}REM", key, *some)
+            if random.random() < 0.3:
+                await self._ask(random.choice((_adding(kind, key, some), removal)))
+            level = random.choice(("ONE", self._level, self._level))
+            (reply,) = await self._ask(
+                ("CONSISTENCY", level, f"{kind}SCAN", key, cursor, "COUNT", 5)
+            )
+            # A follower may not have the key yet.
+            if not (_has_failed(reply) or (level == "ONE" and reply == ["0", []])):
+                cursor = reply[0]
+                found.update(reply[1] if kind == "S" else reply[1][::2])
+        if flushes == self._flushes.begun:
+            wrong = found.difference(passing) ^ lasting
+            assert not wrong, f"wrong elements in {kind}SCAN: {sorted(wrong)}"
+            self.counts["element scans"] += 1
+
     # --- keys in many slots ---
+
+    async def _fill_memory(self, stop: trio.Event) -> None:
+        keys = [f"cached{next(self._tags)}" for _ in range(8)]
+        replies = await self._ask(*[("SETEX", key, 5000, _cached_value(key)) for key in keys])
+        self._cached |= {k: False for k, r in zip(keys, replies, strict=True) if r == "OK"}
+        if self._cached:
+            await self._check_cached(self._random.choices(list(self._cached), k=8))
+
+    async def _check_cached(self, keys: list[str]) -> None:
+        replies = await self._ask(*[("GET", key) for key in keys])
+        for key, reply in zip(keys, replies, strict=True):
+            if reply is None:
+                self._cached[key] = True
+            elif not _has_failed(reply):
+                assert reply == _cached_value(key), f"wrong value of {key}"
+                assert not self._cached[key], f"the evicted key {key} is back"
 
     async def _scan(self, stop: trio.Event) -> None:
         """Also writes keys that no client reads, so that only the expiry cycle deletes them."""
@@ -204,16 +297,31 @@ class MixedClients:
                 return
         reads = [("EXPIRETIME", key) for key in keys]
         *times, listed = await self._ask(*reads, ("KEYS", f"{prefix}*"))
-        if flushes == self._flushes.begun:
+        if self._mode is Mode.EVICTING and not _has_failed(listed):
+            # Keys with an expiry may be evicted. Those that are left have existed all the time.
+            assert {*listed} <= {*found} <= {*keys}, f"wrong keys in a scan: {found}"
+        elif flushes == self._flushes.begun and self._mode is Mode.PLAIN:
             assert sorted(found) == keys, f"wrong keys in a scan: {found}"
             assert _has_failed(listed) or sorted(listed) == keys, f"wrong keys: {listed}"
             assert all(one == _EXPIRY or _has_failed(one) for one in times), times
             self.counts["scans"] += 1
 
 
+def _adding(kind: str, key: str, names: list[str]) -> Command:
+    if kind == "S":
+        return ("SADD", key, *names)
+    pairs = [(name, 1) if kind == "H" else (1, name) for name in names]
+    return ("HSET" if kind == "H" else "ZADD", key, *itertools.chain(*pairs))
+
+
+def _cached_value(key: str) -> str:
+    return key.ljust(CACHED_BYTES, ".")
+
+
 def _has_failed(reply: Any) -> bool:
     """Returns whether a reply reports a fault of the cluster. Fails for undocumented errors."""
     if not isinstance(reply, Error) or reply.startswith(model.ERRORS):
         return False
-    may_have_effect(reply)
+    if not reply.startswith("MOVED"):
+        may_have_effect(reply)
     return True

@@ -6,18 +6,21 @@ in virtual time: sessions, forwarding, cached values, storage. Only the control 
 Every third history has planned changes only. Its clients must see no error.
 
 With `--mixed`, the clients are those of mixed_clients.py, and most events are moves and splits.
+The servers then evict keys in every third history, and redirect clients in another third.
 """
 
 from __future__ import annotations
 
 import argparse
 import errno
+import json
 import logging
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from random import Random
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -25,16 +28,17 @@ import trio
 import trio.testing
 
 from cluster.metadata.commands import ReportVoters
+from cluster.slots import slot_of
 from cluster.transfers import RECLAIM_AFTER_S
-from meridian_resp.config.choices import AppendFsync
+from meridian_resp.config.choices import AppendFsync, EvictionPolicy
 from meridian_resp.server.reactor import Reactor
 from storage.group_state import key_ranges, other_slots
 from tests.harness.collection_model import use_small_limits
 from tests.harness.failing_files import FailWhile
-from tests.harness.fake_cluster import node_id
+from tests.harness.fake_cluster import client_port, node_id
 from tests.harness.histories import Error, History, ask
 from tests.harness.joined_servers import Client, JoinedServers, joined
-from tests.harness.mixed_clients import MixedClients
+from tests.harness.mixed_clients import CACHED_BYTES, MixedClients, Mode
 from tests.harness.simulated_server import request
 from tests.sim.collection_client import CollectionClient
 from tests.sim.replication.maps import Maps, wanted
@@ -43,6 +47,8 @@ _NUMBERS = (1, 2, 3, 4)
 _FAULTS = 10
 _SETTLE_S = 60
 _SLICE_S = 0.01
+#: More than all keys without an expiry need, so no write may be refused.
+_MEMORY_BYTES = 400_000
 #: Keys that never change, so each scan must find them.
 _FIXED = sorted(f"fixed{number}" for number in range(40))
 #: Commands that take special ways through a cluster. Their results are not checked.
@@ -114,9 +120,9 @@ class _World:
         errors = [one for one in self.history.errors if not one.is_of_stopped_node]
         assert not (is_planned and errors), f"a planned change has caused errors: {errors}"
 
-    async def run_mixed(self) -> None:
+    async def run_mixed(self, mode: Mode) -> None:
         random, stop = self.random, trio.Event()
-        clients = MixedClients(self._connect, random, self.levels[0], elements=30)
+        clients = MixedClients(self._connect, random, self.levels[0], elements=30, mode=mode)
 
         async def flush_all(number: int) -> None:
             await clients.flush()
@@ -127,6 +133,7 @@ class _World:
             background.start_soon(self._spread_maps)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(clients.run, stop)
+                nursery.start_soon(self._compare_copies, stop)
                 nursery.start_soon(self._flush_memtables, stop)
                 for event in events:
                     number = random.choice(_NUMBERS)
@@ -136,16 +143,17 @@ class _World:
                 stop.set()
             await self._settle(with_leaders=True)
             await trio.sleep(3)  # keys expire, and split partitions count theirs
-            size = sum([await self.servers.ask(number, "DBSIZE") for number in _NUMBERS])
-            assert size == len(await self.servers.ask(1, "KEYS *")), "wrong number of keys"
+            await self._check_keys(mode)
             await clients.check()
             await self._check_storage()
             background.cancel_scope.cancel()
         self.counts += clients.counts
 
     @asynccontextmanager
-    async def _connect(self) -> AsyncIterator[Client]:
-        client = self.servers.connect(self.random.choice(list(self.servers.running)))
+    async def _connect(self, port: int = 0) -> AsyncIterator[Client]:
+        running = list(self.servers.running)
+        named = [number for number in running if client_port(number) == port]
+        client = self.servers.connect(self.random.choice(named or running))
         yield client
         client.socket.reset()
 
@@ -191,6 +199,17 @@ class _World:
                     if cursor == "0":
                         assert sorted(found) == _FIXED, f"a scan has found {found}"
                         found = []
+
+    async def _compare_copies(self, stop: trio.Event) -> None:
+        """Each comparison must end, and none may find a difference."""
+        while not stop.is_set():
+            await trio.sleep(0.4)
+            async with self._connect() as client:
+                (reply,) = await ask(client, ("MERIDIAN", "REPAIR", self._choose_partition()))
+            if not isinstance(reply, Error):
+                found = json.loads(reply)
+                assert not (found["wrong"] or found["disputed"]), f"the copies differ: {found}"
+                self.counts["comparisons"] += len(found["equal"]) > 1
 
     async def _flush_memtables(self, stop: trio.Event) -> None:
         while not stop.is_set():
@@ -248,6 +267,19 @@ class _World:
                 assert peer.request_bytes == peer.reply_bytes == 0
         (keys,) = await ask(client, ("KEYS", "*"))
         assert len(keys) == size, f"DBSIZE adds up to {size}, but the keys are {keys}"
+
+    async def _check_keys(self, mode: Mode) -> None:
+        """Each key is counted and listed once, and each server keeps within `maxmemory`."""
+        servers, is_redirecting = self.servers, mode is Mode.REDIRECTING
+        lists = [await servers.ask(n, "KEYS *") for n in (_NUMBERS if is_redirecting else (1,))]
+        keys = [key for listed in lists for key in listed]
+        size = sum([await servers.ask(number, "DBSIZE") for number in _NUMBERS])
+        assert size == len(keys) == len(set(keys)), "wrong number of keys"
+        slots = [slot_of(key.encode()) for key in keys if key.startswith("cached")]
+        for number, server in servers.running.items():
+            led = sum([server.serving.replicas.by_slot[slot] is not None for slot in slots])
+            assert led * CACHED_BYTES <= _MEMORY_BYTES, f"server {number} exceeds maxmemory"
+            self.counts["evicted"] += server.node.context.keyspace.counters.deleted_keys
 
     async def _check_storage(self) -> None:
         """The copies have the same records, and no server keeps records that it does not need."""
@@ -362,6 +394,13 @@ def _slow_down_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meridian_resp.server.reactor._PAUSE_ALL_S", _SLICE_S / 2)
 
 
+def _options_of(mode: Mode, random: Random) -> dict[str, Any]:
+    if mode is Mode.EVICTING:
+        policy = random.choice((EvictionPolicy.VOLATILE_LRU, EvictionPolicy.VOLATILE_TTL))
+        return {"maxmemory_bytes": _MEMORY_BYTES, "maxmemory_policy": policy}
+    return {"cluster_redirects": mode is Mode.REDIRECTING}
+
+
 def run_seed(
     seed: int, trace: Callable[[str], None] | None = None, *, is_mixed: bool = False
 ) -> Counter[str]:
@@ -371,15 +410,17 @@ def run_seed(
         AssertionError: a promise was broken. A note says how to replay the history.
     """
     random = Random(seed)
+    mode = list(Mode)[seed % len(Mode)] if is_mixed else Mode.PLAIN
 
     async def run() -> Counter[str]:
         async with joined(
             len(_NUMBERS),
             appendfsync=random.choice(list(AppendFsync)),
             replication_backlog_mb=random.choice((0, 1024)),
+            **_options_of(mode, random),
         ) as servers:
             world = _World(servers, random, trace)
-            await (world.run_mixed() if is_mixed else world.run(is_planned=seed % 3 == 0))
+            await (world.run_mixed(mode) if is_mixed else world.run(is_planned=seed % 3 == 0))
         return world.counts
 
     # Trio runs tasks in a random order, and has no public way to seed it.
@@ -392,6 +433,8 @@ def run_seed(
     ):
         if is_mixed:
             use_small_limits(monkeypatch)
+            monkeypatch.setattr("meridian_resp.keyspace.element_access.BUCKET_KEYS", 2)
+            monkeypatch.setattr("meridian_resp.keyspace.element_access.FILLED_AT_ONCE", 40)
             _slow_down_slices(monkeypatch)
         try:
             return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 import trio
 from trio.abc import Clock
 
+from cluster.repairs import Repairs
+from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.database import SHARD_MASK
+from meridian_resp.keyspace.element_access import ElementAccess
+from meridian_resp.keyspace.memory_limit import MemoryLimit
+from meridian_resp.keyspace.values import ABSENT
 from meridian_resp.routing.forwarding import Forwarding, Request
 from meridian_resp.routing.replicas import Replicas
+from meridian_resp.routing.routed_commands import RoutedCommands
+from meridian_resp.routing.routing import Routing
+from meridian_resp.server.value_loading import ValueLoading
 from tests.harness.effort import effort
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.sim.server_simulation import run_seed
@@ -25,7 +35,7 @@ def test_random_histories_are_linearizable(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(effort(1, 30)))
+@pytest.mark.parametrize("seed", effort([1, 2], range(30)))
 def test_all_data_types_survive_moves_splits_and_kills(seed: int) -> None:
     assert run_seed(seed, is_mixed=True)["replies"] > 100
 
@@ -88,6 +98,93 @@ def test_mixed_clients_find_drafts_that_compaction_has_dropped(
     with pytest.raises(AssertionError, match=r"a collection has|wrong"):
         for seed in range(20):
             run_seed(seed, is_mixed=True)
+
+
+def scan_in_an_order_of_the_node(patch: pytest.MonkeyPatch) -> None:
+    """Correct while the value stays in the memory of one leader."""
+    orders: dict[ElementAccess, list[bytes]] = {}
+
+    def scan(self: ElementAccess, cursor: int, count: int) -> tuple[int, list[bytes]]:
+        order, end = orders.setdefault(self, list(self.keys)), cursor + count
+        return end * (end < len(order)), [key for key in order[cursor:end] if key in self.keys]
+
+    patch.setattr(ElementAccess, "scan", scan)
+
+
+def evict_keys_without_expiry(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(MemoryLimit, "_candidates", lambda self: self._unused(only_expiring=False))
+
+
+def evict_without_logging(patch: pytest.MonkeyPatch) -> None:
+    choose = MemoryLimit.choose_evictions
+
+    def choose_and_hide(self: MemoryLimit) -> list[Any]:
+        for database, key in choose(self):
+            database.forget(key)
+            database.hot[hash(key) & SHARD_MASK][key] = ABSENT
+        return []
+
+    patch.setattr(MemoryLimit, "choose_evictions", choose_and_hide)
+
+
+def load_nothing_after_a_takeover(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(ValueLoading, "wake", lambda self: None)
+
+
+def redirect_a_forwarded_request(patch: pytest.MonkeyPatch) -> None:
+    run = RoutedCommands._run_elsewhere
+
+    def run_twice(self: Any, command: Any, context: Any, *request: Any) -> Any:
+        arguments, slot, level = request
+        if command.spec.name in ("lpush", "rpush", "hset", "zadd", "sadd"):
+            self._forwarding.forward(context.session, slot, [arguments], level, True)
+        return run(self, command, context, *request)
+
+    patch.setattr(RoutedCommands, "_run_elsewhere", run_twice)
+
+
+def redirect_to_the_first_leader(patch: pytest.MonkeyPatch) -> None:
+    redirect, first = Routing.redirect, {}
+
+    def redirect_again(self: Routing, slot: int) -> None:
+        try:
+            redirect(self, slot)
+        except CommandError as error:
+            raise CommandError(first.setdefault(slot, str(error))) from None
+
+    patch.setattr(Routing, "redirect", redirect_again)
+
+
+def compare_at_any_index(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Repairs, "_apply", lambda *_: True)
+
+
+@pytest.mark.skipif(effort(True, False), reason="takes minutes; make test-long runs it")
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("plant", "first_seed", "complaint"),
+    [
+        (scan_in_an_order_of_the_node, 0, "wrong elements in .SCAN"),
+        (compare_at_any_index, 0, "the copies differ"),
+        (evict_keys_without_expiry, 1, "wrong (reply|elements)"),
+        (evict_without_logging, 1, "is back"),
+        (load_nothing_after_a_takeover, 1, "exceeds maxmemory"),
+        (redirect_a_forwarded_request, 2, "wrong reply"),
+        (redirect_to_the_first_leader, 2, "endless redirects"),
+    ],
+)
+def test_mixed_clients_find_a_planted_bug(
+    plant: Callable[[pytest.MonkeyPatch], None],
+    first_seed: int,
+    complaint: str,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=complaint) as found:
+        for seed in range(first_seed, 30, 3):
+            run_seed(seed, is_mixed=True)
+    print(*found.value.__notes__)
 
 
 @pytest.mark.parametrize("number", [1, 4])
