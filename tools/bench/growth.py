@@ -30,6 +30,10 @@ PIPELINE = 16
 RATE = 2000
 _SCANNED_KEYS = 1000
 _TIMEOUT_S = 300.0
+_ADD_ENTRIES = """
+for _, id in ipairs(ARGV) do redis.call('XADD', KEYS[1], id, 'field', 'value') end
+redis.pcall('XGROUP', 'CREATE', KEYS[1], 'g', '0')
+"""
 
 
 @attrs.frozen
@@ -40,36 +44,36 @@ class DataType:
     by half of the size, and `?` by a new random number.
 
     Attributes:
-        adding, element: a command that adds elements, and the arguments for one of them.
+        adding, element: a command that adds elements, up to its key; the arguments for one.
         commands: each with its complexity in Redis. A pair joined by "+" keeps the size constant.
         long_commands: commands during which the latency of other clients is measured. The first
             one loads the collection into the cache.
     """
 
     name: str
-    adding: str
+    adding: tuple[str, ...]
     element: str
     commands: dict[str, str]
     long_commands: tuple[str, ...]
 
 
 TYPES = (
-    DataType("hash", "HSET", "e# value", {
+    DataType("hash", ("HSET",), "e# value", {
         "HGET k e#": "1", "HSET k e# other": "1", "HDEL k e# + HSET k e# value": "1",
         "HINCRBY k n 1": "1", "HLEN k": "1", "HRANDFIELD k -5": "1", "HSCAN k 0": "1",
         "EXPIRE k 1000 + PERSIST k": "1", "MEMORY USAGE k": "1",
     }, ("HGET k e0", "HGETALL k")),
-    DataType("list", "RPUSH", "e#", {
+    DataType("list", ("RPUSH",), "e#", {
         "LINDEX k #": "N", "LSET k # e#": "N", "LRANGE k 0 9": "1", "LPOS k e#": "N",
         "LINSERT k AFTER e# x + LREM k 1 x": "N", "LPUSH k x + LTRIM k 1 -1": "1",
         "LMOVE k k LEFT RIGHT": "1", "LPUSH k e# + RPOP k": "1",
     }, ("LINDEX k 0", "LRANGE k 0 -1", "LTRIM k % -1 + LINDEX k 0")),
-    DataType("set", "SADD", "e#", {
+    DataType("set", ("SADD",), "e#", {
         "SISMEMBER k e#": "1", "SREM k e# + SADD k e#": "1", "SRANDMEMBER k": "1",
         "SSCAN k 0": "1", "SMOVE k k2 e# + SINTER k k2 + SMOVE k2 k e#": "1",
         "SADD k n? + SPOP k": "1",
     }, ("SISMEMBER k e0", "SMEMBERS k", "SUNIONSTORE k2 k")),
-    DataType("sorted set", "ZADD", "# e#", {
+    DataType("sorted set", ("ZADD",), "# e#", {
         "ZSCORE k e#": "1", "ZRANK k e#": "log N", "ZCOUNT k 0 #": "log N",
         "ZRANGE k # inf BYSCORE LIMIT 0 10": "log N", "ZREM k e# + ZADD k # e#": "log N",
         "ZREMRANGEBYSCORE k # # + ZADD k # e#": "log N", "ZADD k -1 x + ZPOPMIN k": "log N",
@@ -78,6 +82,12 @@ TYPES = (
         "ZRANK k e0", "ZRANGE k 0 -1 WITHSCORES", "ZRANGESTORE k2 k 0 %",
         "ZREMRANGEBYRANK k 0 % + ZSCORE k e0",
     )),
+    DataType("stream", ("EVAL", _ADD_ENTRIES, "1"), "1-#", {
+        "XLEN k": "1", "XRANGE k 1-# 2 COUNT 10": "log N", "XREAD COUNT 1 STREAMS k 1-#": "log N",
+        "XGROUP SETID k g 1-# + XREADGROUP GROUP g c COUNT 1 NOACK STREAMS k >": "log N",
+        "XCLAIM k g c 0 1-# FORCE + XACK k g 1-#": "log N",
+        "XADD k 1-* field value + XTRIM k MAXLEN ~ 0 LIMIT 1": "1",
+    }, ("XLEN k", "XRANGE k 0 2", "XREAD STREAMS k 0", "XTRIM k MAXLEN % + XLEN k")),
 )  # fmt: skip
 
 
@@ -169,7 +179,7 @@ def _fill(connection: Connection, data_type: DataType, size: int) -> None:
     for start in range(0, size, 1000):
         numbers = map(str, range(start, min(start + 1000, size)))
         words = " ".join([data_type.element.replace("#", number) for number in numbers])
-        connection.call(data_type.adding, "k", *words.split())
+        connection.call(*data_type.adding, "k", *words.split())
 
 
 def _requests(command: str, size: int, number: int = 0) -> list[bytes]:
