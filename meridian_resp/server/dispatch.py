@@ -100,6 +100,8 @@ class Dispatcher:
         self.blocked = BlockedClients(context.keyspace)
         #: Sessions whose replies of this tick must wait for an fsync of the log.
         self.must_sync: set[Session] = set()
+        #: Without a cluster, sessions whose XREAD has blocked behind an id of this tick's data.
+        self.new_readers: list[Session] = []
 
     def run_one(self, session: Session, arguments: list[bytes]) -> bool:
         """Executes one command on the plain path. Returns False if `run` must execute it.
@@ -463,6 +465,8 @@ class Dispatcher:
         arguments = restart = with_last_arguments(given, wait.last_arguments)
         if wait.last_arguments and self._router is not None:
             restart = self._router.restart_arguments(session, given, wait)
+        elif wait.last_arguments:
+            self.new_readers.append(session)
         level = session.consistency
         self.blocked.add(
             BlockedCommand(session, runnable, arguments, restart, level, database, wait)

@@ -303,6 +303,8 @@ class Reactor:
         if must_sync:
             must_sync.clear()
             self._sync_wanted.ring()
+        if dispatcher.new_readers:
+            dispatcher.new_readers.clear()
         if dispatcher.accounting.touched:
             dispatcher.accounting.end_tick(self._io.monotonic() - self._turns.started_s)
         if self._cluster is not None:
@@ -348,6 +350,8 @@ class Reactor:
         logger.error("The last commands were not logged, and were undone: %s", failure)
         refusal = error(append_failed(failure))
         self._long_commands.fail_tick(refusal)
+        for session in self._dispatcher.new_readers:  # `$` may stand for an undone entry
+            self._dispatcher.unblock(session, append_failed(failure))
         for session in self._output.dirty:
             session.replies.fail_tick(refusal)
             if session.queue is not None:

@@ -93,6 +93,21 @@ def test_a_blocked_client_continues_to_wait(server: SimulatedServer) -> None:
     assert worker.take() == b"*2\r\n$4\r\njobs\r\n$1\r\n1\r\n"
 
 
+def test_no_reader_waits_behind_an_undone_entry(server: SimulatedServer) -> None:
+    client, earlier, reader = [server.connect() for _ in range(3)]
+    read = request("XREAD", "BLOCK", 0, "STREAMS", "events", "$")
+    earlier.send(read)
+    server.step()
+    client.send(loop("redis.call('xadd', 'events', i, 'f', s)", 200))
+    reader.send(read)
+    server.step()
+    assert client.take().startswith(UNDONE)
+    assert reader.take().startswith(UNDONE)
+    assert earlier.take() == b""
+    server.ask(client, "XADD events 1 f v")
+    assert b"1-0" in earlier.take()
+
+
 @pytest.mark.parametrize(
     "commands",
     [
