@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from cluster.replication.quorum_waits import Failure
 from cluster.slots import slot_of
 from meridian_resp.commands.consistency import at_level, split_level
 from meridian_resp.commands.key_extraction import keys_of
@@ -88,18 +89,36 @@ class _Command:
 class _LastArguments:
     """Replaces the last arguments of a blocked command on release. Implements `Held`."""
 
-    def __init__(self, session: Session, arguments: list[bytes], last: Sequence[bytes]) -> None:
+    def __init__(
+        self,
+        replicas: Replicas,
+        partition: Partition,
+        session: Session,
+        arguments: list[bytes],
+        last: Sequence[bytes],
+    ) -> None:
+        self._replicas = replicas
+        self._partition = partition
         self._session = session
         self._arguments = arguments
         self._last = last
 
+    def hold(self) -> None:
+        group = self._partition.group
+        self._replicas.core.wait(self, [(group, group.majority)])
+
     def release(self) -> None:
+        if self._partition.is_closed:  # the data that the command has read may be undone
+            return
         self._arguments[:] = with_last_arguments(self._arguments, self._last)
         if isinstance(self._session, ProxySession):
             self._session.replace_last_arguments(self._last)
 
     def fail(self, text: str, failed: Failed) -> None:
-        """Keeps the arguments, so that the next leader evaluates them again."""
+        """Tries again while the command waits here. Otherwise it restarts with its arguments."""
+        is_lost = self._partition.is_closed or failed.reason is Failure.LEADERSHIP_LOST
+        if self._session.is_blocked and not (self._session.is_gone or is_lost):
+            self.hold()
 
 
 class RoutedCommands:
@@ -326,8 +345,7 @@ class RoutedCommands:
         """
         partition, arguments = self._served[slot_of(wait.keys[0])], list(given)
         assert partition is not None, "the command has just run here"
-        held, group = _LastArguments(session, arguments, wait.last_arguments), partition.group
-        self._replicas.core.wait(held, [(group, group.majority)])
+        _LastArguments(self._replicas, partition, session, arguments, wait.last_arguments).hold()
         return arguments
 
     # --- commands without keys ---

@@ -68,6 +68,30 @@ async def test_a_reader_does_not_wait_behind_an_entry_that_was_never_committed(
     assert await reader.replies(1) == [delivery("2-0")]
 
 
+@pytest.mark.parametrize("is_entry_undone", [False, True])
+async def test_a_reader_that_blocks_in_an_undone_tick_misses_no_entry(
+    servers: JoinedServers, autojump_clock: Clock, is_entry_undone: bool
+) -> None:
+    reader, writer = servers.connect(4), servers.connect(4)
+    await writer.ask(f"XADD {A} 1 f v")
+    if is_entry_undone:
+        writer.send(f"XADD {A} 2 f undone")
+    reader.send(f"XREAD BLOCK 0 STREAMS {A} $")
+    keyspace = servers[1].node.keyspace
+    servers.held.add((4, 1))
+    assert await reader.take() == []
+    keyspace.abandon_tick("ERR undone")
+    servers.heal()
+    await trio.sleep(0.5)
+    assert len(await writer.take()) == is_entry_undone
+    servers.held |= {(4, 2), (4, 3)}
+    servers.kill(1)
+    assert await servers.ask(3, f"XLEN {A}") == 1  # a read waits for the new leader
+    assert await servers.ask(3, f"XADD {A} 2 f v") == "2-0"
+    servers.heal()
+    assert await reader.replies(1) == [delivery("2-0")]
+
+
 async def test_deliveries_survive_the_leader(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
