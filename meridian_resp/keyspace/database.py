@@ -402,6 +402,9 @@ class KeyspaceState:
         self.written_bytes = 0
         #: False outside of transactions, where frequent writes skip `written_bytes` for speed.
         self.is_counting = False
+        #: Size of the records from `write_changes` in this transaction. None until the first call,
+        #: which is not counted because it also writes the changes of earlier commands.
+        self.rewritten_bytes: int | None = None
         #: Databases with changed keys, in the order of their first change.
         self.changed: list[Database] = []
         #: Changed keys that blocked clients wait for, in order.
@@ -452,12 +455,21 @@ class KeyspaceState:
         """
         if not self.changed:
             return
+        size = 0
         for database in self.changed:
+            before = len(database.batch.entries)
             for key in database.changed:
                 self.version += 1
                 self._write(database, key)
             database.changed.clear()
+            if self.is_counting:
+                size += sum([len(record) for _, record in database.batch.entries[before:]])
         self.changed.clear()
+        if self.is_counting:
+            # An element that is replaced counts only with its growth, but each scan writes it.
+            counted = self.rewritten_bytes
+            self.rewritten_bytes = 0 if counted is None else counted + size
+            self.written_bytes = max(self.written_bytes, self.rewritten_bytes)
 
     def _write(self, database: Database, key: bytes) -> None:
         live = database.hot[hash(key) & SHARD_MASK][key]

@@ -428,7 +428,7 @@ class Keyspace:
         state = self.state
         if state.long_bytes > TICK_BATCH_BYTES_MAX:
             raise NotInMemory(_no_steps())
-        state.written_bytes, state.is_counting = 0, True
+        state.written_bytes, state.rewritten_bytes, state.is_counting = 0, None, True
 
     def limit_transaction(self) -> str:
         """Abandons the tick if the transaction has written too much; returns the error, or "".

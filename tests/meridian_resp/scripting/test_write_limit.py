@@ -73,6 +73,18 @@ def test_a_value_does_not_count_again_for_each_change(server: SimulatedServer, b
     assert server.ask(client, loop(body, 2000)) == b":1\r\n"
 
 
+def test_a_value_counts_again_after_each_scan(server: SimulatedServer) -> None:
+    client = server.connect()
+    body = "redis.call('hset', 'hash', 'field', s .. i % 10) redis.call('scan', 0)"
+    assert server.ask(client, loop(body, 50)) == b":1\r\n"
+    assert server.ask(client, loop(body, 200)).startswith(UNDONE)
+
+
+def test_a_scan_does_not_count_the_writes_before_its_script(server: SimulatedServer) -> None:
+    writes = [f"SETRANGE {key} 500000 x" for key in "abc"] + [f"EXPIRE {key} 9" for key in "abc"]
+    assert b"-" not in server.ask(server.connect(), *writes, loop("redis.call('scan', 0)", 2))
+
+
 def test_no_client_sees_undone_writes(server: SimulatedServer) -> None:
     before, author, after, subscriber = [server.connect() for _ in range(4)]
     server.ask(subscriber, "SUBSCRIBE news")
