@@ -296,6 +296,11 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
         if old is not None:
             for node in old:
                 yield Line(f"All writes of {node} after the copy was made are lost.", {})
+            yield Line(
+                "Without a majority of voters, this node continues under a new cluster id. It must"
+                " have the newest backup: nodes with a newer one would stay a separate cluster.",
+                {},
+            )
             if not options.yes:
                 _confirm()
             yield _outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), "start the node now")
