@@ -23,6 +23,7 @@ from cluster.requests import ClusterRequestRefused, Form, Meet, Reset, SetClient
 from cluster.transport.datagrams import bind_datagrams
 from cluster.transport.messages import MapReply, MapRequest, NodeStateRequest, ProposalRequest
 from cluster.transport.network import listen
+from cluster.versions import PROTOCOL_MAX
 from meridian_resp.server.io import SystemIo
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
@@ -219,7 +220,7 @@ async def test_an_older_build_gets_nothing_but_the_state_and_the_whole_map(
         assert f"{old.endpoint} supports protocol versions up to 1" in caplog.text
         old.send(node.endpoint, ProposalRequest(current.cluster, Proposal(1, SetSetting("a", ""))))
         await until(lambda: old.statistics().peers.refused)
-        assert "it supports versions 2 to" in caplog.text
+        assert f"it supports versions {PROTOCOL_MAX} to" in caplog.text
         assert (len(received), node.statistics().control.counts) == (2, {})
 
 
