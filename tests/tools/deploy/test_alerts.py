@@ -223,7 +223,8 @@ def test_each_query_of_the_dashboard_has_data(cluster: Nodes) -> None:
     def load() -> None:
         for number in range(30):
             cluster[0].call("SET", f"key:{number}", "value")
-        cluster[0].call("SAVE")
+        for node in cluster:  # any of them may lead the keys, and needs a Bloom filter then
+            node.call("SAVE")
         for number in range(30):
             cluster[0].call("GET", f"missing:{number}")
         attempt(cluster[0], "GET")()
