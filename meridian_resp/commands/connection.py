@@ -130,6 +130,7 @@ def auth(context: Context, arguments: list[bytes]) -> Reply:
         user = arguments[1]
     if not authenticate(context, user, arguments[-1]):
         raise CommandError(WRONG_PASSWORD)
+    context.note_connection_change()
     context.server.change_state(context.session)
     return OK
 
@@ -167,6 +168,7 @@ def hello(context: Context, arguments: list[bytes]) -> Reply:
         session.name = name
     if protocol:
         session.protocol = protocol
+    context.note_connection_change()
     context.server.change_state(session)
     return Map([
         (text("server"), text("redis")),
@@ -213,6 +215,7 @@ def select(context: Context, arguments: list[bytes]) -> Reply:
     if is_clustered and database.index:
         raise CommandError(refusal)
     context.session.database = context.database = database
+    context.note_connection_change()
     return OK
 
 
@@ -249,5 +252,6 @@ def reset(context: Context, arguments: list[bytes]) -> Reply:
     session.watch_requests.clear()
     session.reply_mode = ReplyMode.ON
     forget_user(session, context.settings)
+    context.note_connection_change()
     context.server.change_state(session)
     return simple("RESET")

@@ -90,6 +90,7 @@ def consistency(context: Context, arguments: list[bytes]) -> Reply:
     if refusal := refusal_of_level(context, level):
         raise CommandError(refusal)
     context.session.consistency = level
+    context.note_connection_change()
     context.server.change_state(context.session)
     return OK
 

@@ -113,7 +113,6 @@ class Reactor:
         self._events_max = EVENTS_MAX
         #: Set with `appendfsync always`: all replies wait for an fsync.
         self.waits_for_sync = False
-        self.ticks = 0
 
     # --- the loop ---
 
@@ -179,7 +178,6 @@ class Reactor:
         if self._conditions.refusal is not None:
             # The health checks report the end of a refusal at once, so do not wait for a beat.
             self._conditions.set_refusal(self._engine.refusal)
-        self.ticks += 1
         turns.pressure_s = self._engine.delay_s()
         if self._cluster is not None:
             events = self._cluster.begin_tick(events)
@@ -340,6 +338,11 @@ class Reactor:
         return None
 
     @property
+    def ticks(self) -> int:
+        """The number of ticks since the start."""
+        return self._context.ticks
+
+    @property
     def must_hold_replies(self) -> bool:
         """Whether the replies of this tick may depend on data not yet appended or fsynced."""
         must_sync = self._dispatcher.must_sync or self._wait_offset is not None
@@ -354,10 +357,10 @@ class Reactor:
             self._dispatcher.unblock(session, append_failed(failure))
         for session in self._output.dirty:
             session.replies.fail_tick(refusal)
-            if session.queue is not None:
-                # The error may have replaced the reply to MULTI or to a queued command, so the
-                # client cannot tell that its transaction is still open.
-                reason = "the log failed during its transaction"
+            if session.queue is not None or session.changed_in_tick == self._context.ticks:
+                # The error may have replaced the reply to MULTI or SELECT, so the client cannot
+                # tell that its transaction is still open, or which database it uses.
+                reason = "the log failed while the state of the connection changed"
                 self._output.close_after_output(session, reason)
 
     def on_synced(self) -> None:

@@ -156,7 +156,7 @@ class Context:
 
     __slots__ = (
         "command", "commands", "database", "effects", "keyspace", "now_ms", "random", "server",
-        "session", "settings",
+        "session", "settings", "ticks",
     )  # fmt: skip
 
     session: Session
@@ -181,11 +181,21 @@ class Context:
         self.random = rng
         #: Unix milliseconds, the same for all commands of a tick.
         self.now_ms = 0
+        self.ticks = 0
 
     def begin_tick(self, now_ms: int) -> None:
         """Sets the time for all commands of the tick."""
         self.now_ms = now_ms
+        self.ticks += 1
         self.keyspace.begin_tick(now_ms)
+
+    def note_connection_change(self) -> None:
+        """Must be called when a command changes the meaning of the client's later commands.
+
+        If the tick is undone, the change stays, but its reply becomes an error. The connection is
+        then closed.
+        """
+        self.session.changed_in_tick = self.ticks
 
     def enter(self, session: Session) -> None:
         """Switches to a session."""

@@ -70,6 +70,7 @@ class Session:
         "address",
         "backlog",
         "backlog_at",
+        "changed_in_tick",
         "channels",
         "close_reason",
         "command_count",
@@ -168,6 +169,8 @@ class Session:
         self.library_name = b""
         self.library_version = b""
         self.consistency = ""
+        #: See `Context.note_connection_change`.
+        self.changed_in_tick = -1
         self.reply_mode = ReplyMode.ON
         self.is_no_evict = False
         self.is_no_touch = False

@@ -302,6 +302,23 @@ def test_a_log_failure_ends_an_open_transaction() -> None:
     assert not writer.is_closed
 
 
+@pytest.mark.parametrize(
+    "commands", ["SELECT 1", "MULTI;SELECT 1;EXEC", "HELLO 3", "RESET", "CONSISTENCY ONE"]
+)
+def test_a_log_failure_closes_a_connection_that_has_just_changed(commands: str) -> None:
+    """After an error for SELECT, the client would take database 1 for database 0."""
+    server = SimulatedServer().open()
+    writer, changed = server.connect(), server.connect()
+    server.ask(writer, *commands.split(";"))
+    log_failure(server)
+    writer.send(line("SET a 1"))
+    changed.send(b"".join(map(line, commands.split(";"))))
+    server.tick()
+    assert changed.take().startswith(b"-UNKNOWN")
+    assert changed.is_closed
+    assert not writer.is_closed
+
+
 def test_nothing_of_a_failed_exec_is_left() -> None:
     server = SimulatedServer().open()
     client = server.connect()
