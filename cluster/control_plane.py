@@ -201,7 +201,7 @@ class ControlPlane:
                 state.outbox.answer(request_id, requests.Done())
             case requests.SetClientPort(port):
                 state.metadata = replace(state.metadata, client_port=port)
-                state.swim.set_metadata(state.metadata, state.now)
+                state.announce_metadata()
                 state.outbox.answer(request_id, requests.Done())
             case requests.ScaleSuspicions(scale):
                 state.swim.scale_suspicions(scale)
@@ -383,6 +383,7 @@ class ControlPlane:
         state.map, state.is_detached = newer, False
         swim.set_cluster(newer.cluster, now)
         swim.advertise_epoch(newer.epoch)
+        state.announce_metadata()
         swim.set_starts({node: member.start for node, member in newer.members.items()}, now)
         for node in newer.removed:
             if node not in removed:

@@ -6,6 +6,8 @@ import logging
 from collections.abc import Callable, Sequence
 from random import Random
 
+from msgspec.structs import replace
+
 from cluster.bootstrap.core import Bootstrap
 from cluster.bootstrap.state import DETACHED, BootstrapState, DurableState
 from cluster.data_plane import DataPort
@@ -15,7 +17,7 @@ from cluster.journal.group_records import GroupRecords
 from cluster.journal.identity_file import Identity
 from cluster.journal.records import Record
 from cluster.membership.events import MemberView
-from cluster.membership.node_metadata import NodeMetadata
+from cluster.membership.node_metadata import TLS_PORT_PROTOCOL, NodeMetadata
 from cluster.membership.swim import Swim
 from cluster.metadata.commands import MapCommand, Proposal
 from cluster.metadata.metadata_log import MetadataLog
@@ -62,7 +64,7 @@ class ControlState:
             own,
             endpoint,
             generation=identity.generation,
-            metadata=metadata,
+            metadata=replace(metadata, client_port=metadata.plain_port),
             cluster=durable.cluster,
             options=options.swim,
             rng=rng,
@@ -98,6 +100,15 @@ class ControlState:
     def serving_map(self) -> ClusterMap | None:
         """The map, or None while this node must not serve keys."""
         return None if self.is_unverified or self.is_disputed or self.resets else self.map
+
+    def announce_metadata(self) -> None:
+        """Gossips changed metadata; a TLS port only if all members can read it."""
+        metadata = self.metadata
+        if self.map is None or self.map.protocol < TLS_PORT_PROTOCOL:
+            metadata = replace(metadata, client_port=metadata.plain_port)
+        own = self.swim.member(self.own_id)
+        if own is None or own.metadata != metadata:
+            self.swim.set_metadata(metadata, self.now)
 
     def publish_map(self) -> None:
         self.outbox.put(MapChanged(self.serving_map))

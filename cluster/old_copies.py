@@ -99,7 +99,7 @@ class OldCopies:
             if state.metadata.follows != start and not self._former_address():
                 # The leader records a new nonce only if `follows` names the nonce in the map.
                 state.metadata = replace(state.metadata, follows=start)
-                state.swim.set_metadata(state.metadata, state.now)
+                state.announce_metadata()
         elif not state.is_unverified:
             self._stop_if_old(newer)
 

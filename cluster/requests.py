@@ -13,6 +13,7 @@ from attrs import frozen
 
 from cluster.errors import ClusterError
 from cluster.identity import Endpoint, NodeId
+from cluster.membership.node_metadata import ClientPorts
 from cluster.metadata.commands import ID_BITS, MapCommand
 from cluster.slots import SlotSet
 
@@ -126,9 +127,9 @@ class Leave:
 
 @frozen
 class SetClientPort:
-    """Announces another port for clients."""
+    """Announces another port for clients; see `NodeMetadata.client_port`."""
 
-    port: int
+    port: int | ClientPorts
 
 
 @frozen

@@ -44,10 +44,12 @@ from meridian_resp.server.cluster_history import ClusterHistory
 from meridian_resp.server.cluster_serving import ClusterParts
 from meridian_resp.server.command_table import renamed_table
 from meridian_resp.server.http_wiring import reachable_host, serve_http
-from meridian_resp.server.io import Io, SocketListener, SystemIo, listen_tcp, listen_unix
+from meridian_resp.server.io import Io, Listener, SocketListener, SystemIo, listen_tcp, listen_unix
 from meridian_resp.server.logs import Log, set_up_logging
 from meridian_resp.server.node import Node, open_keyspace
 from meridian_resp.server.supervisor import Supervisor, find_supervisor
+from meridian_resp.server.tls import TlsConnection, TlsListener
+from meridian_resp.server.tls_contexts import TlsContextSource
 from meridian_resp.session.handlers import Command
 from meridian_resp.session.registry import CommandTable
 from storage import StorageError
@@ -301,7 +303,8 @@ async def _drain(node: Node, settings: Settings) -> None:
 def _listen(node: Node, settings: Settings) -> None:
     """Opens all client listeners. Raises OSError, with the address in its message."""
     listeners = node.listeners
-    opened = _listen_on_ports(settings)
+    contexts = TlsContextSource(settings)
+    opened = _listen_on_ports(node, settings, contexts)
     for listener in opened:
         listeners.add(listener)
     if settings.unixsocket:
@@ -315,42 +318,64 @@ def _listen(node: Node, settings: Settings) -> None:
         listeners.add(unix)
     elif not opened:
         raise OSError("nothing to listen on: set port, or unixsocket")
-    served = settings.port, settings.bind
+    served = settings.port, settings.tls_port, settings.bind
 
     def follow() -> None:
         """Listens on other ports or addresses. If that fails, the old ones are kept."""
         nonlocal served
-        wanted = settings.port, settings.bind
+        wanted = settings.port, settings.tls_port, settings.bind
         # Close the old listeners first, because the new ones may need the same address.
         while opened:
             listeners.remove(opened.pop())
         try:
-            if not settings.unixsocket and not (settings.port and settings.bind):
+            has_port = settings.port or settings.tls_port
+            if not settings.unixsocket and not (has_port and settings.bind):
                 raise OSError("nothing to listen on without port, bind and unixsocket")
-            opened.extend(_listen_on_ports(settings))
+            opened.extend(_listen_on_ports(node, settings, contexts))
             served = wanted
         except OSError as failure:
-            settings.port, settings.bind = served
-            opened.extend(_listen_on_ports(settings))
+            settings.port, settings.tls_port, settings.bind = served
+            opened.extend(_listen_on_ports(node, settings, contexts))
             raise ValueRefusedError(f"Unable to listen on this port: {_text(failure)}") from None
         finally:
             for listener in opened:
                 listeners.add(listener)
 
-    settings.on_change("port", follow)
-    settings.on_change("bind", follow)
+    for name in ("port", "tls-port", "bind"):
+        settings.on_change(name, follow)
 
 
-def _listen_on_ports(settings: Settings) -> list[SocketListener]:
-    """Listens on `port` at every address of `bind`. Raises OSError after closing all listeners."""
+def _listen_on_ports(node: Node, settings: Settings, contexts: TlsContextSource) -> list[Listener]:
+    """Listens on `port` and `tls-port`. Raises OSError after closing all listeners."""
+    opened: list[Listener] = [*_listen_on_port(settings, settings.port, "port")]
+    try:
+        if encrypted := _listen_on_port(settings, settings.tls_port, "tls-port"):
+            tls = TlsListener(
+                encrypted,
+                lambda channel: TlsConnection(
+                    channel, contexts.current(), settings.turn_bytes_max
+                ),
+                free_places=lambda: settings.maxclients - len(node.registry.by_number),
+                monotonic=node.io.monotonic,
+            )
+            opened.append(tls)
+    except OSError:
+        for listener in opened:
+            listener.close()
+        raise
+    return opened
+
+
+def _listen_on_port(settings: Settings, port: int, option: str) -> list[SocketListener]:
+    """Listens at every address of `bind`. Raises OSError after closing all listeners."""
     opened: list[SocketListener] = []
-    for written in settings.bind if settings.port else ():
+    for written in settings.bind if port else ():
         host = written.removeprefix("-")
         host = {"*": "0.0.0.0", "::*": "::"}.get(host, host)
         try:
             listener = listen_tcp(
                 host,
-                settings.port,
+                port,
                 backlog=settings.tcp_backlog,
                 keepalive_s=lambda: settings.tcp_keepalive_s,
             )
@@ -360,9 +385,9 @@ def _listen_on_ports(settings: Settings) -> list[SocketListener]:
                 continue
             for other in opened:
                 other.close()
-            place = f"on {host} port {settings.port}"
+            place = f"on {host} port {port}"
             raise listen_failure(
-                failure, place, port_option="port", address_option="bind"
+                failure, place, port_option=option, address_option="bind"
             ) from None
         opened.append(listener)
     return opened
@@ -388,6 +413,8 @@ def _greet(settings: Settings) -> None:
         logger.info("Ready. Connect with: redis-cli -s %s", path)
     if settings.port:
         logger.info("Ready. Connect with: redis-cli -h %s -p %d", host, settings.port)
+    if settings.tls_port:
+        logger.info("Ready. Connect with: redis-cli --tls -h %s -p %d", host, settings.tls_port)
 
 
 async def _stop_on_request(node: Node, stop: trio.CancelScope) -> None:

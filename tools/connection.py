@@ -7,6 +7,7 @@ It sends one request at a time in RESP2 and waits for the reply. An error reply 
 from __future__ import annotations
 
 import socket
+import ssl
 from types import TracebackType
 from typing import Union, cast
 
@@ -84,11 +85,15 @@ def as_list(answer: Answer) -> list[Answer]:
 class Connection:
     """A connection to one server. As a context manager, it closes itself on exit."""
 
-    def __init__(self, address: Address, *, timeout_s: float = TIMEOUT_S) -> None:
+    def __init__(
+        self, address: Address, *, timeout_s: float = TIMEOUT_S, tls: ssl.SSLContext | None = None
+    ) -> None:
         self.address = address
         self._reader = hiredis.Reader()
         try:
             self._socket = open_socket(address, timeout_s)
+            if tls is not None:
+                self._socket = tls.wrap_socket(self._socket, server_hostname=address.host)
         except OSError as error:
             raise ConnectionLost(f"no connection to {address}: {reason(error)}") from error
 

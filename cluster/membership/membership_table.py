@@ -131,7 +131,7 @@ def _metadata(view: MemberView, phi: float | None) -> str:
     metadata = view.metadata
     content = {
         "boot_nonce": f"{view.generation.nonce:016x}",
-        "client_port": metadata.client_port,
+        "client_port": metadata.plain_port,
         "cluster_id": view.cluster,
         "incarnation": view.incarnation,
         "machine": metadata.machine,

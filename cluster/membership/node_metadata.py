@@ -35,6 +35,15 @@ ALL_ROLES = Role.COORDINATOR | Role.STORAGE | Role.REBALANCER
 Name = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
 Weight = Annotated[float, Meta(ge=WEIGHT_MIN, le=WEIGHT_MAX)]
 Port = Annotated[int, Meta(ge=0, le=65535)]
+#: The first version of the protocol whose builds can read `ClientPorts`.
+TLS_PORT_PROTOCOL = 4
+
+
+class ClientPorts(Value, frozen=True):
+    """The ports of a node with TLS. It is no tuple, since `Port | tuple` crashes msgspec 0.22."""
+
+    plain: Port
+    tls: Port
 
 
 class NodeMetadata(Value, frozen=True):
@@ -43,7 +52,7 @@ class NodeMetadata(Value, frozen=True):
     Attributes:
         datacenter, rack, machine: nested failure domains. A name is unique only within its parent.
         capacity_weight: 1.0 for an ordinary node.
-        client_port: 0 if the node serves no clients.
+        client_port: the plain port, or 0. With TLS, both ports.
         software_version: for display only.
         protocol_min, protocol_max: the supported versions of the peer protocol, inclusive.
         follows: the nonce of the generation that the cluster map had registered before; 0 if none.
@@ -54,12 +63,20 @@ class NodeMetadata(Value, frozen=True):
     machine: Name = ""
     capacity_weight: Weight = 1.0
     roles: Role = ALL_ROLES
-    client_port: Port = 7401
+    client_port: Port | ClientPorts = 7401
     software_version: Name = ""
     protocol_min: Version = PROTOCOL_MIN
     protocol_max: Version = PROTOCOL_MAX
     follows: Nonce = 0
     name: Name = ""
+
+    @property
+    def plain_port(self) -> int:
+        return self.client_port if isinstance(self.client_port, int) else self.client_port.plain
+
+    @property
+    def tls_port(self) -> int:
+        return 0 if isinstance(self.client_port, int) else self.client_port.tls
 
     def supports(self, version: int) -> bool:
         return self.protocol_min <= version <= self.protocol_max

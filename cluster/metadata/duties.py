@@ -126,7 +126,7 @@ def member_of(view: MemberView) -> MapMember:
     return MapMember(
         view.node,
         view.endpoint,
-        client_port=metadata.client_port,
+        client_port=metadata.plain_port,
         datacenter=metadata.datacenter,
         rack=metadata.rack,
         machine=metadata.machine,

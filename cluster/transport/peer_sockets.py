@@ -52,7 +52,7 @@ from cluster.transport.poller import (
     Poller,
 )
 from cluster.transport.statistics import LinkView, PeerStatistics, Refusals
-from cluster.transport.tls import TlsContexts, TlsSession
+from cluster.transport.tls import TlsContexts
 
 logger = logging.getLogger(__name__)
 
@@ -311,7 +311,7 @@ class PeerSockets:
         own = evolve(self.identity, protocol_min=self.protocol) if is_outgoing else self.identity
         return LinkCore(
             Handshake(own, self._secret, is_outgoing=is_outgoing, challenge=challenge),
-            tls=None if self._tls is None else TlsSession(self._tls, is_outgoing=is_outgoing),
+            tls=None if self._tls is None else self._tls.start(is_outgoing=is_outgoing),
             queue_bytes_max=self._options.queue_bytes_max,
         )
 

@@ -7,6 +7,7 @@ sets `failure` and raises nothing.
 
 from __future__ import annotations
 
+import contextlib
 import ssl
 from typing import Final
 
@@ -21,6 +22,9 @@ class TlsContexts:
 
     client: ssl.SSLContext
     server: ssl.SSLContext
+
+    def start(self, *, is_outgoing: bool) -> TlsSession:
+        return TlsSession(self.client if is_outgoing else self.server)
 
 
 def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
@@ -61,12 +65,12 @@ class TlsSession:
         failure: why the session failed; otherwise empty.
     """
 
-    def __init__(self, contexts: TlsContexts, *, is_outgoing: bool) -> None:
+    def __init__(self, context: ssl.SSLContext) -> None:
         self._inbound = ssl.MemoryBIO()
         self._outbound = ssl.MemoryBIO()
-        context = contexts.client if is_outgoing else contexts.server
-        self._tls = context.wrap_bio(self._inbound, self._outbound, server_side=not is_outgoing)
-        self._waiting: list[bytes] = []
+        is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
+        self._tls = context.wrap_bio(self._inbound, self._outbound, server_side=is_server)
+        self._waiting: list[bytes | memoryview] = []
         self.is_established = False
         self.is_ended = False
         self.failure = ""
@@ -83,9 +87,10 @@ class TlsSession:
                 return b""
         plain: list[bytes] = []
         try:
-            while piece := self._tls.read(_READ_BYTES):
-                plain.append(piece)
-            self.is_ended = True
+            # OpenSSL takes one record at a time from the buffer, and returns all of its plaintext.
+            while self._inbound.pending and not self.is_ended:
+                plain.append(self._tls.read(_READ_BYTES))
+                self.is_ended = not plain[-1]
         except ssl.SSLWantReadError:
             pass  # no further complete record
         except ssl.SSLZeroReturnError:
@@ -94,7 +99,7 @@ class TlsSession:
             self._fail(failure)
         return b"".join(plain)
 
-    def send(self, plain: bytes) -> None:
+    def send(self, plain: bytes | memoryview) -> None:
         """Encrypts plaintext, or buffers it until the TLS handshake is done."""
         if self.failure:
             return
@@ -105,6 +110,12 @@ class TlsSession:
             self._tls.write(plain)
         except ssl.SSLError as failure:
             self._fail(failure)
+
+    def close(self) -> None:
+        """Adds the alert that ends the session to the bytes to send."""
+        if self.is_established and not self.failure:
+            with contextlib.suppress(ssl.SSLError):  # the peer's alert is not awaited
+                self._tls.unwrap()
 
     def take(self) -> bytes:
         """Removes and returns the bytes to send."""

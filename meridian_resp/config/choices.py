@@ -56,6 +56,14 @@ class Permission(enum.StrEnum):
     LOCAL = "local"
 
 
+class ClientCertificates(enum.StrEnum):
+    """Whether TLS clients must show a certificate. An optional one is verified, too."""
+
+    NO = "no"
+    YES = "yes"
+    OPTIONAL = "optional"
+
+
 class ConsistencyLevel(enum.StrEnum):
     """What a request waits for before its reply is sent."""
 

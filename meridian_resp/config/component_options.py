@@ -7,7 +7,7 @@ import socket
 
 from cluster.bootstrap.options import BootstrapOptions
 from cluster.identity import Endpoint, is_loopback, is_wildcard, parse_endpoint
-from cluster.membership.node_metadata import TEXT_CHARACTERS_MAX, NodeMetadata
+from cluster.membership.node_metadata import TEXT_CHARACTERS_MAX, ClientPorts, NodeMetadata
 from cluster.membership.options import SwimOptions
 from cluster.membership.phi import PhiOptions
 from cluster.options import SEAL_BYTES, ClusterOptions, ControlOptions, TlsFiles
@@ -131,7 +131,7 @@ def protection_bypass(settings: Parameters, host: str) -> str | None:
 
 def gossip_port(settings: Parameters) -> int:
     """The port for other nodes; by default that of clients plus 10000, as in Redis."""
-    return settings.gossip_port or settings.port + _REDIS_BUS_DISTANCE
+    return settings.gossip_port or (settings.port or settings.tls_port) + _REDIS_BUS_DISTANCE
 
 
 def listening_endpoint(settings: Parameters) -> Endpoint:
@@ -154,9 +154,15 @@ def suspicion_scale(settings: Parameters) -> float:
     return max(settings.cluster_node_timeout_ms / _NODE_TIMEOUT_MS, _SUSPICION_SCALE_MIN)
 
 
-def announced_client_port(settings: Parameters) -> int:
-    """Where clients reach this node."""
-    return settings.cluster_announce_port or settings.port
+def announced_client_port(settings: Parameters) -> int | ClientPorts:
+    """Where clients reach this node; see `NodeMetadata.client_port`."""
+    plain, tls = settings.cluster_announce_port or settings.port, announced_tls_port(settings)
+    return ClientPorts(plain, tls) if tls else plain
+
+
+def announced_tls_port(settings: Parameters) -> int:
+    """Where TLS clients reach this node; 0 if they cannot."""
+    return settings.tls_port and (settings.cluster_announce_tls_port or settings.tls_port)
 
 
 def _node_metadata(settings: Parameters) -> NodeMetadata:

@@ -15,7 +15,6 @@ _PERSISTENCE = "Meridian has its own log and tables"
 _REPLICATION = "replicas belong to a cluster, see cluster-enabled"
 _FAILOVER = "the cluster chooses the leaders itself"
 _ANNOUNCED_NAMES = "clients get addresses; cluster-announce-ip can be a host name"
-_TLS = "TLS for clients is not supported; use a proxy such as stunnel"
 _PROCESS = "Meridian runs in the foreground, under a service manager"
 _SYSLOG = "use logfile, or let the service manager collect the standard output"
 _MEMORY = "cache-size-mb, block-cache-size-mb and memtable-size-mb limit the memory"
@@ -54,20 +53,22 @@ _NAMES_BY_REASON: dict[str, str] = {
         " cluster-replica-no-failover=no cluster-slave-no-failover=no"
     ),
     _ANNOUNCED_NAMES: (
-        "cluster-announce-hostname cluster-announce-human-nodename cluster-announce-tls-port"
+        "cluster-announce-hostname cluster-announce-human-nodename"
         " cluster-preferred-endpoint-type=ip"
     ),
     "the state of the cluster is in the data directory": "cluster-config-file",
     "peer-queue-max limits the data that waits for another node": ("cluster-link-sendbuf-limit=0"),
     "slots with an owner are always served": "cluster-allow-reads-when-down=no",
     "messages do not depend on the owners of slots": "cluster-allow-pubsubshard-when-down=yes",
-    _TLS: (
-        "tls-auth-clients tls-ca-cert-dir tls-ca-cert-file tls-cert-file tls-ciphers"
-        " tls-ciphersuites tls-client-cert-file tls-client-key-file tls-client-key-file-pass"
-        " tls-dh-params-file tls-key-file tls-key-file-pass tls-prefer-server-ciphers"
-        " tls-protocols tls-replication=no tls-session-cache-size tls-session-cache-timeout"
-        " tls-session-caching max-new-tls-connections-per-cycle"
+    "connections between nodes use cluster-tls-cert-file": (
+        "tls-client-cert-file tls-client-key-file tls-client-key-file-pass"
     ),
+    "TLS exchanges keys with elliptic curves": "tls-dh-params-file",
+    "the server's order of ciphers always counts": "tls-prefer-server-ciphers=yes",
+    "TLS sessions can be resumed for two hours": (
+        "tls-session-caching=yes tls-session-cache-size tls-session-cache-timeout"
+    ),
+    "TLS handshakes get a millisecond in each tick": "max-new-tls-connections-per-cycle=1",
     _PROCESS: (
         "daemonize=no pidfile always-show-logo=no set-proc-title=yes proc-title-template"
         " shutdown-on-sigterm shutdown-on-sigint crash-log-enabled=yes"
@@ -109,6 +110,10 @@ _NO_QUORUM = (
     "this server cannot refuse writes while replicas are missing; remove the line, or use a"
     " cluster (cluster-enabled, consistency-default)"
 )
+_NO_NODE_TLS = (
+    "connections between nodes would not be encrypted; use cluster-tls-cert-file,"
+    " cluster-tls-key-file and cluster-tls-ca-cert-file instead"
+)
 
 #: Refused directives: the harmless values, which are ignored, and the reason.
 _REFUSED: dict[str, tuple[tuple[str, ...], str]] = {
@@ -122,15 +127,12 @@ _REFUSED: dict[str, tuple[tuple[str, ...], str]] = {
     "min-replicas-to-write": (("0",), _NO_QUORUM),
     "min-slaves-to-write": (("0",), _NO_QUORUM),
     "sentinel": ((), "Meridian is not a Sentinel; a cluster needs none"),
-    "tls-port": (
-        ("0",),
-        "TLS for clients is not supported, and their data would not be encrypted; remove the"
-        " line, and use a proxy such as stunnel",
-    ),
-    "tls-cluster": (
-        ("no",),
-        "connections between nodes would not be encrypted; use cluster-tls-cert-file,"
-        " cluster-tls-key-file and cluster-tls-ca-cert-file instead",
+    "tls-cluster": (("no",), _NO_NODE_TLS),
+    "tls-replication": (("no",), _NO_NODE_TLS),
+    "tls-ciphersuites": (
+        ("",),
+        "the cipher suites of TLS 1.3 cannot be restricted; remove the line, or use tls-ciphers"
+        " with tls-protocols TLSv1.2",
     ),
 }
 

@@ -276,12 +276,13 @@ def broken_relations(parameters: Parameters) -> list[str]:
     CONFIG SET does not check them: at run time, each component validates its own options.
     """
     problems: list[str] = []
-    if parameters.port == 0 and not parameters.unixsocket:
+    if not (parameters.port or parameters.tls_port or parameters.unixsocket):
         problems.append("port is 0 and unixsocket is empty: there is nothing to listen on")
     elif not parameters.bind and not parameters.unixsocket:
         problems.append("bind and unixsocket are empty: there is nothing to listen on")
     ports = {
         "port": parameters.port,
+        "tls-port": parameters.tls_port,
         "http-port": parameters.http_port,
     }
     if parameters.cluster_enabled:
@@ -314,7 +315,7 @@ def _broken_in_clusters(parameters: Parameters) -> list[str]:
     if gossip_port(parameters) > PORT_MAX:
         problems.append(
             f"port must be at most {PORT_MAX - 10000} if gossip-port is 0, which means port plus"
-            f" 10000; it is {parameters.port}"
+            f" 10000; it is {parameters.port or parameters.tls_port}"
         )
     for name, value in (
         ("cluster-name", parameters.cluster_name),

@@ -37,6 +37,7 @@ class Section(enum.Enum):
 
     NETWORK = "Network"
     SECURITY = "Security"
+    TLS = "TLS for clients"
     LIMITS = "Limits"
     REACTOR = "Turns and ticks"
     DURABILITY = "Data directory and durability"

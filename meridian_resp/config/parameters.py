@@ -51,6 +51,7 @@ from meridian_resp.config.redis_values import (
     SavePointsType,
     user_with_password,
 )
+from meridian_resp.config.tls_parameters import TlsParameters
 from meridian_resp.config.values import (
     INT32_MAX,
     INT64_MAX,
@@ -79,14 +80,14 @@ _ENCODING_UNUSED = "Meridian has its own encodings"
 
 
 @attrs.define(eq=False, kw_only=True)
-class Parameters:
+class Parameters(TlsParameters):
     """All options as typed attributes. They use `__slots__`, so reading one is fast."""
 
     # Network
 
     port: int = integer(
         "port", 7401, 0, 65535, Section.NETWORK,
-        "TCP port for clients. With 0 the server listens only on unixsocket.",
+        "TCP port for clients. With 0 the server listens only on tls-port and unixsocket.",
         redis_default=6379,
     )
     bind: tuple[str, ...] = row(
@@ -429,8 +430,8 @@ class Parameters:
     )
     gossip_port: int = integer(
         "gossip-port", 7400, 0, 65535, Section.CLUSTER,
-        "TCP and UDP port for the other nodes of the cluster; 0 means the value of port plus"
-        " 10000. It is open only with cluster-enabled.",
+        "TCP and UDP port for the other nodes of the cluster; 0 means the value of port (or"
+        " else tls-port) plus 10000. It is open only with cluster-enabled.",
         change=Change.NEVER, redis_default=0, aliases=("cluster-port",),
     )
     gossip_bind: str = row(

@@ -6,6 +6,7 @@ none; an option that a component must apply cannot change before the component h
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -45,6 +46,7 @@ class Settings(Parameters):
     is_like_redis: bool = False
     _provenances: dict[str, Provenance] = attrs.field(factory=dict, init=False)
     _hooks: dict[str, list[ChangeHook]] = attrs.field(factory=dict, init=False)
+    _always_applied: set[str] = attrs.field(factory=set, init=False)
 
     def origin(self, name: str) -> Provenance:
         """Where the value of an option came from.
@@ -79,16 +81,19 @@ class Settings(Parameters):
         text: str = parameter.type.format(self.value(parameter))
         return text.encode("utf-8", "surrogateescape")
 
-    def on_change(self, name: str, hook: ChangeHook) -> None:
+    def on_change(self, name: str, hook: ChangeHook, *, even_if_equal: bool = False) -> None:
         """Calls `hook` after CONFIG SET has given the option another value.
 
         The hook reads the new value from these settings. If it raises `ValueRefusedError`, the
         whole CONFIG SET is undone. A hook of several options is called once per CONFIG SET.
+        With `even_if_equal`, setting the current value counts as a change.
 
         Raises:
             KeyError: no such option.
         """
         self._hooks.setdefault(_known(name).attribute, []).append(hook)
+        if even_if_equal:
+            self._always_applied.add(_known(name).attribute)
 
     def change(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
         """Applies CONFIG SET to all pairs or to none.
@@ -158,7 +163,8 @@ class Settings(Parameters):
         called: list[ChangeHook] = []
         for request in requests:
             parameter = request.parameter
-            if self.value(parameter) == before[parameter]:
+            is_equal = self.value(parameter) == before[parameter]
+            if is_equal and parameter.attribute not in self._always_applied:
                 continue
             for hook in self._hooks.get(parameter.attribute, ()):
                 if hook in called:
@@ -168,7 +174,8 @@ class Settings(Parameters):
                 except ValueRefusedError as error:
                     self._restore(before)
                     for earlier in called:
-                        earlier()
+                        with contextlib.suppress(ValueRefusedError):  # a file may be gone
+                            earlier()
                     raise RefusedChangeError(request.name, error.reason) from None
                 called.append(hook)
 

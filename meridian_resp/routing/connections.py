@@ -161,6 +161,10 @@ class Connections:
         peer = self.by_node.get(node or "")
         return None if peer is None or peer.is_silent else peer
 
+    def tls_port_of(self, node: NodeId) -> int:
+        """Returns a node's port for TLS clients; 0 if none is known."""
+        return next((it.metadata.tls_port for it in self._port.members() if it.node == node), 0)
+
     # --- connecting ---
 
     def connect(self, nodes: Iterable[NodeId], now: float) -> None:

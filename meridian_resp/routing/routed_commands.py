@@ -271,7 +271,7 @@ class RoutedCommands:
         if _must_run_here(context):
             raise CommandError(NOT_READY)
         if context.settings.cluster_redirects:
-            self._routing.redirect(slot)
+            self._routing.redirect(slot, is_tls=session.is_tls)
         if command.is_script:
             arguments = _with_source(context, command.spec, arguments)
         request = self._forwarding.forward(session, slot, [arguments], level, command.is_write)
@@ -429,23 +429,23 @@ class RoutedCommands:
 
     # --- transactions ---
 
-    def check_queued(self, runnable: Runnable, arguments: list[bytes]) -> None:
+    def check_queued(self, session: Session, runnable: Runnable, arguments: list[bytes]) -> None:
         """Checks the keys of a command before MULTI queues it, as Redis does.
 
         Raises:
             CommandError: the keys have several slots, or a slot that is not served.
         """
-        self._check_slot(common_slot(keys_of(runnable.spec, arguments)))
+        self._check_slot(session, common_slot(keys_of(runnable.spec, arguments)))
 
-    def _check_slot(self, slot: int | None) -> None:
+    def _check_slot(self, session: Session, slot: int | None) -> None:
         if slot is not None:
             self._routing.partition_of(slot)
-            self._routing.redirect(slot)
+            self._routing.redirect(slot, is_tls=session.is_tls)
 
     def _watch(self, command: _Command, context: Context, arguments: list[bytes]) -> Outcome:
         session, keys = context.session, arguments[1:]
         try:
-            self._check_slot(common_slot(keys))
+            self._check_slot(session, common_slot(keys))
         except CommandError:
             # WATCH is not allowed in MULTI anyway, but this error also makes EXEC fail.
             session.queue_error = session.queue is not None
@@ -501,7 +501,7 @@ class RoutedCommands:
             return None
         if must_run_here:
             raise CommandError(NOT_READY)
-        self._check_slot(slot)
+        self._check_slot(session, slot)
         if local is not None:
             raise CommandError(
                 "EXECABORT Transaction discarded because of: its keys are on another node, and "

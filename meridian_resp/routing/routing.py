@@ -191,11 +191,16 @@ class Routing:
     def count_reachable(self, partition: MapPartition) -> int:
         return sum([self._connections.find(node) is not None for node in partition.voters])
 
-    def redirect(self, slot: int) -> None:
-        """Raises MOVED if another node leads the slot and clients want to be redirected."""
+    def redirect(self, slot: int, *, is_tls: bool) -> None:
+        """Raises MOVED if another node leads the slot and clients want to be redirected.
+
+        Returns if that node has no port of the client's kind, so the request is forwarded.
+        """
         route, cluster_map = self.by_slot[slot], self._replicas.map
         if not self._settings.cluster_redirects or route is None or cluster_map is None:
             return
         member = cluster_map.members.get(route.peer.node)
         if member is not None and route.peer is not self._connections.own:
-            raise CommandError(f"MOVED {slot} {member.endpoint.host}:{member.client_port}")
+            port = self._connections.tls_port_of(member.node) if is_tls else member.client_port
+            if port:
+                raise CommandError(f"MOVED {slot} {member.endpoint.host}:{port}")

@@ -40,7 +40,7 @@ def follow_settings(port: ClusterPort, settings: Settings) -> None:
     settings.on_change("cluster-node-timeout", take_node_timeout)
     for name in ("cluster-announce-ip", "cluster-announce-bus-port"):
         settings.on_change(name, take_endpoint)
-    for name in ("cluster-announce-port", "port"):
+    for name in ("cluster-announce-port", "port", "cluster-announce-tls-port", "tls-port"):
         settings.on_change(name, take_client_port)
     for name in ("requirepass", "protected-mode"):
         settings.on_change(name, check_protection)

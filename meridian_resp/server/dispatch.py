@@ -390,7 +390,7 @@ class Dispatcher:
         """Queues a command for EXEC."""
         if self._router is not None:
             try:
-                self._router.check_queued(runnable, arguments)
+                self._router.check_queued(session, runnable, arguments)
             except CommandError as failure:
                 return self._refuse(session, runnable, failure.text)
         assert session.queue is not None, "queued outside of MULTI"

@@ -82,7 +82,7 @@ def _sources(node: Node, activity: Activity) -> HttpSources:
     others = {"gossip": gossip_port(settings)} if settings.cluster_enabled else {}
 
     def ports() -> dict[str, int]:
-        return {"client": settings.port, "http": settings.http_port} | others
+        return {"client": settings.port or settings.tls_port, "http": settings.http_port} | others
 
     def cluster() -> ClusterReport | None:
         if node.cluster is None or node.serving is None:

@@ -90,6 +90,10 @@ class SystemIo:
         self.register = self._epoll.register
         self.modify = self._epoll.modify
 
+    def fileno(self) -> int:
+        """Returns a descriptor that is readable while a socket is ready."""
+        return self._epoll_number
+
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
@@ -132,7 +136,7 @@ class SocketListener:
     def fileno(self) -> int:
         return self._socket.fileno()
 
-    def accept(self) -> tuple[Connection, str, str]:
+    def accept(self) -> tuple[socket.socket, str, str]:
         connection, peer = self._socket.accept()
         connection.setblocking(False)
         own = connection.getsockname()

@@ -7,6 +7,7 @@ from typing import Final
 
 from meridian_resp.server.io import READABLE, Io, Listener
 from meridian_resp.server.sessions import Sessions
+from meridian_resp.server.tls import TlsListener
 
 logger = logging.getLogger(__name__)
 
@@ -68,3 +69,9 @@ class Listeners:
         for listener in resting:
             if listener.fileno() in self._by_number:
                 self._io.modify(listener.fileno(), READABLE)
+
+    def close_stalled(self) -> None:
+        """Closes TLS handshakes that take too long; called once a second."""
+        for listener in self._by_number.values():
+            if isinstance(listener, TlsListener):
+                listener.close_stalled()

@@ -400,6 +400,7 @@ class Node:
         if self.serving is not None:
             self._forget_repaired_failures(self.serving.replicas.transfers.repaired)
         self.listeners.accept_again()
+        self.listeners.close_stalled()
         self.output.close_slow(now_s)
         limit_s = self.settings.timeout_s
         if limit_s:

@@ -9,6 +9,7 @@ from meridian_resp.keyspace.database import Database
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.protocol.requests import RequestParser
 from meridian_resp.server.conditions import Conditions
+from meridian_resp.server.tls import TlsConnection
 from meridian_resp.session.session import Connection, Outlet, Session
 
 _TOO_MANY = b"-ERR max number of clients reached\r\n"
@@ -92,6 +93,7 @@ class Sessions:
             now_s=now_s,
         )
         session.is_authenticated = is_authenticated
+        session.is_tls = isinstance(connection, TlsConnection)
         self._conditions.change_state(session)
         self.by_number[session.fd] = session
         self._by_identifier[session.identifier] = session

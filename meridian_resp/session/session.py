@@ -100,6 +100,7 @@ class Session:
         "is_reading",
         "is_readonly",
         "is_stopped",
+        "is_tls",
         "is_unix",
         "is_waiting",
         "is_writing",
@@ -153,6 +154,7 @@ class Session:
         self.address = address
         self.local_address = local_address
         self.is_unix = is_unix
+        self.is_tls = False
         self.created_at_s = now_s
         self.last_active_s = now_s
         self._begin_protocol()

@@ -106,6 +106,7 @@ REDACTED: Final = b"(redacted)"
 #: Options whose values are never shown.
 _SECRET_PARAMETERS: Final = frozenset(
     {b"requirepass", b"masterauth", b"primaryauth", b"masteruser", b"user", b"cluster-secret"}
+    | {b"tls-key-file-pass", b"tls-client-key-file-pass"}
 )
 
 

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 import argparse
+import ssl
 
-from tools.connection import TIMEOUT_S, Address, Connection, parse_address
+from tools.connection import TIMEOUT_S, Address, Connection, parse_address, reason
+from tools.ctl.output import Failure
 
 PASSWORD_VARIABLE = "MERIDIAN_PASSWORD"
+_TLS_FILES = {
+    "cacert": "authority of the server's certificate; implies --tls [those of the system]",
+    "cert": "certificate of this client; implies --tls",
+    "key": "its private key [in the file of --cert]",
+}
 
 
 def add_general(
@@ -28,6 +35,14 @@ def add_general(
     parser.add_argument(
         "--json", action="store_true", default=json, help="one JSON object per line"
     )
+    for name, text in _TLS_FILES.items():
+        parser.add_argument(f"--{name}", default=argparse.SUPPRESS, metavar="FILE", help=text)
+    parser.add_argument(
+        "--tls",
+        action="store_true",
+        default=argparse.SUPPRESS,
+        help="use TLS; the server's certificate must name the host of --server",
+    )
 
 
 def address(text: str) -> Address:
@@ -44,17 +59,39 @@ def connect(options: argparse.Namespace, *, timeout_s: float = TIMEOUT_S) -> Con
         ConnectionLost: the server cannot be reached.
         ErrorReply: the password is wrong.
     """
-    return log_in(options.server, options.password, timeout_s=timeout_s)
+    return log_in(options.server, options.password, timeout_s=timeout_s, tls=_tls(options))
 
 
-def log_in(address: Address, password: str, *, timeout_s: float = TIMEOUT_S) -> Connection:
+def _tls(options: argparse.Namespace) -> ssl.SSLContext | None:
+    """Returns the context that the options ask for. Raises Failure."""
+    files = {name: getattr(options, name) for name in _TLS_FILES if name in options}
+    if not files and "tls" not in options:
+        return None
+    if "key" in files and "cert" not in files:
+        raise Failure("--key needs --cert", code=2)
+    try:
+        context = ssl.create_default_context(cafile=files.get("cacert"))
+        if "cert" in files:
+            context.load_cert_chain(files["cert"], files.get("key"))
+    except OSError as error:
+        raise Failure(f"cannot use {', '.join(files.values())}: {reason(error)}") from error
+    return context
+
+
+def log_in(
+    address: Address,
+    password: str,
+    *,
+    timeout_s: float = TIMEOUT_S,
+    tls: ssl.SSLContext | None = None,
+) -> Connection:
     """Connects to a server, and logs in if there is a password.
 
     Raises:
         ConnectionLost: the server cannot be reached.
         ErrorReply: the password is wrong.
     """
-    connection = Connection(address, timeout_s=timeout_s)
+    connection = Connection(address, timeout_s=timeout_s, tls=tls)
     if password:
         try:
             connection.call("AUTH", password)

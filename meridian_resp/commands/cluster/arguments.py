@@ -10,7 +10,8 @@ from cluster.redis_ids import from_redis_id
 from cluster.requests import ClusterRequestRefused
 from cluster.slots import SLOT_COUNT, SlotSet
 from meridian_resp.commands.arguments import shown
-from meridian_resp.commands.cluster.picture import picture
+from meridian_resp.commands.cluster.picture import picture, with_tls_ports
+from meridian_resp.config.component_options import announced_tls_port
 from meridian_resp.errors import NOT_IN_MULTI, CommandError
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.protocol.replies import OK, Reply
@@ -44,12 +45,16 @@ def cluster_of(context: Context) -> ClusterPort:
 
 
 def picture_of(context: Context) -> ClusterPicture:
-    """Returns the present state of the cluster.
+    """Returns the present state of the cluster, with the ports that the client can use.
 
     Raises:
         CommandError: cluster support is disabled.
     """
-    return picture(cluster_of(context), context.now_ms, context.server.slot_marks.arriving)
+    port = cluster_of(context)
+    plain = picture(port, context.now_ms, context.server.slot_marks.arriving)
+    if context.session.is_tls:
+        return with_tls_ports(plain, port, announced_tls_port(context.settings))
+    return plain
 
 
 def slot_argument(text: bytes, refusal: str = BAD_SLOT) -> int:

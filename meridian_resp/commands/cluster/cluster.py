@@ -134,7 +134,7 @@ def cluster_slots(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def cluster_shards(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER SHARDS."""
-    return shards_reply(picture_of(context))
+    return shards_reply(picture_of(context), is_tls=context.session.is_tls)
 
 
 @command(

@@ -221,7 +221,7 @@ def _properties(view: MemberView | None, member: MapMember | None) -> dict[str, 
     metadata = view.metadata
     return {
         "endpoint": str(view.endpoint),
-        "client_port": metadata.client_port,
+        "client_port": metadata.plain_port or metadata.tls_port,
         "datacenter": metadata.datacenter,
         "rack": metadata.rack,
         "machine": metadata.machine,

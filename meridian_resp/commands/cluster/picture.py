@@ -131,6 +131,17 @@ def picture(port: ClusterPort, now_ms: int, arriving: Iterable[int] = ()) -> Clu
     return ClusterPicture(tuple(nodes), True, view.ranges)
 
 
+def with_tls_ports(plain: ClusterPicture, port: ClusterPort, own_port: int) -> ClusterPicture:
+    """Returns the picture for a TLS client. A node without a known TLS port has the port 0."""
+    ports = tls_ports(port) | {port.own_id: own_port}
+    nodes = [evolve(node, client_port=ports.get(node.node, 0)) for node in plain.nodes]
+    return evolve(plain, nodes=tuple(nodes))
+
+
+def tls_ports(port: ClusterPort) -> dict[NodeId, int]:
+    return {view.node: view.metadata.tls_port for view in port.members()}
+
+
 def owner_of(port: ClusterPort, slot: int, arriving: Collection[int]) -> NodeId | None:
     """Returns the owner of a slot as `picture` shows it, usually without building the picture."""
     view = port.slot_view()
@@ -189,7 +200,7 @@ def _pictured(
     is_self = node == port.own_id
     # Membership is newer than the map where both know the node.
     if view is not None:
-        endpoint, client_port = view.endpoint, view.metadata.client_port
+        endpoint, client_port = view.endpoint, view.metadata.plain_port
     elif member is not None:
         endpoint, client_port = member.endpoint, member.client_port
     else:

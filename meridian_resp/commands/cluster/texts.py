@@ -83,8 +83,10 @@ def _holder(node: PicturedNode) -> Reply:
     ])  # fmt: skip
 
 
-def shards_reply(picture: ClusterPicture) -> Reply:
+def shards_reply(picture: ClusterPicture, *, is_tls: bool = False) -> Reply:
     """Returns a shard per combination of leader and voters, and an empty one per unused node."""
+    # Some TLS clients read only `port`.
+    port_names = ("port", "tls-port") if is_tls else ("port",)
     nodes = {node.node: node for node in picture.nodes}
     shards: dict[tuple[NodeId, ...], list[int]] = {}
     for entry in picture.ranges:
@@ -94,7 +96,9 @@ def shards_reply(picture: ClusterPicture) -> Reply:
         Map([
             (text("slots"), array([integer(bound) for bound in bounds])),
             (text("nodes"), Array([
-                _shard_node(nodes[node], is_master=node == voters[0] and not nodes[node].master)
+                _shard_node(
+                    nodes[node], port_names, is_master=node == voters[0] and not nodes[node].master
+                )
                 for node in voters
             ])),
         ])
@@ -102,10 +106,10 @@ def shards_reply(picture: ClusterPicture) -> Reply:
     ])  # fmt: skip
 
 
-def _shard_node(node: PicturedNode, *, is_master: bool) -> Reply:
+def _shard_node(node: PicturedNode, port_names: Iterable[str], *, is_master: bool) -> Reply:
     return Map([
         (text("id"), text(node.redis_id)),
-        (text("port"), integer(node.client_port)),
+        *[(text(name), integer(node.client_port)) for name in port_names],
         (text("ip"), text(node.host)),
         (text("endpoint"), text(node.host)),
         (text("role"), text("master" if is_master else "replica")),

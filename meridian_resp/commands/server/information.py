@@ -125,7 +125,7 @@ def _server(state: InfoState) -> Fields:
         ("process_id", state.process.process_id),
         ("process_supervised", "systemd" if state.is_supervised else "no"),
         ("run_id", state.server.run_id),
-        ("tcp_port", state.settings.port),
+        ("tcp_port", state.settings.port or state.settings.tls_port),
         ("server_time_usec", state.now_ms * 1000),
         ("uptime_in_seconds", uptime_s),
         ("uptime_in_days", uptime_s // SECONDS_PER_DAY),

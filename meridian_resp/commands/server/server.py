@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.arguments import integer_argument
+from meridian_resp.commands.cluster.picture import tls_ports
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import (
     ZERO,
@@ -61,9 +62,12 @@ def replicas_of(context: Context) -> list[tuple[str, int]]:
     """Returns the host and client port of each connected node of the cluster."""
     cluster, status = context.server.cluster, context.server.replication()
     cluster_map = None if cluster is None else cluster.map()
-    if cluster_map is None or status is None:
+    if cluster is None or cluster_map is None or status is None:
         return []
     members = filter(None, map(cluster_map.members.get, status.connected))
+    if context.session.is_tls:
+        ports = tls_ports(cluster)
+        return [(member.endpoint.host, ports.get(member.node, 0)) for member in members]
     return [(member.endpoint.host, member.client_port) for member in members]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cluster.membership.node_metadata import NodeMetadata
+from cluster.membership.node_metadata import TLS_PORT_PROTOCOL, ClientPorts, NodeMetadata
 from cluster.metadata.commands import AcceptLoss, AddMember, UpdateMember
 from cluster.requests import Meet
 from tests.cluster.control.calm_world import CalmWorld, map_of
@@ -42,6 +42,22 @@ def test_the_version_rises_with_the_last_member_and_downgrades_work_until_then()
     assert "uses protocol version 2, but this build supports 1 to 1" in first.stopped_for
     install(world, first, 1, 2)
     assert world.is_agreed() and first.map is not None
+
+
+def test_a_tls_port_is_gossiped_once_all_members_can_read_it() -> None:
+    world = formed_at_version_1()
+    first, second, third = world.machines
+
+    def gossiped_ports() -> object:
+        return second.state.swim.member(first.node).metadata.client_port
+
+    first.metadata = replace(first.metadata, client_port=ClientPorts(6379, 6380))
+    for machine in (second, first):
+        install(world, machine, 1, TLS_PORT_PROTOCOL)
+    assert gossiped_ports() == 6379
+    for restarted in (third, first):
+        install(world, restarted, 1, TLS_PORT_PROTOCOL)
+        assert gossiped_ports() == ClientPorts(6379, 6380)
 
 
 def test_a_build_that_has_dropped_the_version_in_use_does_not_start() -> None:

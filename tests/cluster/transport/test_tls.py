@@ -33,8 +33,8 @@ def shake(client: TlsSession, server: TlsSession) -> None:
 
 def test_plain_bytes_cross_and_are_not_seen_on_the_way(authority: Authority) -> None:
     contexts = authority.issue("node")
-    client = TlsSession(contexts, is_outgoing=True)
-    server = TlsSession(contexts, is_outgoing=False)
+    client = contexts.start(is_outgoing=True)
+    server = contexts.start(is_outgoing=False)
     client.send(b"before")
     assert not client.is_established
     shake(client, server)
@@ -50,18 +50,18 @@ def test_both_sides_refuse_a_foreign_authority(
 ) -> None:
     ours = authority.issue("ours")
     theirs = strangers.issue("theirs", trusts=authority)
-    client = TlsSession(theirs, is_outgoing=True)
-    server = TlsSession(ours, is_outgoing=False)
+    client = theirs.start(is_outgoing=True)
+    server = ours.start(is_outgoing=False)
     shake(client, server)
     assert "certificate verify failed" in server.failure and client.failure
-    client = TlsSession(ours, is_outgoing=True)
-    server = TlsSession(strangers.issue("server"), is_outgoing=False)
+    client = ours.start(is_outgoing=True)
+    server = strangers.issue("server").start(is_outgoing=False)
     shake(client, server)
     assert "certificate verify failed" in client.failure
 
 
 def test_garbage_fails_the_session_by_name(authority: Authority) -> None:
-    server = TlsSession(authority.issue("garbage"), is_outgoing=False)
+    server = authority.issue("garbage").start(is_outgoing=False)
     assert server.receive(b"GET / HTTP/1.1\r\n\r\n") == b""
     assert server.failure
     assert server.receive(b"more") == b""

@@ -56,7 +56,8 @@ def test_case_does_not_matter() -> None:
     ("name", "arguments"),
     [
         ("aclfile", ("/etc/redis/users.acl",)),
-        ("TLS-PORT", ("6380",)),
+        ("TLS-REPLICATION", ("yes",)),
+        ("tls-ciphersuites", ("TLS_AES_256_GCM_SHA384",)),
         ("tls-cluster", ("yes",)),
         ("replicaof", ("db1", "6379")),
         ("slaveof", ("db1", "6379")),
@@ -74,7 +75,7 @@ def test_protection_that_is_not_supported_is_refused(
     ("name", "arguments"),
     [
         ("aclfile", ("",)),
-        ("tls-port", ("0",)),
+        ("tls-replication", ("no",)),
         ("tls-cluster", ("no",)),
         ("replicaof", ("no", "one")),
         ("min-replicas-to-write", ("0",)),

@@ -36,7 +36,7 @@ NAMES = [
         "value-size-max-bytes", "turn-bytes-max", "turn-commands-max", "tick-time-max-us",
         "cache-size-mb", "consistency-default", "cluster-redirects", "cluster-forward-timeout",
         "port", "bind", "cluster-announce-ip", "write-quorum", "read-quorum",
-        "transfer-throughput-mb", "repair-interval", "transaction-size-max-bytes",
+        "transfer-throughput-mb", "repair-interval", "transaction-size-max-bytes", "tls-port",
     }
 ]  # fmt: skip
 VALUES = st.one_of(

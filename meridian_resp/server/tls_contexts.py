@@ -1,0 +1,123 @@
+"""Builds the TLS context for clients from the `tls-*` options, also after CONFIG SET."""
+
+from __future__ import annotations
+
+import logging
+import os
+import ssl
+from typing import Final
+
+from meridian_resp.config.choices import ClientCertificates
+from meridian_resp.config.errors import ValueRefusedError
+from meridian_resp.config.settings import Settings
+from meridian_resp.config.tls_parameters import TlsParameters
+
+logger = logging.getLogger(__name__)
+
+_OPTIONS: Final = (
+    "tls-cert-file", "tls-key-file", "tls-key-file-pass", "tls-ca-cert-file", "tls-ca-cert-dir",
+    "tls-auth-clients", "tls-protocols", "tls-ciphers",
+)  # fmt: skip
+_VERIFY_MODES: Final = {
+    ClientCertificates.NO: ssl.CERT_NONE,
+    ClientCertificates.YES: ssl.CERT_REQUIRED,
+    ClientCertificates.OPTIONAL: ssl.CERT_OPTIONAL,
+}
+#: The names of Redis. Versions before 1.2 are never used.
+_VERSIONS: Final = {
+    "tlsv1": None,
+    "tlsv1.1": None,
+    "tlsv1.2": ssl.TLSVersion.TLSv1_2,
+    "tlsv1.3": ssl.TLSVersion.TLSv1_3,
+}
+
+
+class TlsContextSource:
+    """Has the context for new connections. Existing connections keep theirs.
+
+    Raises:
+        OSError: see `load_context`.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._context = load_context(settings) if settings.tls_port else None
+        settings.on_change("tls-port", self._reload)
+        for name in _OPTIONS:
+            # As in Redis, setting the same path reads a renewed file.
+            settings.on_change(name, self._reload, even_if_equal=True)
+
+    def current(self) -> ssl.SSLContext:
+        assert self._context is not None, "only used with tls-port"
+        return self._context
+
+    def _reload(self) -> None:
+        if not self._settings.tls_port:
+            return
+        try:
+            self._context = load_context(self._settings)
+        except OSError as failure:
+            logger.warning("The TLS configuration is not changed: %s", failure)
+            raise ValueRefusedError(
+                "Unable to update TLS configuration. Check server logs."
+            ) from None
+
+
+def load_context(settings: TlsParameters) -> ssl.SSLContext:
+    """Reads the certificates and the key.
+
+    Raises:
+        OSError: an option or a file is missing or invalid. The message names it.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.minimum_version, context.maximum_version = _version_range(settings.tls_protocols)
+    if settings.tls_ciphers:
+        try:
+            context.set_ciphers(settings.tls_ciphers)
+        except (ssl.SSLError, ValueError):
+            raise OSError(f"tls-ciphers selects no cipher: {settings.tls_ciphers}") from None
+    _load_certificate(context, settings)
+    _load_authorities(context, settings)
+    return context
+
+
+def _version_range(text: str) -> tuple[ssl.TLSVersion, ssl.TLSVersion]:
+    names = text.lower().split() or [*_VERSIONS]
+    versions = [version for version in map(_VERSIONS.get, names) if version is not None]
+    if not versions or not _VERSIONS.keys() >= set(names):
+        raise OSError(f"tls-protocols must be TLSv1.2, TLSv1.3 or both, not {text}")
+    return min(versions), max(versions)
+
+
+def _load_certificate(context: ssl.SSLContext, settings: TlsParameters) -> None:
+    certificate, key = settings.tls_cert_file, settings.tls_key_file
+    if not certificate or not key:
+        raise OSError("tls-port needs tls-cert-file and tls-key-file")
+    try:
+        # Without a password argument, OpenSSL would ask for one on the terminal.
+        context.load_cert_chain(certificate, key, settings.tls_key_file_pass)
+    except (ssl.SSLError, ValueError) as failure:
+        raise OSError(
+            f"tls-cert-file {certificate} and tls-key-file {key} are not a certificate and its key"
+            f" in PEM, or tls-key-file-pass is wrong: {failure}"
+        ) from None
+    except OSError as failure:
+        raise OSError(
+            f"cannot read tls-cert-file {certificate} or tls-key-file {key}: {failure.strerror}"
+        ) from None
+
+
+def _load_authorities(context: ssl.SSLContext, settings: TlsParameters) -> None:
+    file, directory = settings.tls_ca_cert_file, settings.tls_ca_cert_dir
+    context.verify_mode = _VERIFY_MODES[settings.tls_auth_clients]
+    if not file and not directory:
+        if settings.tls_auth_clients is not ClientCertificates.NO:
+            raise OSError("tls-port needs tls-ca-cert-file, -dir, or tls-auth-clients no")
+        return
+    if directory and not os.path.isdir(directory):
+        raise OSError(f"tls-ca-cert-dir {directory} is not a directory")
+    try:
+        context.load_verify_locations(file or None, directory or None)
+    except OSError as failure:
+        raise OSError(f"cannot use tls-ca-cert-file {file}: {failure.strerror}") from None
