@@ -63,6 +63,8 @@ COMMANDS = (
     *CONNECTION, *STRINGS, *BITMAPS, *HYPERLOGLOGS, *HASHES, *LISTS, *BLOCKING, *SETS,
     *SORTED_SETS, *STREAMS, *GEO, *GENERIC, *SERVER, *CLUSTER, *TRANSACTIONS, *PUBSUB, *SCRIPTING,
 )  # fmt: skip
+#: Since Redis 7.2 they accept more arguments.
+WITH_LATER_ARITY = ("zrank", "zrevrank")
 
 SUBCOMMANDS = {
     "pubsub": ("channels", "help", "numpat", "numsub", "shardchannels", "shardnumsub"),

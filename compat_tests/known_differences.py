@@ -377,6 +377,31 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Current client libraries send it with each connection.",
     ),
     KnownDifference(
+        "newer-commands",
+        "WAITAOF, CLIENT KILL MAXAGE, ZRANK and ZREVRANK WITHSCORE, XREAD with the id +, XDELEX, "
+        "XACKDEL, SET IFEQ, IFNE, IFDEQ and IFDNE, DELEX, DIGEST, MSETEX, DELIFEQ",
+        "unknown in 7.0",
+        "as in Redis 8.8, and DELIFEQ as in Valkey 9.1. A blocked XREAD with + gets all entries "
+        "that wake it. WAITAOF returns 0 and 0 in a transaction, or if it asks for no copy",
+        "Locks and queues need fewer scripts with them. WAITAOF counts only copies that it has "
+        "seen fsynced.",
+    ),
+    KnownDifference(
+        "no-touch",
+        "CLIENT NO-TOUCH",
+        "since 7.2, the client's commands change neither idle times nor the order of eviction",
+        "sets the flag T. Reads never change OBJECT IDLETIME, but always count for eviction",
+        "The order of eviction is that of the cache, which all clients share.",
+    ),
+    KnownDifference(
+        "tls-ports",
+        "MOVED, CLUSTER SLOTS, SHARDS, NODES, ROLE, INFO replication",
+        "tls-cluster decides which ports TLS clients get",
+        "TLS clients get TLS ports, and 0 for a node without one. A request for such a node is "
+        "forwarded instead of redirected",
+        "A client can only use a port of its own kind.",
+    ),
+    KnownDifference(
         "tracking",
         "CLIENT TRACKING ON",
         "sends invalidation messages",

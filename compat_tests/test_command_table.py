@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from compat_tests.command_names import COMMANDS, QUALIFIED
+from compat_tests.command_names import COMMANDS, QUALIFIED, WITH_LATER_ARITY
 from compat_tests.raw_client import as_map
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ FIELDS = (
 )
 SUBCOMMANDS_FIELD = 9
 #: Subcommands of Redis 7.2 that Meridian has (see the table of known differences).
-LATER = {b"client|setinfo", b"cluster|myshardid"}
+LATER = {b"client|no-touch", b"client|setinfo", b"cluster|myshardid"}
 
 
 def difference(redis: list[Any], meridian: list[Any]) -> list[str]:
@@ -54,6 +54,8 @@ def test_command_info(both: Both) -> None:
         redis, meridian = both.values("COMMAND", "INFO", name.upper())
         assert meridian[0] is not None, name
         assert len(redis[0]) == len(meridian[0])
+        if name in WITH_LATER_ARITY:
+            redis[0][1] = -redis[0][1]
         assert difference(redis[0], meridian[0]) == [], name
         one, other = (
             {entry[0] for entry in reply[0][SUBCOMMANDS_FIELD]} for reply in (redis, meridian)
@@ -196,8 +198,12 @@ def _argument_shape(argument: Any) -> Any:
         if name in fields
     }
     shape["flags"] = sorted(fields.get(b"flags", []))
-    shape["arguments"] = [_argument_shape(item) for item in fields.get(b"arguments", [])]
+    shape["arguments"] = [_argument_shape(item) for item in _arguments_of_7_0(fields)]
     return shape
+
+
+def _arguments_of_7_0(fields: dict[bytes, Any]) -> list[Any]:
+    return [one for one in fields.get(b"arguments", []) if as_map(one).get(b"since", b"") < b"7.2"]
 
 
 def test_command_docs(both: Both) -> None:
@@ -212,7 +218,7 @@ def test_command_docs(both: Both) -> None:
         assert other[b"summary"]
         assert (b"complexity" in one) <= (b"complexity" in other)
         shapes = [
-            [_argument_shape(argument) for argument in documentation.get(b"arguments", [])]
+            [_argument_shape(argument) for argument in _arguments_of_7_0(documentation)]
             for documentation in (one, other)
         ]
         assert shapes[0] == shapes[1], name

@@ -7,7 +7,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from compat_tests.command_names import BLOCKING, COMMANDS, PUBSUB, QUALIFIED, SUBCOMMANDS
+from compat_tests.command_names import (
+    BLOCKING,
+    COMMANDS,
+    PUBSUB,
+    QUALIFIED,
+    SUBCOMMANDS,
+    WITH_LATER_ARITY,
+)
 from compat_tests.raw_client import ErrorReply
 
 if TYPE_CHECKING:
@@ -37,7 +44,8 @@ def _wrong_counts(arity: int) -> list[int]:
 def test_wrong_number_of_arguments(both2: Both) -> None:
     """Too few and too many arguments are refused with the same text, in any case of letters."""
     for name in [name for name in COMMANDS if name != "quit"]:
-        for count in _wrong_counts(_arity(both2, name)):
+        arity = _arity(both2, name)
+        for count in _wrong_counts(-arity if name in WITH_LATER_ARITY else arity):
             for spelling in (name, name.upper(), name.title()):
                 reply = both2.do(spelling, *["x"] * (count - 1))
                 assert isinstance(reply, ErrorReply)

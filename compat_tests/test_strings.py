@@ -161,7 +161,7 @@ def test_set_lifetime_numbers(both2: Both, option: str) -> None:
         ("EXAT",),
         ("GET", "GET"),
         ("NX", "NX"),
-        ("IFEQ", "x"),
+        ("IFEQ",),
         ("",),
         ("EX", "10", "10"),
         ("NX", "EX"),

@@ -53,6 +53,7 @@ HELP = (
         "* ID <id>, USER <name>\n"
         "* ADDR (<ip:port>|<unixsocket>:0), LADDR (the server's address)\n"
         "* TYPE (NORMAL|MASTER|REPLICA|PUBSUB)\n"
+        "* MAXAGE <seconds>, connected for at least this time\n"
         "* SKIPME (YES|NO), skip this connection (default: yes)",
     ),
     (
@@ -72,6 +73,7 @@ HELP = (
     ),
     ("TRACKINGINFO", "State of client-side caching, which is always off."),
     ("NO-EVICT (ON|OFF)", "Set a flag without effect: clients are never evicted."),
+    ("NO-TOUCH (ON|OFF)", "Set a flag without effect: reads still count for eviction."),
 )
 
 
@@ -196,6 +198,23 @@ def client_reply(context: Context, arguments: list[bytes]) -> Reply:
 def client_no_evict(context: Context, arguments: list[bytes]) -> Reply:
     """CLIENT NO-EVICT ON|OFF."""
     context.session.is_no_evict = switch_argument(arguments[2], b"ON", b"OFF")
+    return OK
+
+
+@command(
+    "NO-TOUCH", container="client", arity=3, flags=OWN, group=Group.CONNECTION, since="7.2.0",
+    summary="Sets a flag without effect: reads still count for eviction.",
+    complexity="O(1)", categories=["@connection"],
+    arguments=[
+        Argument("enabled", "oneof", arguments=(
+            Argument("on", "pure-token", token="ON"),
+            Argument("off", "pure-token", token="OFF"),
+        )),
+    ],
+)  # fmt: skip
+def client_no_touch(context: Context, arguments: list[bytes]) -> Reply:
+    """CLIENT NO-TOUCH ON|OFF."""
+    context.session.is_no_touch = switch_argument(arguments[2], b"ON", b"OFF")
     return OK
 
 
@@ -349,5 +368,6 @@ def client_flags(session: Session, *, is_asking: bool = False) -> str:
         ("c", session.is_closing),
         ("U", session.is_unix),
         ("e", session.is_no_evict),
+        ("T", session.is_no_touch),
     )
     return "".join([letter for letter, is_set in letters if is_set]) or "N"

@@ -114,6 +114,7 @@ class KillFilter:
     address: bytes | None = None
     local_address: bytes | None = None
     spares_caller: bool = True
+    created_before_s: float | None = None
 
     def fits(self, session: Session, caller: Session) -> bool:
         """Returns whether to close this client."""
@@ -126,11 +127,12 @@ class KillFilter:
                 self.local_address is not None
                 and session.local_address.encode() != self.local_address
             )
+            or (self.created_before_s is not None and session.created_at_s > self.created_before_s)
             or (self.spares_caller and session is caller)
         )
 
 
-def _kill_filter(arguments: list[bytes]) -> KillFilter:
+def _kill_filter(arguments: list[bytes], now_s: float) -> KillFilter:
     """The filter that KILL's options describe. Raises CommandError."""
     wanted = KillFilter()
     if len(arguments) % 2:
@@ -152,6 +154,11 @@ def _kill_filter(arguments: list[bytes]) -> KillFilter:
             if value != DEFAULT_USER.encode():
                 raise CommandError(f"ERR No such user '{shown(value)}'")
             wanted.user = value
+        elif word == b"MAXAGE":
+            age_s = integer_argument(value, "ERR maxage is not an integer or out of range")
+            if age_s < 1:
+                raise CommandError("ERR maxage should be greater than 0")
+            wanted.created_before_s = now_s - age_s
         elif word == b"SKIPME":
             wanted.spares_caller = switch_argument(value, b"YES", b"NO")
         else:
@@ -170,6 +177,7 @@ def _kill_filter(arguments: list[bytes]) -> KillFilter:
         ("3.2.0", "The type `master`."),
         ("5.0.0", "The type `replica`, another name of `slave`."),
         ("6.2.0", "The filter `LADDR`."),
+        ("7.4.0", "The filter `MAXAGE`."),
     ],
     arguments=[
         Argument("filter", "oneof", arguments=(
@@ -188,6 +196,7 @@ def _kill_filter(arguments: list[bytes]) -> KillFilter:
                 Argument("ip:port", token="ADDR", optional=True),
                 Argument("ip:port", token="LADDR", since="6.2.0", optional=True),
                 Argument("yes/no", token="SKIPME", optional=True),
+                Argument("maxage", "integer", token="MAXAGE", since="7.4.0", optional=True),
             )),
         )),
     ],
@@ -198,7 +207,7 @@ def client_kill(context: Context, arguments: list[bytes]) -> Reply:
     if is_old_form:
         wanted = KillFilter(address=arguments[2], spares_caller=False)
     else:
-        wanted = _kill_filter(arguments)
+        wanted = _kill_filter(arguments, context.server.monotonic())
     caller = context.session
     victims = [session for session in context.server.sessions() if wanted.fits(session, caller)]
     for session in victims:

@@ -248,7 +248,7 @@ def reset(context: Context, arguments: list[bytes]) -> Reply:
     session.protocol = 2
     session.name = b""
     session.consistency = ""
-    session.is_readonly = False
+    session.is_readonly = session.is_no_touch = False
     session.watch_requests.clear()
     session.reply_mode = ReplyMode.ON
     forget_user(session, context.settings)

@@ -62,13 +62,16 @@ def keys_with_flags(spec: CommandSpec, arguments: list[bytes]) -> list[FoundKey]
 
 
 def flags_in_use(spec: CommandSpec, keys: Keys, arguments: list[bytes]) -> tuple[str, ...]:
-    """Returns the flags of a specification. Those of SET and BITFIELD depend on the options."""
+    """Returns the flags of a specification. Those of some commands depend on the options."""
     if spec.name == "bitfield" and {b"SET", b"INCRBY"}.isdisjoint(map(bytes.upper, arguments[2:])):
         return ("RO", "access")
     if spec.name == "set" and spec.container is None and "variable_flags" in keys.flags:
         if any(argument.upper() == b"GET" for argument in arguments[3:]):
             return ("RW", "access", "update")
-        return ("OW", "update")
+        is_compared = any(argument[:2].upper() == b"IF" for argument in arguments[3:])
+        return ("RW" if is_compared else "OW", "update")
+    if spec.name == "delex" and len(arguments) == 2:
+        return ("RM", "delete")
     return tuple(flag for flag in keys.flags if flag not in ("variable_flags", "incomplete"))
 
 

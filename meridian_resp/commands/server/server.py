@@ -6,9 +6,10 @@ import math
 from typing import TYPE_CHECKING
 
 from meridian_resp import REDIS_VERSION, __version__
-from meridian_resp.commands.arguments import integer_argument
+from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument
 from meridian_resp.commands.cluster.picture import tls_ports
 from meridian_resp.errors import CommandError
+from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     ZERO,
     Reply,
@@ -99,9 +100,11 @@ def wait(context: Context, arguments: list[bytes]) -> Outcome:
 )  # fmt: skip
 def waitaof(context: Context, arguments: list[bytes]) -> Outcome:
     """WAITAOF numlocal numreplicas timeout: the first fsynced copy counts as the local one."""
-    local, others = integer_argument(arguments[1]), integer_argument(arguments[2])
-    if local not in (0, 1) or others < 0:
-        raise CommandError("ERR numlocal must be 0 or 1, and numreplicas must not be negative")
+    local = integer_argument(arguments[1])
+    if local not in (0, 1):
+        raise CommandError("ERR value is out of range, value must between 0 and 1")
+    refusal = "ERR value is out of range, must be positive"
+    others = bounded_integer_argument(arguments[2], 0, INT64_MAX, refusal)
     server, session, timeout_s = context.server, context.session, _timeout_s(arguments[3])
     if server.is_in_transaction or not (local or others):
         return array([ZERO, ZERO])

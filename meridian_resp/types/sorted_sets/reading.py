@@ -8,12 +8,13 @@ from meridian_resp.commands.declarations import KEY, LOOK, READ, integer, word
 from meridian_resp.commands.keyspace import scan_cursor, scan_options
 from meridian_resp.commands.random_elements import SLICE_ELEMENTS, random_count, random_elements
 from meridian_resp.commands.reading import length_reply, read_collection
-from meridian_resp.errors import SYNTAX, CommandError
+from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import INT64_MAX, format_double
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
+    NULL_ARRAY,
     Array,
     Double,
     Reply,
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 FAST_READ: Final = Flag.READONLY | Flag.FAST
 MEMBER: Final = Argument("member")
+WITH_SCORE: Final = word("withscore", optional=True, since="7.2.0")
+WITH_SCORE_HISTORY: Final = ("7.2.0", "First version with `WITHSCORE`.")
 
 
 def read_sorted_set(context: Context, key: bytes) -> SortedSet | None:
@@ -77,37 +80,42 @@ def zmscore(context: Context, arguments: list[bytes]) -> Reply:
 
 
 @command(
-    "ZRANK", arity=3, flags=FAST_READ, group=Group.SORTED_SET, since="2.0.0",
+    "ZRANK", arity=-3, flags=FAST_READ, group=Group.SORTED_SET, since="2.0.0",
     summary="Returns the rank of a member of a sorted set, from the lowest score.",
     complexity="O(log(N)) where N is the number of members.",
-    keys=[READ], categories=["@sortedset"], arguments=[KEY, MEMBER],
+    keys=[READ], categories=["@sortedset"], arguments=[KEY, MEMBER, WITH_SCORE],
+    history=[WITH_SCORE_HISTORY],
 )  # fmt: skip
 def zrank(context: Context, arguments: list[bytes]) -> Reply:
-    """ZRANK key member: null if it does not exist."""
-    found = _rank(context, arguments)
-    return None if found is None else integer_reply(found[0])
+    """ZRANK key member [WITHSCORE]: null if it does not exist."""
+    return _rank(context, arguments, is_reversed=False)
 
 
 @command(
-    "ZREVRANK", arity=3, flags=FAST_READ, group=Group.SORTED_SET, since="2.0.0",
+    "ZREVRANK", arity=-3, flags=FAST_READ, group=Group.SORTED_SET, since="2.0.0",
     summary="Returns the rank of a member of a sorted set, from the highest score.",
     complexity="O(log(N)) where N is the number of members.",
-    keys=[READ], categories=["@sortedset"], arguments=[KEY, MEMBER],
+    keys=[READ], categories=["@sortedset"], arguments=[KEY, MEMBER, WITH_SCORE],
+    history=[WITH_SCORE_HISTORY],
 )  # fmt: skip
 def zrevrank(context: Context, arguments: list[bytes]) -> Reply:
-    """ZREVRANK key member: null if it does not exist."""
-    found = _rank(context, arguments)
-    return None if found is None else integer_reply(found[1])
+    """ZREVRANK key member [WITHSCORE]: null if it does not exist."""
+    return _rank(context, arguments, is_reversed=True)
 
 
-def _rank(context: Context, arguments: list[bytes]) -> tuple[int, int] | None:
-    """Returns a member's rank and reverse rank; None if it is missing."""
+def _rank(context: Context, arguments: list[bytes], *, is_reversed: bool) -> Reply:
+    if len(arguments) > 4:
+        raise CommandError(wrong_arguments("zrevrank" if is_reversed else "zrank"))
+    with_score = len(arguments) == 4
+    if with_score and arguments[3].upper() != b"WITHSCORE":
+        raise CommandError(SYNTAX)
     current = read_sorted_set(context, arguments[1])
     score = None if current is None else current.scores.get(arguments[2])
     if current is None or score is None:
-        return None
+        return NULL_ARRAY if with_score else None
     before = current.position(order_key(score, arguments[2]))
-    return before, len(current) - 1 - before
+    rank = integer_reply(len(current) - 1 - before if is_reversed else before)
+    return Array([rank, Double(score)]) if with_score else rank
 
 
 @command(

@@ -7,4 +7,4 @@ from typing import Final
 from meridian_resp.types.streams.value import Stream
 
 VALUE: Final = Stream
-MODULES: Final = ("adding", "reading", "consumer_groups", "pending", "inspecting")
+MODULES: Final = ("adding", "reading", "consumer_groups", "pending", "deleting", "inspecting")

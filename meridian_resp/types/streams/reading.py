@@ -65,10 +65,10 @@ EXCLUSIVE: Final = ("6.2.0", "`(` excludes a bound.")
 UNBALANCED: Final = (
     "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
 )
-DOLLAR_IN_GROUP: Final = (
-    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of "
-    "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would "
-    "just return an empty result set."
+END_IN_GROUP: Final = (
+    "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of "
+    "this consumer by specifying a proper ID, or use the > ID to get new messages. The {0} ID "
+    "would just return an empty result set."
 )
 NEW_WITHOUT_GROUP: Final = (
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
@@ -226,15 +226,14 @@ def xread(context: Context, arguments: list[bytes]) -> Outcome:
         stream = read_collection(context, key, Stream)
         if text == b">":
             raise CommandError(NEW_WITHOUT_GROUP)
-        last_id = 0 if stream is None else stream.last_id
-        ids.append(last_id if text == b"$" else id_argument(text))
+        ids.append(_start_of(stream, text))
         if stream is not None and stream.entries.last_id > ids[-1]:
             keys.append(key)
             ranges.append(stream.entries.between(ids[-1] + 1, limit=read.limit))
     if not keys:
         if read.until_ms is None:
             return NULL_ARRAY
-        resolved = [*map(format_id, ids)] if b"$" in read.ids else ()
+        resolved = [*map(format_id, ids)] if b"$" in read.ids or b"+" in read.ids else ()
         question = (*read.keys, *ids)
         return WaitForKeys(Kind.STREAM, read.keys, read.until_ms, resolved, question)
     start, heads = _heads(context, keys)
@@ -251,6 +250,15 @@ def xread(context: Context, arguments: list[bytes]) -> Outcome:
     size = sum([count for count, _ in ranges])
     pieces = compute(context, arguments, read.keys, size, encode())
     return Parts(pieces) if size > SLICE_ITEMS else b"".join(pieces)
+
+
+def _start_of(stream: Stream | None, text: bytes) -> int:
+    """Returns the id after which XREAD reads. `+` is the last entry, or `$` if there is none."""
+    if text not in (b"$", b"+"):
+        return id_argument(text)
+    if stream is None:
+        return 0
+    return stream.entries.last_id - 1 if text == b"+" and stream.entries else stream.last_id
 
 
 @command(
@@ -275,8 +283,8 @@ def xreadgroup(context: Context, arguments: list[bytes]) -> Outcome:
     tag = tag_of(read.group)
     for key, text in zip(read.keys, read.ids, strict=True):
         stream, group = _group_to_read(context, key, read.group, tag)
-        if text == b"$":
-            raise CommandError(DOLLAR_IN_GROUP)
+        if text in (b"$", b"+"):
+            raise CommandError(END_IN_GROUP.format(text.decode()))
         after = ID_MAX if text == b">" else id_argument(text)
         sources.setdefault((key, after == ID_MAX), (stream, group, after))
     keys, replies = [], []

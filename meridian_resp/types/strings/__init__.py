@@ -5,4 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 VALUE: Final = None
-MODULES: Final = ("commands", "ranges", "numbers", "lcs", "bitmaps", "bitfields", "hyperloglogs")
+MODULES: Final = (
+    "commands", "conditions", "ranges", "numbers", "lcs", "bitmaps", "bitfields", "hyperloglogs",
+)  # fmt: skip

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from meridian_resp.commands.arguments import check_value, expiry_argument
+from meridian_resp.commands.arguments import bounded_integer_argument, check_value, expiry_argument
 from meridian_resp.commands.declarations import (
     INSERT,
     KEY,
@@ -27,15 +27,17 @@ from meridian_resp.commands.declarations import (
 )
 from meridian_resp.commands.reading import read_string
 from meridian_resp.errors import SYNTAX, CommandError, value_too_long, wrong_arguments
-from meridian_resp.keyspace.database import SHARD_MASK
+from meridian_resp.keyspace.database import SHARD_MASK, string_in
 from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Array, Reply, bulk
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.types.strings.conditions import COMPARISON_ARGUMENTS, COMPARISONS, is_met
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.changes import Change
+    from meridian_resp.keyspace.database import Database
     from meridian_resp.session.context import Context
 
 
@@ -58,7 +60,8 @@ SET_ARGUMENTS: Final = (
     KEY,
     VALUE,
     Argument(
-        "condition", "oneof", optional=True, since="2.6.12", arguments=(word("nx"), word("xx"))
+        "condition", "oneof", optional=True, since="2.6.12",
+        arguments=(word("nx"), word("xx"), *COMPARISON_ARGUMENTS),
     ),
     word("get", optional=True, since="6.2.0"),
     Argument(
@@ -72,19 +75,16 @@ SET_ARGUMENTS: Final = (
         ),
     ),
 )  # fmt: skip
+EXPIRY_TIMES: Final = (
+    integer("seconds", "EX"),
+    integer("milliseconds", "PX"),
+    Argument("unix-time-seconds", "unix-time", "EXAT"),
+    Argument("unix-time-milliseconds", "unix-time", "PXAT"),
+)
 GETEX_EXPIRATION: Final = Argument(
-    "expiration", "oneof", optional=True,
-    arguments=(
-        integer("seconds", "EX"),
-        integer("milliseconds", "PX"),
-        Argument("unix-time-seconds", "unix-time", "EXAT"),
-        Argument("unix-time-milliseconds", "unix-time", "PXAT"),
-        word("persist"),
-    ),
-)  # fmt: skip
-
-#: Options of SET that give the key an expiry.
-EXPIRY_WORDS: Final = frozenset({b"EX", b"PX", b"EXAT", b"PXAT"})
+    "expiration", "oneof", optional=True, arguments=(*EXPIRY_TIMES, word("persist"))
+)
+_PAIRS_MAX: Final = 2**31 - 1
 
 
 @command(
@@ -109,8 +109,14 @@ def get(context: Context, arguments: list[bytes]) -> Reply:
 def set_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
     """Returns the keyspace events of SET: it may also set an expiry."""
     del key, change
-    is_plain = len(arguments) == 3 or EXPIRY_WORDS.isdisjoint(map(bytes.upper, arguments[3:]))
+    is_plain = len(arguments) == 3 or not parse_set_options(arguments).unit
     return ("set",) if is_plain else ("set", "expire")
+
+
+def msetex_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
+    del key, change
+    options = parse_set_options(arguments, 2 + 2 * int(arguments[1]))
+    return ("expire", "set") if options.unit else ("set",)  # the order of Redis
 
 
 @command(
@@ -122,11 +128,12 @@ def set_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str,
         ("6.0.0", "First version with `KEEPTTL`."),
         ("6.2.0", "First version with `GET`, `EXAT` and `PXAT`."),
         ("7.0.0", "`GET` also works with `NX`."),
+        ("8.4.0", "First version with `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`."),
     ],
     event=set_events,
 )  # fmt: skip
 def set_string(context: Context, arguments: list[bytes]) -> Reply:
-    """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
+    """SET key value [NX | XX | IFEQ value ...] [GET] [EX s | PX ms | ... | KEEPTTL]."""
     value = arguments[2]
     if len(value) > context.settings.value_size_max_bytes:
         raise CommandError(value_too_long(len(value), context.settings.value_size_max_bytes))
@@ -145,12 +152,10 @@ def _set_with_options(context: Context, arguments: list[bytes]) -> Reply:
     if options.returns_old:
         old = read_string(context, key)
         reply = None if old is None else bulk(old)
-    if options.condition or options.keeps_expiry:
-        current_expiry_ms = database.expire_at_ms(key)
-        if options.condition and (current_expiry_ms is None) == (options.condition == b"XX"):
-            return reply if options.returns_old else None
-        if options.keeps_expiry:
-            expire_at_ms = current_expiry_ms or 0
+    if options.condition and not options.allows(database, key):
+        return reply if options.returns_old else None
+    if options.keeps_expiry:
+        expire_at_ms = database.expire_at_ms(key) or 0
     context.effects.put_string(database, key, value, expire_at_ms)
     return reply
 
@@ -329,6 +334,39 @@ def msetnx(context: Context, arguments: list[bytes]) -> Reply:
     return ONE
 
 
+@command(
+    "MSETEX", arity=-4, flags=GROWTH | Flag.MOVABLEKEYS, group=Group.STRING, since="8.4.0",
+    summary="Stores strings at several keys, with one condition and one expiry time for all.",
+    complexity="O(N) where N is the number of keys.",
+    keys=[Keys(("OW", "update"), count_at=0, step=2)], categories=["@string"],
+    arguments=[
+        integer("numkeys"), KEY_VALUE_PAIRS,
+        Argument("condition", "oneof", optional=True, arguments=(word("nx"), word("xx"))),
+        Argument("expiration", "oneof", optional=True, arguments=(*EXPIRY_TIMES, word("keepttl"))),
+    ],
+    tips=["request_policy:multi_shard", "response_policy:all_succeeded"],
+    event=msetex_events,
+)  # fmt: skip
+def msetex(context: Context, arguments: list[bytes]) -> Reply:
+    """MSETEX numkeys key value [key value ...] [NX | XX] [EX s | ... | KEEPTTL]: all or none."""
+    count = bounded_integer_argument(arguments[1], 1, _PAIRS_MAX, "ERR invalid numkeys value")
+    database, end = context.database, 2 + 2 * count
+    if end > len(arguments):
+        raise CommandError("ERR wrong number of key-value pairs")
+    options = parse_set_options(arguments, end)
+    if options.returns_old or options.condition in COMPARISONS:
+        raise CommandError(SYNTAX)
+    expire_at_ms, keys = options.expire_at_ms(context, "msetex"), arguments[2:end:2]
+    if options.condition and not all(options.allows(database, key) for key in keys):
+        return ZERO
+    for key, value in zip(keys, arguments[3:end:2], strict=True):
+        check_value(context, value)
+        if options.keeps_expiry:
+            expire_at_ms = database.expire_at_ms(key) or 0
+        context.effects.put_string(database, key, value, expire_at_ms)
+    return ONE
+
+
 def _put_pairs(context: Context, arguments: list[bytes], name: str) -> None:
     count = len(arguments)
     if count % 2 == 0:
@@ -356,11 +394,12 @@ EXPIRY_UNITS: Final = {
 class StringOptions:
     """The options of SET or GETEX, in upper case.
 
-    `condition` is NX, XX or empty. `unit` is one of EXPIRY_UNITS or empty, and `expiry` is its
-    unparsed argument.
+    `condition` is NX, XX, empty, or one of COMPARISONS with its `operand`. `unit` is one of
+    EXPIRY_UNITS or empty, and `expiry` is its unparsed argument.
     """
 
     condition: bytes = b""
+    operand: bytes = b""
     returns_old: bool = False
     keeps_expiry: bool = False
     persists: bool = False
@@ -372,6 +411,12 @@ class StringOptions:
         """Returns whether the expiry is a point in time and not a duration."""
         return self.unit in (b"EXAT", b"PXAT")
 
+    def allows(self, database: Database, key: bytes) -> bool:
+        """Returns whether a key meets the condition. Raises CommandError."""
+        if self.condition in COMPARISONS:
+            return is_met(self.condition, self.operand, string_in(database.get(key)))
+        return (database.expire_at_ms(key) is None) == (self.condition == b"NX")
+
     def expire_at_ms(self, context: Context, name: str) -> int:
         """The absolute expiry asked for (Unix ms), 0 for none. Raises CommandError."""
         if not self.unit:
@@ -381,10 +426,9 @@ class StringOptions:
         return expiry_argument(self.expiry, unit_ms=unit_ms, base_ms=base_ms, name=name)
 
 
-def parse_set_options(arguments: list[bytes]) -> StringOptions:
-    """Options of SET, from the fourth argument on. Raises CommandError."""
+def parse_set_options(arguments: list[bytes], index: int = 3) -> StringOptions:
+    """Options of SET, from an index on. Raises CommandError."""
     options = StringOptions()
-    index = 3
     while index < len(arguments):
         word = arguments[index].upper()
         if word in EXPIRY_UNITS:
@@ -395,6 +439,11 @@ def parse_set_options(arguments: list[bytes]) -> StringOptions:
             options.returns_old = True
         elif word == b"KEEPTTL" and not options.unit:
             options.keeps_expiry = True
+        elif word in COMPARISONS and options.condition in (b"", word):
+            index += 1
+            if index == len(arguments):
+                raise CommandError(SYNTAX)
+            options.condition, options.operand = word, arguments[index]
         else:
             raise CommandError(SYNTAX)
         index += 1

@@ -102,6 +102,15 @@ def test_kill_by_filters(filters: str, closed: list[int]) -> None:
     assert [session.identifier for session in runner.fake.closed] == closed
 
 
+def test_kill_by_age() -> None:
+    runner = three_clients()
+    _, older, newer = runner.fake.sessions()
+    older.created_at_s = runner.fake.monotonic() - 60
+    newer.created_at_s = older.created_at_s + 0.5
+    assert runner.run("client kill maxage 60") == b":1\r\n"
+    assert runner.fake.closed == [older]
+
+
 def test_kill_by_address_alone_includes_the_caller() -> None:
     runner = three_clients()
     assert runner.run("client kill 127.0.0.1:5001") == b"+OK\r\n"

@@ -102,6 +102,15 @@ async def test_commands_about_all_keys(
     assert await client.ask("KEYS *") == []
 
 
+async def test_conditional_writes(servers: JoinedServers, autojump_clock: Clock) -> None:
+    client, other = servers.connect(4), f"{{{A}}}other"
+    assert (await client.ask(f"MSETEX 2 {A} 1 {B} 2")).startswith("CROSSSLOT")
+    assert await client.ask(f"MSETEX 2 {A} {B} {other} 2 NX EX 100") == 1
+    await servers[1].serving.resign()
+    commands = f"SET {A} 3 IFEQ {B}", f"DELEX {other} IFEQ 2", f"MGET {A} {other}"
+    assert await client.pipeline(*commands) == ["OK", 1, ["3", None]]
+
+
 async def test_redirects(servers: JoinedServers, autojump_clock: Clock) -> None:
     client = servers.connect(1)
     await client.ask(f"MSET {A} 1 {B} 2", "CONFIG SET cluster-redirects yes")

@@ -55,7 +55,7 @@ SORTED_SETS: Ticks = (
 STREAMS: Ticks = (
     ("XADD h 1 f a", "XGROUP CREATE h g 0"),
     ("XADD h 2 f b", "XREADGROUP GROUP g c COUNT 1 STREAMS h >"),
-    ("COPY h copy", "XTRIM h MAXLEN 0"),
+    ("COPY h copy", "XTRIM h MAXLEN 0", "XACKDEL copy g IDS 1 1"),
     (f"XADD h 3 f {'x' * 2000}", "SET s text"),
     ("MULTI", "XREADGROUP GROUP g d STREAMS h >", "XACK h g 1", "RENAME copy s", "EXEC"),
     ("PEXPIREAT s 1900000000000", "XCLAIM h g c 0 3", "XDEL s 1"),

@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import attrs
 import hiredis
 import pytest
 
@@ -122,8 +123,22 @@ GOLDEN = Path(__file__).parents[3] / "golden" / "redis_commands.json"
 RECORDED: dict[str, dict[str, Any]] = json.loads(GOLDEN.read_text())
 SPECS = {spec.full_name: spec for spec in all_with_subcommands(build_table())}
 SHARED = sorted(SPECS.keys() & RECORDED.keys())
-#: Commands that Redis 7.0 does not have.
-OWN = {"client|setinfo", "cluster|myshardid", "consistency"}
+
+
+def is_newer(version: str | None) -> bool:
+    return version is not None and version >= "7.2"
+
+
+def as_in_7_0(spec: CommandSpec) -> CommandSpec:
+    """Removes the arguments and the history that later versions of Redis have added."""
+
+    def older(arguments: tuple[Argument, ...]) -> tuple[Argument, ...]:
+        kept = [one for one in arguments if not is_newer(one.since)]
+        return tuple(attrs.evolve(one, arguments=older(one.arguments)) for one in kept)
+
+    history = tuple(one for one in spec.history if not is_newer(one[0]))
+    arity = 3 if spec.name in ("zrank", "zrevrank") else spec.arity
+    return attrs.evolve(spec, arity=arity, arguments=older(spec.arguments), history=history)
 
 
 def parsed(wire: bytes) -> Any:
@@ -151,13 +166,13 @@ def made(name: str, **changes: Any) -> CommandSpec:
 def test_every_command_is_one_of_redis_or_known_as_our_own() -> None:
     whole = ("consistency", "meridian", "waitaof")
     own = {name for name in SPECS if name not in RECORDED and not name.startswith(whole)}
-    assert own == OWN - {"consistency"}
+    assert {name for name in own if not is_newer(SPECS[name].since)} == set()
 
 
 @pytest.mark.parametrize("name", SHARED)
 def test_description_is_that_of_redis(name: str) -> None:
     recorded = RECORDED[name]
-    parts = parsed(description(SPECS[name], 2))
+    parts = parsed(description(as_in_7_0(SPECS[name]), 2))
     assert name == parts[0]
     assert recorded["info"] == parts[1:8]
     keys = [pairs(one) for one in parts[8]]
@@ -168,7 +183,7 @@ def test_description_is_that_of_redis(name: str) -> None:
 @pytest.mark.parametrize("name", SHARED)
 def test_documentation_has_the_same_structure_as_in_redis(name: str) -> None:
     recorded = RECORDED[name]["docs"]
-    found = pairs(parsed(documentation(SPECS[name], 2)))
+    found = pairs(parsed(documentation(as_in_7_0(SPECS[name]), 2)))
     assert found["summary"]
     for fact in ("since", "group", "doc_flags", "deprecated_since", "arguments"):
         assert recorded.get(fact) == found.get(fact), fact
