@@ -35,7 +35,7 @@ VARIABLES = set(re.findall(r"^([A-Z_]+) \?=", (ROOT / "Makefile").read_text(), r
 FOREIGN = {
     "redis-cli", "redis-benchmark", "curl", "git", "cd", "kill", "cp", "df", "docker", "export",
     "install", "journalctl", "kubectl", "pip", "prometheus", "python3", "source", "systemctl",
-    "useradd",
+    "useradd", "openssl",
 }  # fmt: skip
 ENVIRONMENT = {"DAMAGES", "FORGED_MESSAGES", "HYPOTHESIS_PROFILE", "MERIDIAN_PASSWORD"}
 
