@@ -146,6 +146,17 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "The command runs again. So queues keep their priorities.",
     ),
     KnownDifference(
+        "field-expiry",
+        "HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT, HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME, "
+        "HPERSIST, HGETEX, HSETEX, HGETDEL, HSCAN NOVALUES, INFO",
+        "unknown before 7.4 or 8.0. There, an expired field still counts for HLEN, EXISTS and "
+        "others until it is removed, and a small hash is ordered by expiry",
+        "available. No command sees an expired field, and fields keep their order. INFO counts a "
+        "hash with expiring fields under `expires`, and has no `subexpiry`",
+        "Replies do not depend on when the fields are removed. Storage has one count for all keys "
+        "that the expiry cycle must visit.",
+    ),
+    KnownDifference(
         "stream-reads",
         "XREAD, XREADGROUP",
         "answer a blocked client with one stream, and at most 1000 entries without COUNT",

@@ -64,6 +64,8 @@ def length_reply(context: Context, key: bytes, kind: Kind) -> bytes:
         return ZERO
     if isinstance(live, bytes) or live.kind != kind:
         raise CommandError(WRONG_TYPE)
+    if 0 < live.fields_due_ms <= context.now_ms:
+        return integer(len(context.database.value_of(key, live)))
     return integer(len(live.value))
 
 

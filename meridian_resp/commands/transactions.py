@@ -122,6 +122,7 @@ def watch(context: Context, arguments: list[bytes]) -> Reply:
         return OK
     for key in arguments[1:]:
         database.get(key)
+        database.expire_fields(key)
     # Deletes expired keys before they are watched, so that the deletion is not a change.
     keyspace.apply()
     for key in arguments[1:]:

@@ -47,6 +47,8 @@ class Removed:
 
 EXPIRED = Removed()
 EVICTED = Removed()
+#: All fields of a hash have expired. Observers also get it if only some have, and the key stays.
+FIELDS_EXPIRED = Removed()
 
 #: bytes: set a plain string; `Entry`: set any value with its expiry; None: delete.
 Change = Union[bytes, Entry, None, Elements, SetExpiry, Removed]

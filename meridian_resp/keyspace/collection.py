@@ -22,6 +22,14 @@ ChangedElement = tuple[bytes, bytes | None]
 #: Bounds of the key suffixes of all elements. They exclude kind 0, which is the marker of a draft
 #: (large_collections.py).
 ALL_ELEMENTS: Final = (b"\x01", b"\xff")
+#: Estimated memory of the expiry of a field, and of the structures that a hash needs for them.
+_EXPIRY_BYTES: Final = 170
+_EXPIRIES_BYTES: Final = 900
+
+
+def expiry_bytes(expiring: int) -> int:
+    """Returns the estimated memory for the expiries of this many fields of a hash."""
+    return _EXPIRIES_BYTES + _EXPIRY_BYTES * expiring if expiring else 0
 
 
 class Collection(abc.ABC):
@@ -34,6 +42,7 @@ class Collection(abc.ABC):
         content_bytes: total length of fields, values, members and elements.
         changes: elements whose records are not written yet; None while the value is packed, that
             is, stored as a single record.
+        expiring: number of elements that have an expiry. Only the fields of a hash can have one.
     """
 
     __slots__ = ("changes", "content_bytes", "count")
@@ -47,6 +56,7 @@ class Collection(abc.ABC):
     count: int
     content_bytes: int
     changes: dict[Any, Any] | None
+    expiring: int = 0
 
     def __len__(self) -> int:
         return self.count
@@ -70,6 +80,22 @@ class Collection(abc.ABC):
     @abc.abstractmethod
     def free(self, count: int) -> bool:
         """Frees about `count` elements of a deleted value; returns whether more are left."""
+
+    # --- elements that expire ---
+
+    @property
+    def first_expiry_ms(self) -> int:
+        """The earliest expiry of an element; 0 if none has one."""
+        return 0
+
+    @property
+    def empty_at_ms(self) -> int:
+        """The latest expiry if all elements have one; otherwise 0."""
+        return 0
+
+    def remove_expired(self, now_ms: int, count: int) -> None:
+        """Removes up to `count` elements that have expired."""
+        return
 
     # --- introspection ---
 
@@ -131,16 +157,26 @@ class Summary(msgspec.Struct, array_like=True):
         bounds: see `Collection.bounds`.
         removals: (index, count) of ranges that are removed but still have records. They are
             disjoint, the last range first.
+        expiries: `expiring`, `first_expiry_ms` and `empty_at_ms`; None if no element expires.
     """
 
     count: int
     content_bytes: int
     bounds: tuple[bytes, bytes]
     removals: Sequence[tuple[int, int]]
+    expiries: tuple[int, int, int] | None = None
 
     @classmethod
     def of(cls, value: Collection, removals: Sequence[tuple[int, int]] = ()) -> Summary:
-        return cls(value.count, value.content_bytes, value.bounds(), removals)
+        summary = cls(value.count, value.content_bytes, value.bounds(), removals)
+        if value.expiring:
+            summary.expiries = value.expiring, value.first_expiry_ms, value.empty_at_ms
+        return summary
+
+    def items(self) -> tuple[object, ...]:
+        """Returns what is stored, which has no item for `expiries` if it is None."""
+        items = self.count, self.content_bytes, self.bounds, self.removals
+        return items if self.expiries is None else (*items, self.expiries)
 
 
 class Unloaded:
@@ -151,9 +187,18 @@ class Unloaded:
 
     Attributes:
         value: the elements that `summary` counts; None until all of them are read.
+        expiring, first_expiry_ms, empty_at_ms: see `Collection`.
     """
 
-    __slots__ = ("_memory_bytes", "collection", "summary", "value")
+    __slots__ = (
+        "_memory_bytes",
+        "collection",
+        "empty_at_ms",
+        "expiring",
+        "first_expiry_ms",
+        "summary",
+        "value",
+    )
 
     def __init__(
         self, collection: type[Collection], summary: Summary, value: Collection | None = None
@@ -161,8 +206,9 @@ class Unloaded:
         self.collection = collection
         self.summary = summary
         self.value = value
+        self.expiring, self.first_expiry_ms, self.empty_at_ms = summary.expiries or (0, 0, 0)
         left = len(self)
-        self._memory_bytes = collection.estimate(
+        self._memory_bytes = expiry_bytes(self.expiring) + collection.estimate(
             left, summary.content_bytes * left // summary.count
         )
 

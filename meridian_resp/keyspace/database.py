@@ -9,6 +9,10 @@ This approximates LRU without any cost for reading a hot key.
 Every cached value is also in storage, in the batch of the tick, or listed in `changed`. So between
 two ticks, any value can be evicted. In a cluster, changes reach storage only when they are
 committed. Until then they are in the log of the partition, and stay cached (`is_settled`).
+
+`value_of` removes the expired fields of a hash before a command gets it. This is not an effect,
+because the handler must see the result. While writes are impossible, and at a replica, the fields
+leave only the cached value. `Entry.fields_due_ms` then stays due, so the removal is logged later.
 """
 
 from __future__ import annotations
@@ -18,11 +22,12 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
-from meridian_resp.keyspace.changes import EXPIRED, Change
+from meridian_resp.keyspace import slices
+from meridian_resp.keyspace.changes import EXPIRED, FIELDS_EXPIRED, Change, Removed
 from meridian_resp.keyspace.collection import Collection, Unloaded
-from meridian_resp.keyspace.expiry_index import ExpiryIndex
-from meridian_resp.keyspace.jobs import Jobs, Steps
-from meridian_resp.keyspace.slices import read_elements, remove_slice
+from meridian_resp.keyspace.counters import KeyspaceCounters
+from meridian_resp.keyspace.expiry_index import BUCKET_MS, ExpiryIndex
+from meridian_resp.keyspace.jobs import Jobs, NotInMemory, Steps
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.value_records import live_of, plain_header, write_entry
 from meridian_resp.keyspace.values import (
@@ -31,6 +36,7 @@ from meridian_resp.keyspace.values import (
     NO_KIND,
     Entry,
     Live,
+    has_only_expired_fields,
     is_living,
     live_bytes,
 )
@@ -100,7 +106,7 @@ class Database:
         self.missing_since: OrderedDict[int, int] = OrderedDict()
         #: Number of keys, including expired ones until their deletion is logged.
         self.count = 0
-        #: Number of keys that have an expiry.
+        #: Number of keys that have an expiry, or fields with one.
         self.expiring = 0
         #: Estimated memory of all cached values.
         self.cache_bytes = 0
@@ -133,12 +139,15 @@ class Database:
         if live.expire_at_ms and live.expire_at_ms <= self.state.now_ms:
             self.expire(key)
             return None
+        if live.fields_due_ms and has_only_expired_fields(live, self.state.now_ms):
+            self.expire(key, FIELDS_EXPIRED)
+            return None
         return live
 
-    def expire(self, key: bytes) -> None:
+    def expire(self, key: bytes, reason: Removed = EXPIRED) -> None:
         """Deletes an expired key by an effect of the running command, if writes are possible."""
         if self.state.may_log and not self.state.is_paused:
-            self.state.pending.append((self, key, EXPIRED))
+            self.state.pending.append((self, key, reason))
 
     def get_string(self, key: bytes) -> bytes | None:
         """Returns the string at a key, or None.
@@ -161,19 +170,63 @@ class Database:
             if live is None:
                 return None
         if live.__class__ is Entry:
-            if live.value.__class__ is collection:
+            if live.value.__class__ is collection and not live.fields_due_ms:
                 return live.value
+            if live.fields_due_ms and self.get(key) is None:
+                return None
             if live.kind == collection.kind:
-                return cast(C, self._load_elements(key, live))
+                return cast(C, self.value_of(key, live))
         raise CommandError(WRONG_TYPE)
 
     def value_of(self, key: bytes, live: Live) -> bytes | Collection:
-        """Returns the value that `get` has just found, with its elements. Raises NotInMemory."""
+        """Returns the value that `get` has just found, with all elements that have not expired.
+
+        Raises:
+            NotInMemory: the elements must be loaded first, or many of them have expired.
+        """
         if isinstance(live, bytes):
             return live
-        if isinstance(live.value, Unloaded):
-            return self._load_elements(key, live)
-        return live.value
+        value = self._load_elements(key, live) if isinstance(live.value, Unloaded) else live.value
+        if 0 < live.fields_due_ms <= self.state.now_ms and self.expire_fields(key):
+            raise NotInMemory(self._expiring_fields(key))
+        return value
+
+    def expire_fields(self, key: bytes) -> bool:
+        """Removes a slice of the expired fields of a loaded hash; returns whether more are due."""
+        state, entry = self.state, self.peek(key)
+        if isinstance(entry, bytes) or not 0 < entry.fields_due_ms <= state.now_ms:
+            return False
+        value = entry.value
+        if not isinstance(value, Collection) or not is_living(entry, state.now_ms):
+            return False
+        count, memory_bytes = len(value), value.memory_bytes()
+        value.remove_expired(state.now_ms, slices.SLICE_ELEMENTS)
+        if len(value) < count:
+            self.cache_bytes += value.memory_bytes() - memory_bytes
+            state.jobs.changed(self, key)
+        if key in self.changed or (self.may_write(key) and not state.is_paused):
+            state.counters.expired_fields += count - len(value)
+            self.follow_expiries(key, entry)
+            state.note_change(self, key)
+            for observer in state.observers or ():
+                observer.changed(self, key, FIELDS_EXPIRED, is_new=False)
+        return 0 < value.first_expiry_ms <= state.now_ms
+
+    def _expiring_fields(self, key: bytes) -> Steps[None]:
+        """Each slice looks up the key again, so anything may happen to it in between."""
+        while self.expire_fields(key):
+            yield
+
+    def follow_expiries(self, key: bytes, entry: Entry) -> None:
+        """Updates `fields_due_ms`, the counts and the index after a change of a cached hash."""
+        assert not isinstance(entry.value, bytes)
+        before, after = entry.fields_due_ms, entry.value.first_expiry_ms
+        entry.fields_due_ms = after
+        if not entry.expire_at_ms and bool(before) != bool(after):
+            self.expiring += 1 if after else -1
+            self.state.has_new_counts = True
+        if after and (not before or after // BUCKET_MS != before // BUCKET_MS):
+            self.state.field_index.add(after, self.keyspace_id, key)
 
     def prepare(self, key: bytes, *, is_written: bool) -> None:
         """Raises NotInMemory if commands on a key would have to wait.
@@ -262,10 +315,12 @@ class Database:
     def _loading(self, key: bytes, generation: int, unloaded: Unloaded) -> Steps[Collection]:
         if unloaded.value is None:
             store, prefix = self.state.store, element_prefix(self.storage_key(key), generation)
-            unloaded.value = yield from read_elements(store, self.unapplied, prefix, unloaded)
+            unloaded.value = yield from slices.read_elements(
+                store, self.unapplied, prefix, unloaded
+            )
         value = unloaded.value
         while unloaded.summary.removals:
-            unloaded.summary = yield from remove_slice(value, unloaded.summary)
+            unloaded.summary = yield from slices.remove_slice(value, unloaded.summary)
             # If the key cannot be written now, storage keeps the removed elements until the next
             # change of the key deletes them.
             if self.may_write(key):
@@ -369,6 +424,11 @@ class KeyspaceState:
         self.store = store
         self.collections = collections
         self.expiry_index = ExpiryIndex()
+        #: Hashes by the earliest expiry of their fields.
+        self.field_index = ExpiryIndex()
+        self.counters = KeyspaceCounters()
+        #: Whether this tick has changed the number of keys, or of those that expire.
+        self.has_new_counts = False
         self.jobs: Jobs[Database] = Jobs()
         #: The databases that clients can select.
         self.databases: list[Database] = []

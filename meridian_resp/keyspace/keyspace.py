@@ -22,6 +22,7 @@ from meridian_resp.errors import CommandError, TickAbandoned, key_too_long, too_
 from meridian_resp.keyspace.changes import (
     EVICTED,
     EXPIRED,
+    FIELDS_EXPIRED,
     Change,
     Elements,
     LongRemoval,
@@ -29,11 +30,12 @@ from meridian_resp.keyspace.changes import (
     SetExpiry,
     value_after,
 )
-from meridian_resp.keyspace.collection import Collection
+from meridian_resp.keyspace.collection import Collection, expiry_bytes
 from meridian_resp.keyspace.database import SHARD_MASK, Database, KeyspaceState
 from meridian_resp.keyspace.effects import Effects
 from meridian_resp.keyspace.eviction import Eviction
 from meridian_resp.keyspace.jobs import NotInMemory, Steps
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.large_collections import LargeCollections
 from meridian_resp.keyspace.memory_limit import MemoryLimit
 from meridian_resp.keyspace.numbered import NumberedDatabases
@@ -70,28 +72,7 @@ _LONG_RECORD_BYTES: Final = 16384
 _VERSIONS_BYTES_MAX: Final = 4 << 20
 _crc16 = binascii.crc_hqx
 _OPEN_BRACE = ord("{")
-
-
-class KeyspaceCounters:
-    """Counters for INFO and metrics."""
-
-    __slots__ = ("deleted_keys", "evicted_keys", "expired_keys", "freed_keys", "hits", "misses")
-
-    def __init__(self) -> None:
-        self.hits = 0
-        self.misses = 0
-        self.expired_keys = 0
-        #: Keys deleted because of `maxmemory`.
-        self.deleted_keys = 0
-        #: Values removed from the cache.
-        self.evicted_keys = 0
-        #: Cached values of flushed databases that were freed in slices.
-        self.freed_keys = 0
-
-    def reset(self) -> None:
-        """Resets the counters, for CONFIG RESETSTAT."""
-        self.hits = self.misses = self.expired_keys = self.evicted_keys = self.freed_keys = 0
-        self.deleted_keys = 0
+_HASH: Final = int(Kind.HASH)
 
 
 class Keyspace:
@@ -117,7 +98,7 @@ class Keyspace:
         self.databases, self.ready = state.databases, state.ready
         self.jobs, self.expiry_index = state.jobs, state.expiry_index
         self.effects = Effects(state.pending)
-        self.counters = KeyspaceCounters()
+        self.counters = state.counters
         self.watches = Watches(state)
         self.cache_bytes_max = cache_bytes_max
         #: Maximum length of a written key; the server sets it from `key-size-max-bytes`.
@@ -208,7 +189,7 @@ class Keyspace:
                 elif old is NEVER:
                     database.cache_bytes += len(key) + len(change) + OVERHEAD_BYTES
                     database.count += 1
-                    self.numbered.has_new_counts = True
+                    self.state.has_new_counts = True
                     hot[key] = change
                 else:
                     self._replace_by_string(database, key, old, change)
@@ -339,7 +320,11 @@ class Keyspace:
             # A collection changes in place.
             value: Collection = old.value  # type: ignore[assignment] # the handler has loaded it
             count, content_bytes = value.count, value.content_bytes
+            expiring = old.fields_due_ms and value.expiring
             value.apply(change.change)
+            if old.fields_due_ms or value.expiring:
+                database.cache_bytes += expiry_bytes(value.expiring) - expiry_bytes(expiring)
+                database.follow_expiries(key, old)
             added, growth = value.count - count, value.content_bytes - content_bytes
             database.cache_bytes += added * value.element_bytes + growth * value.copies
             if self.state.is_counting:
@@ -354,7 +339,7 @@ class Keyspace:
             database.cache_bytes -= len(old.value)
             database.count -= 1
             database.expiring -= old.expire_at_ms != 0
-            self.numbered.has_new_counts = True
+            self.state.has_new_counts = True
             database.hot[hash(key) & SHARD_MASK][key] = ABSENT
         elif not self._change_value(database, key, old, change):
             return False
@@ -375,7 +360,11 @@ class Keyspace:
             self.counters.expired_keys += 1
         elif change is EVICTED:
             self.counters.deleted_keys += 1
+        elif change is FIELDS_EXPIRED and isinstance(old, Entry):
+            self.counters.expired_fields += len(old.value)
         self._replace(database, key, old, new)
+        if type(new) is Entry and new.kind == _HASH:
+            database.follow_expiries(key, new)
         if new is ABSENT or new is change:
             self.large.discard(old)
         elif isinstance(change, LongRemoval):
@@ -397,12 +386,12 @@ class Keyspace:
         """Replaces a cached value and updates the counts."""
         before = isinstance(old, bytes) or old.kind != NO_KIND
         after = isinstance(new, bytes) or new.kind != NO_KIND
-        expires_before = isinstance(old, Entry) and old.expire_at_ms != 0
-        expires_after = isinstance(new, Entry) and new.expire_at_ms != 0
+        expires_before = isinstance(old, Entry) and (old.expire_at_ms or old.fields_due_ms) != 0
+        expires_after = isinstance(new, Entry) and (new.expire_at_ms or new.fields_due_ms) != 0
         if before != after or expires_before != expires_after:
             database.count += after - before
             database.expiring += expires_after - expires_before
-            self.numbered.has_new_counts = True
+            self.state.has_new_counts = True
         database.hot[hash(key) & SHARD_MASK][key] = new
 
     def look_up_versions(self, database: Database, keys: Iterable[bytes]) -> list[int]:
@@ -414,6 +403,7 @@ class Keyspace:
         wanted = list(keys)
         for key in wanted:
             database.get(key)
+            database.expire_fields(key)
         self.apply()
         return [watched_version(database, key) for key in wanted]
 

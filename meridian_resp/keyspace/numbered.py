@@ -71,8 +71,6 @@ class NumberedDatabases:
         self.batch = WriteBatch()
         self.databases = [Database(state, one, one, self.batch) for one in range(count)]
         self.ceiling = 0
-        #: Whether this tick has changed the number of keys.
-        self.has_new_counts = False
         #: The code of function libraries by name. It is replaced, not changed in place.
         self.libraries: Mapping[str, bytes] = {}
         #: The state before this tick, for `undo_tick`.
@@ -177,7 +175,7 @@ class NumberedDatabases:
         """See `Keyspace.commit`. The batch must not be empty."""
         batch = self.batch
         changes, counts = len(batch.entries), self._stored_counts
-        if self.has_new_counts:
+        if self._state.has_new_counts:
             counts = {d.keyspace_id: (d.count, d.expiring) for d in self.databases if d.count}
             batch.entries.append((COUNTS_KEY, encode_counts(self._state.version, counts)))
         if self._state.version >= self.ceiling:
@@ -198,7 +196,7 @@ class NumberedDatabases:
     def _end_tick(self) -> None:
         self.batch.clear()
         self._undo.clear()
-        self.has_new_counts = False
+        self._state.has_new_counts = False
         self._state.long_bytes = 0
 
     def undo_tick(self) -> None:
@@ -261,7 +259,7 @@ class NumberedDatabases:
         record = encode_keyspaces(self._state.version, ids, self._next_keyspace_id)
         database.batch.entries.append((KEYSPACES_KEY, record))
         self._state.written_bytes += len(record) + OVERHEAD_BYTES
-        self.has_new_counts = True
+        self._state.has_new_counts = True
 
     def _restore_id(self, database: Database, keyspace_id: int) -> None:
         database.keyspace_id = keyspace_id

@@ -15,9 +15,10 @@ import zlib
 from collections.abc import Callable, Generator, Iterator
 from typing import Final
 
-from meridian_resp.keyspace.database import SHARDS, Database
+from meridian_resp.keyspace.database import SHARDS, Database, KeyspaceState
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.store import Store
+from meridian_resp.keyspace.value_records import has_expiring_fields, live_of
 from meridian_resp.keyspace.values import is_living
 from storage.keys import (
     PREFIX_BYTES,
@@ -66,11 +67,22 @@ def _walk_part(
         user_key = key[PREFIX_BYTES:-2]
         if 0 in user_key:  # only such keys are escaped
             user_key = user_key_of(key)
-        if flags & HAS_EXPIRY and (expiry_of(record) or 0) <= now_ms:
-            database.expire(user_key)
+        if flags & HAS_EXPIRY and _has_expired(state, record, now_ms):
+            if has_expiring_fields(record):
+                database.get(user_key)  # deletes it, with the right notification
+            else:
+                database.expire(user_key)
             yield key, user_key, -1, False
             continue
         yield key, user_key, flags & TYPE_MASK, True
+
+
+def _has_expired(state: KeyspaceState, record: bytes, now_ms: int) -> bool:
+    """Returns whether the key of a record with an expiry, or all its fields, have expired."""
+    if (expiry_of(record) or 0) > now_ms:
+        return False
+    is_hash = has_expiring_fields(record)
+    return not (is_hash and is_living(live_of(record, state.collections), now_ms))
 
 
 def scan(database: Database, cursor: int, count: int) -> tuple[int, list[tuple[bytes, int]]]:
@@ -160,9 +172,8 @@ def _prepare(store: Store, start: bytes) -> Generator[None, None, None]:
 
 
 def walk_expiring(database: Database) -> Generator[None, None, None]:
-    """Adds every key with an expiry to the expiry index, in slices."""
+    """Adds every key with an expiry or with expiring fields to its index, in slices."""
     state = database.state
-    index = state.expiry_index
     start: bytes | None = b""
     while start is not None:
         yield from _prepare(state.store, start)
@@ -175,6 +186,7 @@ def walk_expiring(database: Database) -> Generator[None, None, None]:
         for passed, (key, record, keyspace_id) in enumerate(scanned, 1):
             is_wanted = record[0] & HAS_EXPIRY and keyspace_id_of(key) == keyspace_id
             if is_wanted:
+                index = state.field_index if has_expiring_fields(record) else state.expiry_index
                 index.add(expiry_of(record) or 0, keyspace_id, user_key_of(key))
             if passed >= SLICE_RECORDS:
                 start = after_prefix(key)
@@ -272,6 +284,6 @@ def _records(database: Database, start: bytes, end: bytes) -> Iterator[tuple[byt
         for storage_key, record in part.scan(first, last):
             flags = record[0]
             is_gone = flags & TOMBSTONE or keyspace_id_of(storage_key) != part.keyspace_id
-            if flags & HAS_EXPIRY and (expiry_of(record) or 0) <= state.now_ms:
+            if flags & HAS_EXPIRY and _has_expired(state, record, state.now_ms):
                 is_gone = True
             yield storage_key, not is_gone

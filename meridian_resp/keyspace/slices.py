@@ -54,6 +54,8 @@ def read_elements(
             f" of {summary.count} elements of {summary.content_bytes} bytes"
         )
         raise CorruptionError("", None, problem)
+    if summary.expiries != (Summary.of(value).expiries if value.expiring else None):
+        raise CorruptionError("", None, "the expiries of a hash do not match its summary")
     value.track()
     return value
 

@@ -4,6 +4,9 @@ A small collection is packed into the record of its key. A larger one has a reco
 element, and the record of its key names their generation. The generation is a version, so it is
 never used twice. Deleting or overwriting the key writes one record, and compaction drops the
 elements of all generations that no key refers to.
+
+The expiry in the header of a record is the time when the key next needs attention. For a hash with
+expiring fields, this may be the expiry of a field, so the payload has that of the key.
 """
 
 from __future__ import annotations
@@ -28,14 +31,24 @@ from meridian_resp.keyspace.values import ABSENT, Entry, Live
 from storage.codec import decode_blob, encode_blob, encode_varint
 from storage.errors import CorruptionError
 from storage.keys import element_prefix
-from storage.records import HAS_EXPIRY, HAS_GENERATION, TOMBSTONE, RecordType, decode_record
+from storage.records import (
+    HAS_EXPIRY,
+    HAS_GENERATION,
+    TOMBSTONE,
+    TYPE_MASK,
+    RecordType,
+    decode_record,
+)
 
 #: First byte of the payload of a collection.
 PACKED: Final = b"\0"
 PER_ELEMENT: Final = b"\1"
+#: Precedes the expiry of the key and one of the other two payloads.
+_EXPIRING_FIELDS: Final = b"\2"
 #: Maximum content of a packed collection with several elements. Each element counts as its length
-#: plus one byte.
+#: plus one byte, and each expiry of a field as `_PACKED_EXPIRY_BYTES`.
 PACKED_BYTES_MAX = 1024
+_PACKED_EXPIRY_BYTES: Final = 32
 
 #: Kinds of elements.
 _NAME: Final = 1
@@ -46,6 +59,7 @@ _LONG_NAME: Final = 7
 _NAME_BYTES_MAX: Final = 256
 
 _ELEMENT: Final = int(RecordType.ELEMENT)
+_HASH: Final = int(RecordType.HASH)
 plain_header = struct.Struct(">BQ").pack
 _expiring_header = struct.Struct(">BQQ").pack
 _kind_and_crc = struct.Struct(">BI").pack
@@ -62,7 +76,10 @@ def write_entry(
 
     A list with an element of at least `list_threshold_bytes` is not packed; 0 disables this.
     """
-    value, flags = entry.value, entry.kind
+    value, flags, expiry_ms, prefix = entry.value, entry.kind, entry.expire_at_ms, b""
+    if entry.fields_due_ms:
+        prefix = _EXPIRING_FIELDS + expiry_ms.to_bytes(8)
+        expiry_ms = _earliest_ms(entry)
     if isinstance(value, bytes):
         payload = value
     elif (
@@ -71,16 +88,20 @@ def write_entry(
         or not _is_small(value, list_threshold_bytes)
     ):
         summary = _write_elements(batch, storage_key, entry, value, version)
-        payload = encode_varint(entry.generation) + PER_ELEMENT + _encode(summary)
+        payload = encode_varint(entry.generation) + prefix + PER_ELEMENT + _encode(summary.items())
         flags |= HAS_GENERATION
     else:
         value.changes = None
-        payload = PACKED + value.pack()
-    if entry.expire_at_ms:
-        header = _expiring_header(flags | HAS_EXPIRY, version, entry.expire_at_ms)
+        payload = prefix + PACKED + value.pack()
+    if expiry_ms:
+        header = _expiring_header(flags | HAS_EXPIRY, version, expiry_ms)
     else:
         header = plain_header(flags, version)
     batch.append((storage_key, header + payload))
+
+
+def _earliest_ms(entry: Entry) -> int:
+    return min(entry.fields_due_ms, entry.expire_at_ms or entry.fields_due_ms)
 
 
 def _is_small(value: Collection, list_threshold_bytes: int) -> bool:
@@ -88,7 +109,8 @@ def _is_small(value: Collection, list_threshold_bytes: int) -> bool:
     if is_limited and any(len(text) >= list_threshold_bytes for _, text in value.records()):
         return False
     count = len(value)
-    return count == 1 or value.content_bytes + count <= PACKED_BYTES_MAX
+    size = value.content_bytes + count + _PACKED_EXPIRY_BYTES * value.expiring
+    return count == 1 or size <= PACKED_BYTES_MAX
 
 
 def _write_elements(
@@ -135,12 +157,28 @@ def live_of(record: bytes, collections: Mapping[int, type[Collection]]) -> Live:
     if decoded.type == Kind.STRING:
         return Entry(Kind.STRING, payload, expire_at_ms) if expire_at_ms else payload
     collection = collections.get(decoded.type)
+    has_expiries = payload[:1] == _EXPIRING_FIELDS and decoded.type == Kind.HASH
+    if has_expiries:
+        expire_at_ms, payload = int.from_bytes(payload[1:9]), payload[9:]
     if collection is None or payload[:1] != (PER_ELEMENT if decoded.generation else PACKED):
         raise CorruptionError("", None, f"the value of type {decoded.type} is malformed")
-    if not decoded.generation:
-        return Entry(decoded.type, collection.unpack(payload[1:]), expire_at_ms)
-    unloaded = Unloaded(collection, _summary_of(payload[1:], decoded.type))
-    return Entry(decoded.type, unloaded, expire_at_ms, decoded.generation)
+    value: Collection | Unloaded
+    if decoded.generation:
+        value = Unloaded(collection, _summary_of(payload[1:], decoded.type))
+    else:
+        value = collection.unpack(payload[1:])
+    entry = Entry(decoded.type, value, expire_at_ms, decoded.generation)
+    if has_expiries or value.expiring:
+        entry.fields_due_ms = value.first_expiry_ms
+        if not (has_expiries and entry.fields_due_ms and _earliest_ms(entry) == decoded.expiry_ms):
+            raise CorruptionError("", None, "the expiries of a hash do not match its header")
+    return entry
+
+
+def has_expiring_fields(record: bytes) -> bool:
+    """Returns whether a metadata record with an expiry in its header has expiring fields."""
+    is_hash = record[0] & TYPE_MASK == _HASH
+    return is_hash and decode_record(record).payload[:1] == _EXPIRING_FIELDS
 
 
 def _summary_of(encoded: bytes, kind: int) -> Summary:
@@ -153,6 +191,11 @@ def _summary_of(encoded: bytes, kind: int) -> Summary:
         if not 0 <= index < index + count <= end or not _is_removable(kind, index):
             raise CorruptionError("", None, "a collection has an invalid removed range")
         end, left = index, left - count
+    if summary.expiries is not None:
+        expiring, first_ms, empty_at_ms = summary.expiries
+        is_end_valid = first_ms <= empty_at_ms if expiring == left else not empty_at_ms
+        if not (0 < expiring <= left and first_ms > 0 and is_end_valid):
+            raise CorruptionError("", None, "a hash has invalid expiries")
     if left <= 0 or summary.content_bytes < 0:
         raise CorruptionError("", None, "a collection has an invalid size")
     return summary

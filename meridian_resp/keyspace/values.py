@@ -24,13 +24,15 @@ class Entry:
     """A key that is not a plain string: it expires, is a collection, or does not exist.
 
     `expire_at_ms` is absolute (Unix, milliseconds), 0 for never. If a collection has one record
-    per element, `generation` identifies these records. Otherwise it is 0.
+    per element, `generation` identifies these records. Otherwise it is 0. `fields_due_ms` is the
+    earliest expiry of a field in the records of a hash, 0 for none.
     """
 
     kind: int
     value: bytes | Collection | Unloaded
     expire_at_ms: int = 0
     generation: int = 0
+    fields_due_ms: int = 0
 
 
 Live = Union[bytes, Entry]
@@ -60,4 +62,15 @@ def is_living(live: Live, now_ms: int) -> bool:
     """Returns whether a cached key exists and has not expired."""
     if isinstance(live, bytes):
         return True
+    if live.fields_due_ms and has_only_expired_fields(live, now_ms):
+        return False
     return live.kind != NO_KIND and not 0 < live.expire_at_ms <= now_ms
+
+
+def has_expired_fields(live: Live | None, now_ms: int) -> bool:
+    """Returns whether the records of a key have fields that have expired."""
+    return isinstance(live, Entry) and 0 < live.fields_due_ms <= now_ms
+
+
+def has_only_expired_fields(entry: Entry, now_ms: int) -> bool:
+    return not isinstance(entry.value, bytes) and 0 < entry.value.empty_at_ms <= now_ms

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
+from meridian_resp.keyspace.values import NO_KIND, has_expired_fields, is_living
 from storage.records import version_of
 
 if TYPE_CHECKING:
@@ -72,12 +73,12 @@ class Watches:
             self._state.unobserve(self)
 
     def has_expired(self, watcher: Watcher) -> bool:
-        """Returns whether a watched key has expired, even if it is not deleted yet."""
+        """Returns whether a watched key or one of its fields has expired, even if not deleted."""
         for place in watcher.watched:
             if (watcher, place) in self._stale:
                 continue
             database = self._state.find_database(*place)
-            if database is not None and _is_expired(database, place[1]):
+            if database is not None and _is_due(database, place[1]):
                 return True
         return False
 
@@ -131,7 +132,7 @@ def watched_version(database: Database, key: bytes) -> int:
     """
     state = database.state
     if version := key_version(database, key):
-        return ~version if _is_expired(database, key) else version
+        return ~version if _is_due(database, key) else version
     missing = database.missing_since
     if hash(key) not in missing:
         tables = [one.missing_since for one in state.all_databases]
@@ -155,5 +156,13 @@ def key_version(database: Database, key: bytes) -> int:
 
 def _is_expired(database: Database, key: bytes) -> bool:
     live = database.peek(key)
+    is_stored = isinstance(live, bytes) or live.kind != NO_KIND
+    return is_stored and not is_living(live, database.state.now_ms)
+
+
+def _is_due(database: Database, key: bytes) -> bool:
+    """Returns whether a key has changed by expiry alone, without a new record."""
+    live, now_ms = database.peek(key), database.state.now_ms
     # 0 means no expiry; absent keys have 0 as well
-    return not isinstance(live, bytes) and 0 < live.expire_at_ms <= database.state.now_ms
+    is_expired = not isinstance(live, bytes) and 0 < live.expire_at_ms <= now_ms
+    return is_expired or has_expired_fields(live, now_ms)

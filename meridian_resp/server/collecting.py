@@ -87,8 +87,7 @@ def _counters(node: StatisticsSources) -> ServerStatistics:
     now_s = node.io.wall_ms() / 1000
     level = node.settings.consistency_default.value
     counters = node.keyspace.counters
-    registry, reactor = node.registry, node.reactor
-    sessions = list(registry.all())
+    registry, sessions = node.registry, list(node.registry.all())
     resident, peak = _memory_bytes()
     commands_per_s, input_per_s, output_per_s = node.rates.per_second() or (None, 0.0, 0.0)
     commands = node.runnables.by_full_name.values()
@@ -109,13 +108,14 @@ def _counters(node: StatisticsSources) -> ServerStatistics:
         input_bytes=node.turns.input_bytes,
         output_bytes=node.output.total_bytes,
         commands_processed=node.accounting.total_calls,
-        ticks=reactor.ticks,
+        ticks=node.reactor.ticks,
         commands_per_s=commands_per_s,
         input_bytes_per_s=input_per_s,
         output_bytes_per_s=output_per_s,
         keyspace_hits=counters.hits,
         keyspace_misses=counters.misses,
         keys_expired=counters.expired_keys,
+        fields_expired=counters.expired_fields,
         keys_evicted=counters.evicted_keys,
         keys_deleted=counters.deleted_keys,
         keys_freed=counters.freed_keys,

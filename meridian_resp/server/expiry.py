@@ -5,6 +5,9 @@ was set or read since the start. A sweep of storage finds all others and adds th
 The sweep runs once after the start, and again when the index has overflowed. Each deletion is a
 logged effect, so replicas and recovery do not depend on a clock.
 
+Hashes with expiring fields have an index of their own. They are processed one at a time, in
+slices, so at most one large hash is being loaded for this purpose.
+
 A cycle takes at most `CYCLE_S`. There are `hz` cycles per second, as part of the server's periodic
 work. While more keys are due, the next cycle follows after `BUSY_S` at the latest. Expiry thus
 takes at most a fifth of the time, and up to half of it with a higher `active-expire-effort`.
@@ -18,8 +21,11 @@ from typing import Final
 import trio
 
 from meridian_resp.config.settings import Settings
+from meridian_resp.keyspace.database import Database
+from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.scanning import walk_expiring
+from meridian_resp.keyspace.values import has_expired_fields
 from meridian_resp.server.beats import next_beat
 from meridian_resp.server.reactor import Reactor
 from storage import StorageError
@@ -55,6 +61,8 @@ class Expiry:
         self._has_more = True
         self._next_at_s = 0.0
         self._wakeup = Wakeup()
+        #: The hash whose expired fields are being removed, as (keyspace id, key).
+        self._hash: tuple[int, bytes] | None = None
 
     async def run(self) -> None:
         """Runs further cycles while more keys are due, until cancelled."""
@@ -93,15 +101,18 @@ class Expiry:
         deadline = started + CYCLE_S * share
         keyspace = self._keyspace
         self._reactor.begin_tick()
+        has_fields = self._hash or keyspace.state.field_index.has_due(keyspace.state.now_ms)
+        keys_deadline = (started + deadline) / 2 if has_fields else deadline
         due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
         while due:
             self._look_at(due)
-            if self._monotonic() > deadline:
+            if self._monotonic() > keys_deadline:
                 break
             due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
         has_more = bool(due)
         if not has_more:
             has_more = self._sweep_step()
+        has_more |= self._expire_fields(deadline)
         has_more |= keyspace.large.clean_up()
         if keyspace.has_changes:
             self._reactor.end_tick()
@@ -114,24 +125,67 @@ class Expiry:
     def _look_at(self, due: list[tuple[int, bytes]]) -> None:
         """Deletes the keys that have really expired."""
         keyspace = self._keyspace
-        by_id = {database.keyspace_id: database for database in keyspace.databases}
         for keyspace_id, key in due:
-            database = by_id.get(keyspace_id)
-            if keyspace.partitions is not None:
-                database = keyspace.state.find_database(0, key)
-            if database is not None and database.keyspace_id == keyspace_id:
-                try:
-                    database.get(key)
-                except StorageError:
-                    continue  # commands that read this key report the damage
+            database = self._find(keyspace_id, key)
+            try:
+                live = None if database is None else database.get(key)
+            except StorageError:
+                continue  # commands that read this key report the damage
+            if has_expired_fields(live, keyspace.state.now_ms):  # reported by compaction
+                keyspace.state.field_index.add(keyspace.state.now_ms, keyspace_id, key)
         if keyspace.effects.pending:
             keyspace.apply()
+
+    def _find(self, keyspace_id: int, key: bytes) -> Database | None:
+        """Returns the database for an item of an index; None if it is flushed or not led here."""
+        state = self._keyspace.state
+        for database in [state.find_database(0, key)] if state.by_slot else state.databases:
+            if database is not None and database.keyspace_id == keyspace_id:
+                return database
+        return None
+
+    def _expire_fields(self, deadline: float) -> bool:
+        """Removes expired fields, at least one slice of them; returns whether more are due."""
+        state = self._keyspace.state
+        while state.may_log:
+            if self._hash is None:
+                due = state.field_index.take_due(state.now_ms, 1)
+                if not due:
+                    break
+                self._hash = due[0]
+            if not self._step_hash(self._hash):
+                self._hash = None
+            if self._monotonic() > deadline:
+                return True
+        return False
+
+    def _step_hash(self, item: tuple[int, bytes]) -> bool:
+        """Loads a slice of a hash, or removes a slice of its fields; returns whether to go on."""
+        database, key = self._find(*item), item[1]
+        if database is None:
+            return False
+        try:
+            live = database.get(key)
+            if live is None:
+                self._keyspace.apply()
+            elif has_expired_fields(live, database.state.now_ms):
+                database.value_of(key, live)
+        except NotInMemory as missing:
+            if missing.job is not None:
+                if not missing.job.waiters:  # a job without waiters ends with the tick
+                    missing.job.waiters.append(lambda: self._hash is item)
+                next(missing.load, None)
+            return True
+        except StorageError:
+            pass  # commands that read this key report the damage
+        return False
 
     def _sweep_step(self) -> bool:
         """Runs one slice of the sweep; returns whether there are more."""
         keyspace = self._keyspace
         if self._sweep is None:
-            if not keyspace.expiry_index.take_overflowed():
+            indexes = keyspace.expiry_index, keyspace.state.field_index
+            if not any(index.take_overflowed() for index in indexes):
                 return False
             self._sweep = self._sweep_all()
         try:

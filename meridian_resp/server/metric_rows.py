@@ -171,6 +171,12 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
         lambda server: server.keys_expired,
     ),
     _Server(
+        "meridian_expired_fields_total",
+        _COUNTER,
+        "Fields of hashes deleted because they have expired.",
+        lambda server: server.fields_expired,
+    ),
+    _Server(
         "meridian_expiry_seconds_total",
         _COUNTER,
         "Time spent searching for expired keys.",

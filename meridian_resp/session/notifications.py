@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.config.redis_values import KeyspaceEvents
-from meridian_resp.keyspace.changes import EVICTED, EXPIRED, Elements, SetExpiry
+from meridian_resp.keyspace.changes import EVICTED, EXPIRED, FIELDS_EXPIRED, Elements, SetExpiry
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.values import Entry
 
@@ -65,6 +65,11 @@ class Notifications:
             return
         if change is EVICTED:
             self._publish(KeyspaceEvents.EVICTED, "evicted", database, key)
+            return
+        if change is FIELDS_EXPIRED:
+            self._publish(KeyspaceEvents.HASH, "hexpired", database, key)
+            if database.is_absent(key):
+                self._publish(KeyspaceEvents.GENERIC, "del", database, key)
             return
         names = self._names(key, change)
         if is_new or not _REPLACING.isdisjoint(names):

@@ -95,7 +95,7 @@ class ServerStatistics:
         input_bytes_per_s, output_bytes_per_s: recent bytes per second from and to clients.
         ticks: number of ticks of the reactor.
         keyspace_hits, keyspace_misses: number of lookups of existing and missing keys.
-        keys_expired: number of keys deleted because they have expired.
+        keys_expired, fields_expired: keys, and fields of hashes, deleted because they expired.
         keys_freed, keys_pending_free: cached values of flushed databases that were freed, and that
             remain to be freed.
         keys_evicted: number of values evicted from the cache. They stay in storage.
@@ -152,6 +152,7 @@ class ServerStatistics:
     keyspace_hits: int = 0
     keyspace_misses: int = 0
     keys_expired: int = 0
+    fields_expired: int = 0
     keys_evicted: int = 0
     keys_deleted: int = 0
     keys_freed: int = 0

@@ -15,6 +15,7 @@ from meridian_resp.protocol.replies import OK, Reply, bulk
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.transfer.payloads import PayloadReader, write_payload
+from meridian_resp.types.hashes.expiry import check_protocol
 from meridian_resp.types.streams.adding import check_creation
 
 if TYPE_CHECKING:
@@ -88,6 +89,8 @@ def restore(context: Context, arguments: list[bytes]) -> Reply:
         value, draft = compute_draft(context, arguments, key, (), len(payload), steps)
         if value.kind == Kind.STREAM:
             check_creation(context)
+        if value.expiring:
+            check_protocol(context)
         live = Entry(value.kind, value, expire_at_ms)
     if 0 < expire_at_ms <= now_ms:
         context.effects.delete(database, key)

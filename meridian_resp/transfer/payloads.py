@@ -29,6 +29,7 @@ from meridian_resp.transfer.encodings import (
     require,
     ziplist_items,
 )
+from meridian_resp.transfer.hashes import EXPIRING_VERSION, read_listpack, read_table, write_hash
 from meridian_resp.transfer.streams import StreamReader, write_stream
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.lists.value import List, Splice
@@ -76,6 +77,8 @@ class RdbType(enum.IntEnum):
     SORTED_SET_LISTPACK = 17
     LIST_OF_LISTPACKS = 18
     STREAM = 19
+    EXPIRING_HASH = 24
+    EXPIRING_HASH_LISTPACK = 25
 
 
 _Unpack = Callable[[bytes], Iterator[bytes]]
@@ -95,6 +98,12 @@ _COLLECTIONS: Final[dict[int, tuple[type[Collection], _Unpack | None]]] = {
     RdbType.SORTED_SET_LISTPACK: (SortedSet, listpack_items),
     RdbType.LIST_OF_LISTPACKS: (List, None),
 }
+_EXPIRING_HASHES: Final[dict[int, Callable[..., Steps[Hash]]]] = {
+    RdbType.EXPIRING_HASH: read_table,
+    RdbType.EXPIRING_HASH_LISTPACK: read_listpack,
+}
+#: The version of Redis 8.8, the newest that is known to have the same encodings of hashes.
+_EXPIRING_VERSION_MAX: Final = 14
 
 
 def write_payload(value: bytes | Collection) -> Steps[bytes]:
@@ -107,6 +116,9 @@ def write_payload(value: bytes | Collection) -> Steps[bytes]:
         return (
             yield from with_footer([bytes([RdbType.STREAM]), *(yield from write_stream(value))])
         )
+    if isinstance(value, Hash) and value.expiring:
+        pieces = [bytes([RdbType.EXPIRING_HASH]), *(yield from write_hash(value))]
+        return (yield from with_footer(pieces, EXPIRING_VERSION))
     rdb_type, elements = _encoded_elements(value)
     pieces = [bytes([rdb_type]), encode_length(len(value))]
     count = slice_length(len(value), value.content_bytes)
@@ -121,9 +133,9 @@ def write_libraries(codes: Iterable[bytes]) -> Steps[bytes]:
     return with_footer([bytes([_LIBRARY]) + encode_string(code) for code in codes])
 
 
-def with_footer(pieces: list[bytes]) -> Steps[bytes]:
+def with_footer(pieces: list[bytes], version: int = RDB_VERSION) -> Steps[bytes]:
     """Joins the pieces of an encoded value, and appends version and checksum."""
-    data = b"".join([*pieces, RDB_VERSION.to_bytes(2, "little")])
+    data = b"".join([*pieces, version.to_bytes(2, "little")])
     return data + (yield from _checksum(data, len(data))).to_bytes(8, "little")
 
 
@@ -155,6 +167,10 @@ class PayloadReader:
         cursor, rdb_type = self._cursor, (yield from self._read_type())
         if rdb_type in (RdbType.STREAM, RdbType.STREAM_WITHOUT_COUNTERS):
             return (yield from self._read_stream(has_counters=rdb_type == RdbType.STREAM))
+        if rdb_type in _EXPIRING_HASHES:
+            made = yield from _EXPIRING_HASHES[rdb_type](cursor, self._string, self._check)
+            require(cursor.at == cursor.end)
+            return made
         require(rdb_type in _COLLECTIONS)
         collection, unpack = _COLLECTIONS[rdb_type]
         value, paused_at = collection(), 0
@@ -193,7 +209,8 @@ class PayloadReader:
         if end < 0:
             raise CommandError(WRONG_FOOTER)
         version, checksum = _FOOTER.unpack_from(self._payload, end)
-        if version > RDB_VERSION or checksum != (yield from _checksum(self._payload, end + 2)):
+        newest = _EXPIRING_VERSION_MAX if self._payload[0] in _EXPIRING_HASHES else RDB_VERSION
+        if version > newest or checksum != (yield from _checksum(self._payload, end + 2)):
             raise CommandError(WRONG_FOOTER)
 
     def _read_stream(self, *, has_counters: bool) -> Steps[Stream]:

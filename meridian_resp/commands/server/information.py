@@ -252,6 +252,7 @@ def _stats(state: InfoState) -> Fields:
         ("sync_full", 0),
         ("sync_partial_ok", 0),
         ("sync_partial_err", 0),
+        ("expired_subkeys", server.fields_expired),
         ("expired_keys", server.keys_expired),
         ("expire_cycle_cpu_milliseconds", int(server.expiry_seconds * 1000)),
         # Only keys deleted because of `maxmemory`, not values dropped from the cache.

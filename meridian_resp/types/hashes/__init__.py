@@ -7,4 +7,4 @@ from typing import Final
 from meridian_resp.types.hashes.value import Hash
 
 VALUE: Final = Hash
-MODULES: Final = ("commands",)
+MODULES: Final = ("commands", "expiry")

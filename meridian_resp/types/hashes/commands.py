@@ -45,7 +45,7 @@ from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
-from meridian_resp.types.hashes.value import Hash
+from meridian_resp.types.hashes.value import FieldUpdate, Hash
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -271,7 +271,8 @@ def hincrby(context: Context, arguments: list[bytes]) -> Reply:
     """HINCRBY key field increment."""
     _, key, field, increment = arguments
     total = integer_argument(increment)
-    text = _field_to_add_to(context, key, field)
+    current = context.database.get_collection(key, Hash)
+    text = None if current is None else current.fields.get(field)
     if text is not None:
         value = parse_int64(text)
         if value is None:
@@ -279,7 +280,7 @@ def hincrby(context: Context, arguments: list[bytes]) -> Reply:
         total += value
         if not INT64_MIN <= total <= INT64_MAX:
             raise CommandError(OVERFLOW)
-    context.effects.change(context.database, key, Kind.HASH, {field: b"%d" % total})
+    _keep_expiry(context, key, current, {field: b"%d" % total})
     return integer_reply(total)
 
 
@@ -299,7 +300,8 @@ def hincrbyfloat(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError(NOT_FLOAT)
     if amount.is_infinite:
         raise CommandError("ERR value is NaN or Infinity")
-    text = _field_to_add_to(context, key, field)
+    current = context.database.get_collection(key, Hash)
+    text = None if current is None else current.fields.get(field)
     value = LongDouble.parse(b"0" if text is None else text)
     if value is None:
         raise CommandError("ERR hash value is not a float")
@@ -307,13 +309,16 @@ def hincrbyfloat(context: Context, arguments: list[bytes]) -> Reply:
     if total is None or total.is_infinite:
         raise CommandError("ERR increment would produce NaN or Infinity")
     result = total.format()
-    context.effects.change(context.database, key, Kind.HASH, {field: result})
+    _keep_expiry(context, key, current, {field: result})
     return bulk(result)
 
 
-def _field_to_add_to(context: Context, key: bytes, field: bytes) -> bytes | None:
-    current = context.database.get_collection(key, Hash)
-    return None if current is None else current.fields.get(field)
+def _keep_expiry(
+    context: Context, key: bytes, current: Hash | None, values: dict[bytes, bytes]
+) -> None:
+    """Sets fields without removing their expiries."""
+    change = FieldUpdate(values, {}) if current is not None and current.expiring else values
+    context.effects.change(context.database, key, Kind.HASH, change)
 
 
 @command(
@@ -366,17 +371,19 @@ def hrandfield(context: Context, arguments: list[bytes]) -> Outcome:
         integer("cursor"),
         Argument("pattern", "pattern", "MATCH", optional=True),
         integer("count", "COUNT", optional=True),
+        word("novalues", optional=True, since="7.4.0"),
     ],
     tips=["nondeterministic_output"],
 )  # fmt: skip
 def hscan(context: Context, arguments: list[bytes]) -> Reply:
-    """HSCAN key cursor [MATCH pattern] [COUNT count]: a small hash is returned whole."""
+    """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]: a small hash comes whole."""
     cursor = scan_cursor(arguments[2])
     current = read_hash(context, arguments[1])
     if current is None:
         return array([bulk(b"0"), EMPTY_ARRAY])
-    pattern, count, _ = scan_options(arguments[3:])
-    if current.encoding(context.settings) == "listpack":
+    options, has_values = _without_novalues(arguments[3:])
+    pattern, count, _ = scan_options(options)
+    if current.encoding(context.settings) != "hashtable":
         cursor, pairs = 0, list(current.fields.items())
     else:
         cursor, taken = current.access.scan(cursor, count)
@@ -384,5 +391,14 @@ def hscan(context: Context, arguments: list[bytes]) -> Reply:
     if pattern != b"*":
         matches = matcher(pattern)
         pairs = [pair for pair in pairs if matches(pair[0])]
-    texts = [text for pair in pairs for text in pair]
-    return array([bulk(b"%d" % cursor), bulks(texts)])
+    texts = chain.from_iterable(pairs) if has_values else (field for field, _ in pairs)
+    return array([bulk(b"%d" % cursor), bulks(list(texts))])
+
+
+def _without_novalues(words: list[bytes]) -> tuple[list[bytes], bool]:
+    """Returns the options of HSCAN that have an argument, and whether values are wanted."""
+    options: list[bytes] = []
+    for one in words:
+        if len(options) % 2 or one.upper() != b"NOVALUES":
+            options.append(one)
+    return options, len(options) == len(words)

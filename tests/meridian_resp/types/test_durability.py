@@ -21,6 +21,15 @@ HASHES: Ticks = (
     ("SET h string", "DEL h", "HSET h again 1"),
     ("HDEL s f i",),
 )
+EXPIRING_FIELDS: Ticks = (
+    ("HSETEX h EXAT 1900000000 FIELDS 2 g 2 f 1",),
+    ("HPERSIST h FIELDS 1 g", "HINCRBY h f 1"),
+    ("COPY h copy", "HEXPIREAT h 1800000000 FIELDS 2 f g"),
+    (f"HSETEX h KEEPTTL FIELDS 1 g {'x' * 2000}", "SET s text"),
+    ("MULTI", "HGETEX h EXAT 1850000000 FIELDS 1 f", "RENAME copy s", "EXEC"),
+    ("PEXPIREAT s 1890000000000", "HSET h g 3"),
+    ("HGETDEL h FIELDS 1 f", "HEXPIRE s 0 FIELDS 1 g"),
+)
 LISTS: Ticks = (
     ("RPUSH h a b c",),
     ("LPUSH h d", "LREM h 1 b", "LSET h 0 e"),
@@ -66,6 +75,7 @@ KEYS = ("h", "copy", "s")
 READING = (
     "TYPE {}", "HGETALL {}", "LRANGE {} 0 -1", "SMEMBERS {}", "ZRANGE {} 0 -1 WITHSCORES",
     "XRANGE {} - +", "XINFO GROUPS {}", "XPENDING {} g", "PEXPIRETIME {}",
+    "HPEXPIRETIME {} FIELDS 2 f g",
 )  # fmt: skip
 
 
@@ -92,8 +102,8 @@ def play(files: CrashableFileSystem, ticks: Ticks) -> int:
 
 @pytest.mark.parametrize(
     "ticks",
-    [HASHES, LISTS, SETS, SORTED_SETS, STREAMS],
-    ids=["hashes", "lists", "sets", "sorted-sets", "streams"],
+    [HASHES, EXPIRING_FIELDS, LISTS, SETS, SORTED_SETS, STREAMS],
+    ids=["hashes", "expiring-fields", "lists", "sets", "sorted-sets", "streams"],
 )
 def test_a_kill_at_every_system_call(ticks: Ticks) -> None:
     server = SimulatedServer().open()
