@@ -414,10 +414,18 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "tracking",
-        "CLIENT TRACKING ON",
-        "sends invalidation messages",
-        "returns an error",
-        "Client-side caching is missing. After an OK, clients would keep outdated values.",
+        "CLIENT TRACKING",
+        "no invalidation for SWAPDB, for undeclared keys that a script reads, or after a client's "
+        "own write with NOLOOP",
+        "invalidates these too, and all keys when a cluster node may have missed a change",
+        "A client would keep an outdated value.",
+    ),
+    KnownDifference(
+        "tracking-order",
+        "CLIENT TRACKING",
+        "an invalidation follows the command that caused it; any number of prefixes",
+        "invalidations follow all replies of the tick; 256 prefixes for each client",
+        "They are sent only when the change is committed. Each prefix is compared with all.",
     ),
     KnownDifference(
         "limits",

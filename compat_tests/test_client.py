@@ -8,9 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from compat_tests.both import wait_until
-from compat_tests.known_differences import reason_for
 from compat_tests.raw_client import ConnectionClosedError, RawClient
-from compat_tests.servers import is_redis_under_test
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
@@ -286,12 +284,6 @@ def test_pause_ends_by_itself(both2: Both) -> None:
     both2.another().do("SET", "key", "1")
     assert time.monotonic() - started > 0.09
     both2.do("GET", "key")
-
-
-def test_tracking_is_refused(both: Both) -> None:
-    if is_redis_under_test():
-        pytest.skip("redis-server has client-side caching")
-    assert both.meridian.do("CLIENT", "TRACKING", "ON").startswith(b"-ERR"), reason_for("tracking")
 
 
 def test_connection_limit_is_an_error(both2: Both) -> None:

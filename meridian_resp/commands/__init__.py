@@ -15,6 +15,7 @@ MODULES: Final = (
     "consistency",
     "client",
     "client_control",
+    "tracking",
     "connection",
     "cluster.cluster",
     "cluster.changes",

@@ -1,6 +1,7 @@
 """The subcommands of CLIENT about the client's own connection.
 
-Listing, killing, pausing and unblocking other clients is in `client_control.py`.
+Listing, killing, pausing and unblocking other clients is in `client_control.py`, and client-side
+caching in `tracking.py`.
 """
 
 from __future__ import annotations
@@ -11,18 +12,7 @@ from meridian_resp.commands.arguments import shown, switch_argument
 from meridian_resp.commands.connection import NAME_REFUSED, check_client_attribute
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.errors import SYNTAX, CommandError
-from meridian_resp.protocol.replies import (
-    EMPTY_ARRAY,
-    MINUS_ONE,
-    OK,
-    Map,
-    Reply,
-    SetReply,
-    Verbatim,
-    bulk,
-    integer,
-    text,
-)
+from meridian_resp.protocol.replies import OK, Reply, Verbatim, bulk, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.session.session import ReplyMode
@@ -34,15 +24,9 @@ if TYPE_CHECKING:
 
 OWN = Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
 
-CACHING_REFUSED = (
-    "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or "
-    "OPTOUT mode enabled"
-)
-TRACKING_REFUSED = "ERR client tracking is not supported by this version of Meridian"
-
 HELP = (
-    ("CACHING (YES|NO)", "Return an error, because client-side caching is not supported."),
-    ("GETREDIR", "Return -1: client-side caching is not supported."),
+    ("CACHING (YES|NO)", "Set whether the next command is tracked, with OPTIN or OPTOUT."),
+    ("GETREDIR", "Id of the client that gets the invalidations of this connection."),
     ("GETNAME", "Name of this connection."),
     ("ID", "Id of this connection."),
     ("INFO", "Properties of this connection."),
@@ -69,9 +53,9 @@ HELP = (
     (
         "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]\n"
         "         [OPTIN] [OPTOUT] [NOLOOP]",
-        "Client-side caching is not supported: ON returns an error, OFF does nothing.",
+        "Set whether this connection gets invalidations for the keys that it has read.",
     ),
-    ("TRACKINGINFO", "State of client-side caching, which is always off."),
+    ("TRACKINGINFO", "State of client-side caching on this connection."),
     ("NO-EVICT (ON|OFF)", "Set a flag without effect: clients are never evicted."),
     ("NO-TOUCH (ON|OFF)", "Set a flag without effect: reads still count for eviction."),
 )
@@ -219,71 +203,6 @@ def client_no_touch(context: Context, arguments: list[bytes]) -> Reply:
 
 
 @command(
-    "CACHING", container="client", arity=3, flags=OWN, group=Group.CONNECTION, since="6.0.0",
-    summary="Returns an error, because client-side caching is not supported.", complexity="O(1)",
-    categories=["@connection"],
-    arguments=[
-        Argument("mode", "oneof", arguments=(
-            Argument("yes", "pure-token", token="YES"),
-            Argument("no", "pure-token", token="NO"),
-        )),
-    ],
-)  # fmt: skip
-def client_caching(context: Context, arguments: list[bytes]) -> Reply:
-    """CLIENT CACHING YES|NO; refused, because no client is in tracking mode."""
-    raise CommandError(CACHING_REFUSED)
-
-
-@command(
-    "TRACKING", container="client", arity=-3, flags=OWN, group=Group.CONNECTION, since="6.0.0",
-    summary="Client-side caching is not supported: ON returns an error, OFF does nothing.",
-    complexity="O(1)",
-    categories=["@connection"],
-    arguments=[
-        Argument("status", "oneof", arguments=(
-            Argument("on", "pure-token", token="ON"),
-            Argument("off", "pure-token", token="OFF"),
-        )),
-        Argument("client-id", "integer", token="REDIRECT", optional=True),
-        Argument("prefix", token="PREFIX", optional=True, multiple=True, multiple_token=True),
-        Argument("bcast", "pure-token", token="BCAST", optional=True),
-        Argument("optin", "pure-token", token="OPTIN", optional=True),
-        Argument("optout", "pure-token", token="OPTOUT", optional=True),
-        Argument("noloop", "pure-token", token="NOLOOP", optional=True),
-    ],
-)  # fmt: skip
-def client_tracking(context: Context, arguments: list[bytes]) -> Reply:
-    """CLIENT TRACKING ON|OFF ...; tracking is not supported, so ON is refused."""
-    if switch_argument(arguments[2], b"ON", b"OFF"):
-        raise CommandError(TRACKING_REFUSED)
-    return OK
-
-
-@command(
-    "TRACKINGINFO", container="client", arity=2, flags=OWN, group=Group.CONNECTION,
-    since="6.2.0", summary="State of client-side caching, which is always off.",
-    complexity="O(1)", categories=["@connection"],
-)  # fmt: skip
-def client_trackinginfo(context: Context, arguments: list[bytes]) -> Reply:
-    """CLIENT TRACKINGINFO."""
-    return Map([
-        (text("flags"), SetReply([text("off")])),
-        (text("redirect"), MINUS_ONE),
-        (text("prefixes"), EMPTY_ARRAY),
-    ])  # fmt: skip
-
-
-@command(
-    "GETREDIR", container="client", arity=2, flags=OWN, group=Group.CONNECTION, since="6.0.0",
-    summary="Returns -1: client-side caching is not supported.", complexity="O(1)",
-    categories=["@connection"],
-)  # fmt: skip
-def client_getredir(context: Context, arguments: list[bytes]) -> Reply:
-    """CLIENT GETREDIR: -1, tracking is off."""
-    return MINUS_ONE
-
-
-@command(
     "HELP", container="client", arity=2, flags=Flag.LOADING | Flag.STALE,
     group=Group.CONNECTION, since="5.0.0", summary="Lists the subcommands.",
     complexity="O(1)", categories=["@connection"],
@@ -343,7 +262,7 @@ def client_line(session: Session, now_s: float, *, running: list[bytes] | None =
         ("events", "rw" if session.is_writing else "r"),
         ("cmd", name),
         ("user", session.user),
-        ("redir", -1),
+        ("redir", -1 if session.tracking is None else session.tracking.options.redirect),
         ("resp", session.protocol),
         ("lib-name", session.library_name.decode("utf-8", "surrogateescape")),
         ("lib-ver", session.library_version.decode("utf-8", "surrogateescape")),
@@ -359,11 +278,15 @@ def _request_bytes(arguments: list[bytes]) -> int:
 
 def client_flags(session: Session, *, is_asking: bool = False) -> str:
     """The `flags` of CLIENT LIST; N if none is set. The caller itself never counts as blocked."""
+    tracking = session.tracking
     letters = (
         ("O", session.is_monitor),
         ("P", session.is_subscriber),
         ("x", session.queue is not None),
         ("b", session.is_busy and not is_asking),
+        ("t", tracking is not None),
+        ("R", tracking is not None and tracking.is_redirect_broken),
+        ("B", tracking is not None and tracking.options.is_broadcast),
         ("d", session.watch_dirty),
         ("c", session.is_closing),
         ("U", session.is_unix),

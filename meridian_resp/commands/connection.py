@@ -244,6 +244,8 @@ def reset(context: Context, arguments: list[bytes]) -> Reply:
     session.watch_dirty = False
     context.server.remove_monitor(session)
     context.server.pubsub.forget(session)
+    if session.tracking is not None:
+        context.server.tracking.stop(session)
     session.database = context.keyspace.databases[0]
     session.protocol = 2
     session.name = b""

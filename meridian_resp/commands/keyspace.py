@@ -230,6 +230,9 @@ def _flush(context: Context, database: Database) -> None:
     # An empty database keeps its keyspace id: test suites flush all sixteen all the time.
     if database.may_have_keys:
         context.keyspace.flush_database(database)
+    else:  # as in Redis, tracking clients get an invalidation anyway
+        for observer in context.keyspace.state.observers or ():
+            observer.emptying(database, None)
 
 
 @command(

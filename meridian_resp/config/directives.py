@@ -91,7 +91,6 @@ _NAMES_BY_REASON: dict[str, str] = {
     "latency is measured for all commands, see /metrics": (
         "latency-tracking=yes latency-tracking-info-percentiles=50,99,99.9"
     ),
-    "this version has no client-side caching": "tracking-table-max-keys=1000000",
     "only nodes of a cluster open connections": "bind-source-addr",
     _ENCODINGS: "set-max-listpack-entries=128 set-max-listpack-value=64",
 }

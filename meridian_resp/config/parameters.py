@@ -195,6 +195,8 @@ class Parameters(TlsParameters):
         "Largest incomplete command that is buffered for a client. Beyond it the connection is"
         " closed.",
     )
+    tracking_table_max_keys: int = integer("tracking-table-max-keys", 1_000_000, 0, INT64_MAX,
+        Section.LIMITS, "Keys tracked for client-side caching. 0 means no limit.")
     client_output_buffer_limit: BufferLimits = row(
         "client-output-buffer-limit", BufferLimitsType(),
         BufferLimits(

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from cluster.identity import NodeId
     from cluster.replication.link import Link
     from cluster.replication.messages import Message
-    from meridian_resp.routing.messages import ForwardedReply, ForwardedRequest
+    from meridian_resp.routing.messages import FeedMessage, ForwardedReply, ForwardedRequest
     from meridian_resp.routing.replicas import Replicas
     from meridian_resp.session.cluster_port import ClusterPort
 
@@ -49,7 +49,8 @@ class Peer:
     """A connected node, or this node itself. Each new connection gets a new object.
 
     Attributes:
-        requests, replies: to be sent at the end of the tick.
+        requests, replies, feed: to be sent at the end of the tick.
+        subscription, confirmed_subscription: of this node to the peer's changes (change_feed.py).
         reply_bytes: size of the replies that are made but not sent.
         request_bytes: size of the requests that the peer has not answered.
         is_silent: nothing was received for an election timeout, so the peer gets no more requests.
@@ -60,6 +61,8 @@ class Peer:
         self.replication: Link | None = None
         self.requests: list[ForwardedRequest] = []
         self.replies: list[ForwardedReply] = []
+        self.feed: list[FeedMessage] = []
+        self.subscription = self.confirmed_subscription = 0
         self.reply_bytes = 0
         self.request_bytes = 0
         self.is_silent = False
@@ -73,6 +76,8 @@ class Peer:
     def take_message(self, replication: list[Message]) -> TickMessage:
         message = TickMessage(replication, self.requests, self.replies)
         self.requests, self.replies = [], []
+        if self.feed:
+            message.feed, self.feed = self.feed, []
         return message
 
 
@@ -263,7 +268,7 @@ class Connections:
         slow = []
         for peer in self.by_node.values():
             messages = by_link.get(peer.replication)
-            if messages or peer.requests or peer.replies:
+            if messages or peer.requests or peer.replies or peer.feed:
                 if not peer.send(peer.take_message(messages or []), self._queue_bytes_max):
                     slow.append(peer)
             elif peer.unsent and not peer.send_parts():

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from meridian_resp.routing.replicas import Partition, Replicas
     from meridian_resp.session.context import Context
     from meridian_resp.session.registry import CommandSpec
-    from meridian_resp.session.session import Session
+    from meridian_resp.session.session import Origin, Session
 
 #: A node's requests are paused while this many bytes are queued for it.
 PEER_BYTES_MAX: Final = 8 << 20
@@ -85,6 +85,10 @@ class ProxySession(InternalSession):
     request: ForwardedRequest
     #: None for a read that any replica may answer.
     partition: Partition | None
+
+    @property
+    def origin(self) -> Origin:
+        return self.peer, self.request.client
 
     def replace_last_arguments(self, last: Sequence[bytes]) -> None:
         """Changes the blocked request here and at its sender; see `WaitForKeys`."""

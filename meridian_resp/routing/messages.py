@@ -85,13 +85,47 @@ class ForwardedReply(msgspec.Struct, array_like=True, gc=False):
     versions: list[int] | None = None
 
 
+class Subscribe(msgspec.Struct, array_like=True, gc=False, tag=1):
+    """Asks for `Changed` messages on this connection. Number 0 ends the subscription."""
+
+    number: int
+
+
+class Subscribed(msgspec.Struct, array_like=True, gc=False, tag=2):
+    """Confirms a subscription: all changes from now on are reported."""
+
+    number: int
+
+
+class Changed(msgspec.Struct, array_like=True, gc=False, tag=3):
+    """Committed changes of a partition.
+
+    Attributes:
+        writers: each key with the id of the receiver's client that has written it, or 0. The id
+            is negative if the client's script has written it. None if any key may have changed.
+    """
+
+    writers: dict[bytes, int] | None
+
+
+FeedMessage = Subscribe | Subscribed | Changed
+
+
 class TickMessage(msgspec.Struct, array_like=True, gc=False):
-    """All messages of one tick for one peer. The receiver handles the fields in order."""
+    """All messages of one tick for one peer. The receiver handles `replication` first."""
 
     replication: list[Message]
     requests: list[ForwardedRequest]
     replies: list[ForwardedReply]
+    feed: list[FeedMessage] | None = None
 
 
-encode_tick: Final = msgspec.msgpack.Encoder().encode
+_encode: Final = msgspec.msgpack.Encoder().encode
 decode_tick: Final = msgspec.msgpack.Decoder(TickMessage).decode
+
+
+def encode_tick(message: TickMessage) -> bytes:
+    """Leaves out an empty feed, which versions before 4 do not have."""
+    if message.feed:
+        return _encode(message)
+    return _encode((message.replication, message.requests, message.replies))

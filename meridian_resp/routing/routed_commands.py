@@ -20,6 +20,7 @@ from cluster.replication.quorum_waits import Failure
 from cluster.slots import slot_of
 from meridian_resp.commands.consistency import at_level, split_level
 from meridian_resp.commands.key_extraction import keys_of
+from meridian_resp.commands.tracking import track_forwarded
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import NotInMemory
@@ -188,6 +189,8 @@ class RoutedCommands:
             if spec.name not in SPLIT_COMMANDS or not is_plain_client:
                 raise
             level = self._replicas.level_of(context.session, command.is_write)
+            if level in ONE and _may_be_cached(command, context):
+                level = "QUORUM"
             return self._gathering.split(context.session, spec, arguments, level)
         if slot is None:
             # A script without keys, or an invalid call for which the handler returns an error.
@@ -264,6 +267,8 @@ class RoutedCommands:
         is_blocking = command.is_blocking and may_block(command.spec, arguments)
         if is_blocking and command.is_for_replicas and level in ONE:
             level = "QUORUM"  # only the leader wakes blocked clients
+        if level in ONE and _may_be_cached(command, context):
+            level = "QUORUM"
         if level in ONE and command.is_for_replicas and slot not in session.forwarded:
             outcome = self._read_copy(command, context, arguments, slot)
             if outcome is not None:
@@ -273,6 +278,7 @@ class RoutedCommands:
         if context.settings.cluster_redirects:
             self._routing.redirect(slot, is_tls=session.is_tls)
         if command.is_script:
+            track_forwarded(context, command.spec, arguments)
             arguments = _with_source(context, command.spec, arguments)
         request = self._forwarding.forward(session, slot, [arguments], level, command.is_write)
         if not is_blocking:
@@ -507,6 +513,9 @@ class RoutedCommands:
                 "EXECABORT Transaction discarded because of: its keys are on another node, and "
                 f"'{local.full_name}' applies only to this node or connection"
             )
+        if session.tracking is not None:
+            for spec, given in queue:
+                track_forwarded(context, spec, split_level(given)[1])
         commands = [_with_source(context, spec, given) for spec, given in queue]
         kind = Kind.TRANSACTION
         request = self._forwarding.forward(session, slot, commands, level, is_write, kind)
@@ -519,6 +528,13 @@ def _must_run_here(context: Context) -> bool:
     session = context.session
     is_forwarded = session.__class__ is ProxySession
     return is_forwarded or context.server.is_in_transaction or session.is_blocked
+
+
+def _may_be_cached(command: _Command, context: Context) -> bool:
+    """Returns whether a command is a read for a client-side cache, which needs the leader."""
+    session = context.script_client or context.session
+    is_own = not isinstance(session, ProxySession)
+    return is_own and not command.is_write and context.server.tracking.needs_leader(session)
 
 
 def _watched_versions(session: Session) -> dict[bytes, int] | None:

@@ -58,6 +58,7 @@ class Routing:
         leaderless: for each partition without a route, the time when it lost its route.
         wanted: the nodes to which this one needs a connection.
         is_down: all requests are refused, because of `cluster-require-full-coverage`.
+        lost_routes: rises whenever a route ends or the slots of the partitions change.
     """
 
     def __init__(self, replicas: Replicas, connections: Connections, settings: Settings) -> None:
@@ -72,6 +73,7 @@ class Routing:
         self.leaderless: dict[int, float] = {}
         self.wanted: set[NodeId] = set()
         self.is_down = False
+        self.lost_routes = 0
 
     def change_map(self) -> None:
         """Reads the map again. Call `update` afterwards."""
@@ -81,6 +83,7 @@ class Routing:
         if slots != self._slots:
             self._slots, self._numbers = slots, [None] * SLOT_COUNT
             self.by_slot[:] = [None] * SLOT_COUNT
+            self.lost_routes += 1
             for number, own in slots.items():
                 for first, last in own.ranges:
                     self._numbers[first : last + 1] = [number] * (last - first + 1)
@@ -116,6 +119,7 @@ class Routing:
                 self._show_successor(partition)
             for first, last in partition.slots.ranges:
                 if self.by_slot[first] != route:
+                    self.lost_routes += self.by_slot[first] is not None
                     self.by_slot[first : last + 1] = [route] * (last - first + 1)
         self.leaderless = leaderless
 

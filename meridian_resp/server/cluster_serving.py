@@ -20,6 +20,7 @@ from attrs import frozen
 from cluster.metadata.commands import ReportVoters
 from cluster.transport.messages import GroupConnection, GroupMessages
 from meridian_resp.config.choices import AppendFsync
+from meridian_resp.routing.change_feed import ChangeFeed
 from meridian_resp.routing.connections import Connections
 from meridian_resp.routing.forwarding import Forwarding
 from meridian_resp.routing.gathering import Gathering
@@ -104,6 +105,8 @@ class DataPlane:
             request_tick=output.request_tick,
             late_errors=output.late_errors,
         )
+        self.tracking = context.server.tracking
+        self.feed = ChangeFeed(self.tracking, replicas, self.connections, self.routing)
         self.gathering = Gathering(replicas, self.routing, self.forwarding, random)
         self.commands = RoutedCommands(
             replicas, self.connections, self.routing, self.forwarding, self.gathering
@@ -134,6 +137,7 @@ class ClusterServing:
         self.replicas, self.connections = plane.replicas, plane.connections
         self.routing, self.forwarding = plane.routing, plane.forwarding
         self.gathering = plane.gathering
+        self._tracking, self._feed = plane.tracking, plane.feed
         self.execution = execution
         self.late_replies = late_replies
         self.health = ReplicationHealth(self.replicas, self.routing, self.connections)
@@ -188,6 +192,8 @@ class ClusterServing:
         return others
 
     def _take(self, peer: Peer, message: TickMessage) -> None:
+        if message.feed:
+            self._feed.receive(peer, message.feed)
         if message.requests:
             self.execution.receive(peer, message.requests)
         if message.replies:
@@ -203,11 +209,13 @@ class ClusterServing:
         if replicas.has_changed or connections.has_changed:
             replicas.has_changed = connections.has_changed = False
             while connections.ended:
+                self._feed.forget_peer(connections.ended[-1])
                 self.execution.forget_peer(connections.ended.pop())
             self.execution.restart_orphans()
             self.execution.retry_held()
             self._on_partitions_changed()
             self.routing.update(self._monotonic())
+            self._feed.follow_routes()
             self._port.show_leaders(self.routing.leaders)
             self.forwarding.check()
             self._output.request_tick()
@@ -225,6 +233,8 @@ class ClusterServing:
         writes = replicas.take_writes()
         if self._pubsub.outgoing:
             self._publishing.take_tick(writes)
+        if self._tracking.changes:
+            self._feed.take_tick(writes)
         is_always = self._settings.appendfsync is AppendFsync.ALWAYS
         if is_always is not self._is_fsync_always:
             self._is_fsync_always = is_always
@@ -232,6 +242,8 @@ class ClusterServing:
         messages = replicas.commit(writes, now)
         if self._publishing.batches:
             self._publishing.send_released()
+        if self._tracking.is_active:
+            self._feed.subscribe()
         self.connections.send(messages, now)
         if now >= self._check_at:
             self._check(now)
@@ -269,6 +281,7 @@ class ClusterServing:
         self.connections.check(now, self.replicas.options.election_timeout_s)
         self.connections.connect(self.routing.wanted, now)
         self.forwarding.check()
+        self._feed.check(now)
         self.execution.retry_held()
         self.replicas.decline_if_refusing()
         self.health.log_changes(now)

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.runnable import Runnables
     from meridian_resp.session.slow_log import SlowLog
     from meridian_resp.session.statistics import Rates
+    from meridian_resp.session.tracking import Tracking
 
 
 @frozen
@@ -60,6 +61,7 @@ class StatisticsSources:
     accounting: Accounting
     expiry: Expiry
     pubsub: PubSub
+    tracking: Tracking
     scripts: Scripts
     functions: FunctionLibraries
     saving: Saving
@@ -70,8 +72,18 @@ class StatisticsSources:
 def collect_statistics(
     node: StatisticsSources, status: ReplicationStatus | None
 ) -> ServerStatistics:
-    statistics = _with_functions(_counters(node), node.functions)
+    statistics = _with_functions(_with_tracking(_counters(node), node.tracking), node.functions)
     return _with_replication(_with_disk(statistics, node.settings.dir), node, status)
+
+
+def _with_tracking(statistics: ServerStatistics, tracking: Tracking) -> ServerStatistics:
+    return evolve(
+        statistics,
+        tracking_clients=len(tracking.clients),
+        tracking_keys=tracking.table.key_count,
+        tracking_items=tracking.table.item_count,
+        tracking_prefixes=len(tracking.by_prefix),
+    )
 
 
 def _with_functions(statistics: ServerStatistics, source: FunctionLibraries) -> ServerStatistics:

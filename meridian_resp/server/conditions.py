@@ -68,6 +68,7 @@ class Conditions:
             and session.reply_mode is ReplyMode.ON
             and not session.consistency
             and not session.is_monitor
+            and session.tracking is None
             and not session.is_busy
             and not (session.protocol == 2 and session.is_subscriber)
         )

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp import errors
 from meridian_resp.commands.consistency import refusal_of_level, split_level
+from meridian_resp.commands.tracking import track_read
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import NotInMemory
@@ -305,6 +306,8 @@ class Dispatcher:
         except MustWait:
             session.is_waiting = True
             return False
+        if session.tracking is not None and not isinstance(outcome, (Slices, Later, WaitForKeys)):
+            self._context.server.tracking.end_command(session.tracking, arguments[0])
         if self._keyspace.ready:
             self.serve_blocked()
             self._context.enter(session)
@@ -445,6 +448,8 @@ class Dispatcher:
                     raise MustWait from None
                 return self.call(session, runnable, arguments)
             outcome = given_up
+        if session.tracking is not None:
+            track_read(context, session, runnable.spec, arguments)
         if isinstance(outcome, Slices):
             self._account_at_end(session, runnable, arguments, outcome)
         else:

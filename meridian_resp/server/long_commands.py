@@ -248,6 +248,7 @@ class LongCommands:
                 # skip the command.
                 session.put(reply)
                 session.backlog_at += 1
+                self._end_tracked(session)
                 self._output.mark_dirty(session)
         if load.blocked is not None:
             self._loading.remove(load.blocked)
@@ -310,7 +311,13 @@ class LongCommands:
         else:
             session.put(reply)
             self._output.mark_dirty(session)
+        if not isinstance(reply, RunAgain):
+            self._end_tracked(session)
         turns.resume(session)
+
+    def _end_tracked(self, session: Session) -> None:
+        if session.tracking is not None:
+            self._context.server.tracking.end_command(session.tracking)
 
 
 def _outcome_of(failure: Exception) -> bytes | RunAgain:

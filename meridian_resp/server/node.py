@@ -60,6 +60,7 @@ from meridian_resp.session.runnable import Runnables
 from meridian_resp.session.session import Session
 from meridian_resp.session.slow_log import SlowLog
 from meridian_resp.session.statistics import Rates, ServerStatistics
+from meridian_resp.session.tracking import Tracking
 from meridian_resp.types import collection_classes
 from storage import StorageError, StorageStatistics
 from storage.engine import Engine
@@ -136,6 +137,11 @@ class Node:
             # They are sent at once, and must leave room on each link for other messages.
             queued_bytes_max=settings.peer_queue_max_bytes // 2,
         )
+        self.tracking = Tracking(
+            keyspace.state, settings, table,
+            find_writer=self.context.find_writer, find_session=self.find_session,
+            mark_dirty=self.output.mark_dirty, request_tick=self.output.request_tick,
+        )  # fmt: skip
         self.long_commands = LongCommands(self.context, self.output)
         self._sync_wanted = Wakeup()
         self._map_changed = Wakeup()
@@ -212,6 +218,7 @@ class Node:
             self.conditions.remove_monitor,
             keyspace.watches.forget,
             self.pubsub.forget,
+            self.tracking.stop,
         ]
         if self.serving is not None:
             forgetting.append(self.serving.forwarding.forget)
@@ -556,6 +563,7 @@ class Node:
             accounting=self.accounting,
             expiry=self.expiry,
             pubsub=self.pubsub,
+            tracking=self.tracking,
             scripts=self.scripts,
             functions=self.functions,
             saving=self.saving,

@@ -95,6 +95,7 @@ class Reactor:
         self._engine = engine
         self._context = context
         self._keyspace = context.keyspace
+        self._tracking = context.server.tracking
         self._dispatcher = dispatcher
         self._turns = turns
         self._long_commands = long_commands
@@ -287,8 +288,10 @@ class Reactor:
         wait_offset = self._commit()
         dispatcher = self._dispatcher
         dispatcher.follow_memory()
-        must_sync = dispatcher.must_sync
-        if output.dirty:
+        must_sync, tracking = dispatcher.must_sync, self._tracking
+        if tracking.is_active:
+            tracking.send()
+        while output.dirty or (tracking.waiting and tracking.send_redirected()):
             dirty, output.dirty = output.dirty, []
             for session in dirty:
                 session.is_dirty = False
@@ -323,8 +326,11 @@ class Reactor:
         try:
             has_written = self._keyspace.commit() is not None
         except StorageError as failure:
+            self._tracking.take_changes()
             self._fail_tick(failure)
             return None
+        if self._tracking.changes:
+            self._tracking.commit()
         self._events_max = WRITING_EVENTS_MAX if has_written else EVENTS_MAX
         return self._wait_offset
 
@@ -368,7 +374,7 @@ class Reactor:
         synced = self._engine.synced_offset
         for session in self._output.on_synced(synced):
             self._turns.queue_to_run(session)
-        if self._cluster is not None:
+        if self._cluster is not None or self._tracking.waiting:
             self._output.request_tick()
         if self._output.closing:
             self._close_now()

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from cluster.slots import slot_of
 from meridian_resp import errors
+from meridian_resp.commands.tracking import track_read
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY
 from meridian_resp.routing.routing import common_slot
@@ -69,6 +70,8 @@ class ScriptCalls:
             if not runnable.spec.flags & (Flag.NOSCRIPT | Flag.MAY_REPLICATE)
             and (router is None or _has_one_key(runnable))
         }
+        #: Empty for a tracking client, whose reads must be recorded.
+        self._unchecked = self._usual
         self.allows_all = False
         self._client: Session
         self._run: Run
@@ -82,7 +85,8 @@ class ScriptCalls:
         if not context.server.is_in_transaction:
             self._keyspace.begin_transaction()
         self._run = run
-        self._client = context.session
+        self._client = context.script_client = context.session
+        self._unchecked = self._usual if self._client.tracking is None else {}
         if self._router is not None:
             self._slot = common_slot(run.command[3 : 3 + run.key_count])
         self._was_in_transaction = context.server.is_in_transaction
@@ -94,6 +98,7 @@ class ScriptCalls:
     def end(self, run: Run, took_s: float) -> None:
         context, client = self._context, self._client
         context.server.is_in_transaction = self._was_in_transaction
+        context.script_client = None
         if run.is_busy:
             self._busy.end()
         if not self._was_in_transaction:
@@ -120,7 +125,7 @@ class ScriptCalls:
         self._context.enter(self._session)
 
     def call(self, arguments: list[bytes]) -> bytes:
-        runnable = self._usual.get(arguments[0])
+        runnable = self._unchecked.get(arguments[0])
         run = self._run
         if (
             runnable is None
@@ -164,6 +169,10 @@ class ScriptCalls:
             self._run.has_written = True
         outcome = self._dispatcher.call(self._session, runnable, arguments)
         self._context.database = self._session.database
+        tracking = self._client.tracking
+        if tracking and track_read(self._context, self._client, runnable.spec, arguments):
+            declared = self._run.command[3 : 3 + self._run.key_count]  # as in Redis 7.0
+            self._context.server.tracking.remember(tracking, declared)
         return self._encoded(runnable, arguments, outcome)
 
     def _encoded(self, runnable: Runnable, arguments: list[bytes], outcome: Outcome) -> bytes:

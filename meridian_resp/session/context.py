@@ -23,9 +23,10 @@ if TYPE_CHECKING:
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.registry import CommandSpec, CommandTable
     from meridian_resp.session.script_port import FunctionPort, ScriptPort
-    from meridian_resp.session.session import Session
+    from meridian_resp.session.session import Origin, Session
     from meridian_resp.session.slow_log import SlowLog
     from meridian_resp.session.statistics import ServerStatistics
+    from meridian_resp.session.tracking import Tracking
     from storage import StorageStatistics
 
 T = TypeVar("T")
@@ -44,6 +45,7 @@ class ServerPort(Protocol):
     slow_log: SlowLog
     latency: LatencyMonitor
     pubsub: PubSub
+    tracking: Tracking
     #: A transaction or script is running, so commands must not wait.
     is_in_transaction: bool
     scripts: ScriptPort
@@ -155,8 +157,8 @@ class Context:
     """The context of the running command. There is one object per node."""
 
     __slots__ = (
-        "command", "commands", "database", "effects", "keyspace", "now_ms", "random", "server",
-        "session", "settings", "ticks",
+        "command", "commands", "database", "effects", "keyspace", "now_ms", "random",
+        "script_client", "server", "session", "settings", "ticks",
     )  # fmt: skip
 
     session: Session
@@ -182,6 +184,8 @@ class Context:
         #: Unix milliseconds, the same for all commands of a tick.
         self.now_ms = 0
         self.ticks = 0
+        #: The client whose script is running. `session` is then that of the script.
+        self.script_client: Session | None = None
 
     def begin_tick(self, now_ms: int) -> None:
         """Sets the time for all commands of the tick."""
@@ -196,6 +200,13 @@ class Context:
         then closed.
         """
         self.session.changed_in_tick = self.ticks
+
+    def find_writer(self) -> Origin:
+        """Returns the client of the running command. Its id is negated while its script runs."""
+        if self.script_client is None:
+            return self.session.origin
+        node, identifier = self.script_client.origin
+        return node, -identifier
 
     def enter(self, session: Session) -> None:
         """Switches to a session."""

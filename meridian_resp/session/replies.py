@@ -172,6 +172,13 @@ class ReplyQueue:
         """Returns whether there are replies that may not be sent yet."""
         return any(isinstance(one, PendingReply) and not one.is_settled for one in self.waiting)
 
+    def find_pending(self) -> list[PendingReply]:
+        """Returns the replies of earlier ticks that may not be sent yet."""
+        found = [one for one in self.waiting if isinstance(one, PendingReply)]
+        for place in found:  # also visits the appended ones
+            found += [one for one in place.parts if isinstance(one, PendingReply)]
+        return [one for one in found if not one.is_settled]
+
     def take(self, bytes_max: int) -> bytes | memoryview:
         """Removes and returns the next bytes to send: small replies joined, or a large one."""
         waiting = self.waiting

@@ -8,16 +8,21 @@ from __future__ import annotations
 import enum
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+import attrs
+
 from meridian_resp.protocol.replies import Parts, Reply, encode
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.protocol.requests import RequestParser
-from meridian_resp.session.replies import LongReply, ReplyQueue
+from meridian_resp.session.replies import LongReply, PendingReply, ReplyQueue
 
 if TYPE_CHECKING:
     from cluster.replication.group import Group
     from meridian_resp.keyspace.database import Database
     from meridian_resp.protocol.requests import ProtocolError
     from meridian_resp.session.registry import CommandSpec
+
+#: Identifies a client in a cluster: the peer that has forwarded its request or None, and its id.
+Origin = tuple[object, int]
 
 
 class ReplyMode(enum.Enum):
@@ -61,6 +66,44 @@ class Outlet(Protocol):
         """Sends the session's replies of this tick, if necessary after the log is fsynced up to
         an offset.
         """
+
+
+@attrs.frozen
+class TrackingOptions:
+    """The arguments of CLIENT TRACKING ON, except prefixes. `redirect` is a client id, or 0."""
+
+    redirect: int = 0
+    is_broadcast: bool = False
+    is_opt_in: bool = False
+    is_opt_out: bool = False
+    is_no_loop: bool = False
+
+
+@attrs.define(eq=False)
+class TrackingClient:
+    """The state of a client with CLIENT TRACKING ON; see tracking.py.
+
+    Attributes:
+        is_caching_given: CLIENT CACHING applies to the next command or transaction.
+        has_read: it may have cached a value since the last invalidation of all keys.
+        reading: the tracked keys of the running command.
+        overtaken: those of them that were invalidated while the command was running.
+        due: invalidations to send, each an encoded array of keys, or None for all keys.
+        held: redirected invalidations that wait for the replies in `awaited`.
+    """
+
+    session: Session
+    options: TrackingOptions
+    prefixes: set[bytes] = attrs.Factory(set)
+    is_caching_given: bool = False
+    is_redirect_broken: bool = False
+    has_read: bool = False
+    reading: set[bytes] = attrs.Factory(set)
+    overtaken: set[bytes] = attrs.Factory(set)
+    due: list[bytes | None] = attrs.Factory(list)
+    due_bytes: int = 0
+    held: list[bytes | None] = attrs.Factory(list)
+    awaited: list[PendingReply] = attrs.Factory(list)
 
 
 class Session:
@@ -125,6 +168,7 @@ class Session:
         "reply_mode",
         "shard_channels",
         "soft_limit_since_s",
+        "tracking",
         "user",
         "watch_dirty",
         "watch_requests",
@@ -190,6 +234,8 @@ class Session:
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
+        #: None unless CLIENT TRACKING is on.
+        self.tracking: TrackingClient | None = None
         #: Whether its commands may run on the plain path; set by `Conditions`.
         self.is_plain = False
         # Totals.
@@ -271,6 +317,10 @@ class Session:
         taken = self.backlog, self.backlog_at
         self.backlog, self.backlog_at = [], 0
         return taken
+
+    @property
+    def origin(self) -> Origin:
+        return None, self.identifier
 
     @property
     def is_subscriber(self) -> bool:

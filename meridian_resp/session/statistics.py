@@ -103,6 +103,7 @@ class ServerStatistics:
         expiry_seconds: time spent in the active expiry cycle.
         channels, patterns, shard_channels: number of channels, patterns and shard channels with
             subscribers.
+        tracking_keys, tracking_items: keys in the tracking table, and their clients.
         scripts, lua_bytes: number of stored scripts, and memory of Lua.
         libraries, functions, function_bytes: number of function libraries, number of their
             functions, and their memory.
@@ -161,6 +162,10 @@ class ServerStatistics:
     channels: int = 0
     patterns: int = 0
     shard_channels: int = 0
+    tracking_clients: int = 0
+    tracking_keys: int = 0
+    tracking_items: int = 0
+    tracking_prefixes: int = 0
     changes: int = 0
     changes_since_save: int = 0
     cache_bytes: int = 0

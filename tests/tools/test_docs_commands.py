@@ -78,5 +78,4 @@ def test_own_commands_have_no_redis_version() -> None:
 
 def test_unsupported_features_are_marked() -> None:
     rows = commands_page().splitlines()
-    for name in ("CLIENT TRACKING", "CLIENT CACHING", "SCRIPT DEBUG"):
-        assert "not supported" in next(row for row in rows if row.startswith(f"| `{name} "))
+    assert "not supported" in next(row for row in rows if row.startswith("| `SCRIPT DEBUG "))

@@ -66,20 +66,6 @@ def test_no_evict() -> None:
     assert not runner.session.is_no_evict
 
 
-def test_tracking_is_refused_and_reported_as_off() -> None:
-    runner = ServerRunner()
-    assert runner.run("client tracking on").startswith(b"-ERR client tracking is not supported")
-    assert runner.run("client tracking off") == b"+OK\r\n"
-    assert runner.run("client tracking x") == b"-ERR syntax error\r\n"
-    assert runner.run("client caching yes").startswith(b"-ERR CLIENT CACHING can be called only")
-    assert runner.run("client getredir") == b":-1\r\n"
-    assert runner.run("client trackinginfo") == (
-        b"*6\r\n$5\r\nflags\r\n*1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n"
-        b"$8\r\nprefixes\r\n*0\r\n"
-    )
-    assert runner.resp3().run("client trackinginfo").startswith(b"%3\r\n$5\r\nflags\r\n~1\r\n")
-
-
 @pytest.mark.parametrize("name", ["client", "command", "config", "slowlog", "latency", "memory"])
 def test_help_lists_the_subcommands_that_exist(name: str) -> None:
     runner = ServerRunner()
