@@ -7,6 +7,7 @@ Every third history has planned changes only. Its clients must see no error.
 
 With `--mixed`, the clients are those of mixed_clients.py, and most events are moves and splits.
 The servers then evict keys in every third history, and redirect clients in another third.
+The clients of caching_clients.py run beside them.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from itertools import combinations
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -40,6 +42,7 @@ from tests.harness.histories import Error, History, ask
 from tests.harness.joined_servers import Client, JoinedServers, joined
 from tests.harness.mixed_clients import CACHED_BYTES, MixedClients, Mode
 from tests.harness.simulated_server import request
+from tests.sim.caching_clients import CachingClients
 from tests.sim.collection_client import CollectionClient
 from tests.sim.replication.maps import Maps, wanted
 
@@ -123,6 +126,7 @@ class _World:
     async def run_mixed(self, mode: Mode) -> None:
         random, stop = self.random, trio.Event()
         clients = MixedClients(self._connect, random, self.levels[0], elements=30, mode=mode)
+        caches, stop_caches = CachingClients(self.servers, random), trio.Event()
 
         async def flush_all(number: int) -> None:
             await clients.flush()
@@ -131,6 +135,7 @@ class _World:
         random.shuffle(events)
         async with trio.open_nursery() as background:
             background.start_soon(self._spread_maps)
+            background.start_soon(caches.run, stop_caches)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(clients.run, stop)
                 nursery.start_soon(self._compare_copies, stop)
@@ -142,12 +147,17 @@ class _World:
                     await trio.sleep(random.uniform(0, 2))
                 stop.set()
             await self._settle(with_leaders=True)
+            await self._lose_messages()
+            await self._settle(with_leaders=True)
+            await trio.sleep(3)
+            stop_caches.set()
             await trio.sleep(3)  # keys expire, and split partitions count theirs
+            await caches.check()
             await self._check_keys(mode)
             await clients.check()
             await self._check_storage()
             background.cancel_scope.cancel()
-        self.counts += clients.counts
+        self.counts += clients.counts + caches.counts
 
     @asynccontextmanager
     async def _connect(self, port: int = 0) -> AsyncIterator[Client]:
@@ -362,6 +372,15 @@ class _World:
         for _ in range(self.random.choice((1, 5))):
             self.servers.disconnect(number, self.random.choice(_NUMBERS))
             await trio.sleep(0.3)
+
+    async def _lose_messages(self) -> None:
+        """Breaks links one by one. An election would empty the caches, and hide a stale value."""
+        for first, second in self.random.sample(list(combinations(_NUMBERS, 2)), 3):
+            self.servers.held |= {(first, second), (second, first)}
+            await trio.sleep(0.5)
+            self.servers.disconnect(first, second)
+            self.servers.heal()
+            await trio.sleep(0.5)
 
     async def fill_disk(self, number: int) -> None:
         calls = self.random.sample(("append", "write"), self.random.choice((1, 2)))

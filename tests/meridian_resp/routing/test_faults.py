@@ -15,11 +15,13 @@ from meridian_resp.keyspace.database import SHARD_MASK
 from meridian_resp.keyspace.element_access import ElementAccess
 from meridian_resp.keyspace.memory_limit import MemoryLimit
 from meridian_resp.keyspace.values import ABSENT
+from meridian_resp.routing.change_feed import ChangeFeed
 from meridian_resp.routing.forwarding import Forwarding, Request
 from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.routing.routing import Routing
 from meridian_resp.server.value_loading import ValueLoading
+from meridian_resp.session.tracking import Tracking
 from tests.harness.effort import effort
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.sim.server_simulation import run_seed
@@ -37,7 +39,8 @@ def test_random_histories_are_linearizable(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", effort([1, 2], range(30)))
 def test_all_data_types_survive_moves_splits_and_kills(seed: int) -> None:
-    assert run_seed(seed, is_mixed=True)["replies"] > 100
+    counts = run_seed(seed, is_mixed=True)
+    assert counts["replies"] > 100 and counts["cached values"]
 
 
 def repeat_unanswered_writes(patch: pytest.MonkeyPatch) -> None:
@@ -159,6 +162,14 @@ def compare_at_any_index(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Repairs, "_apply", lambda *_: True)
 
 
+def keep_caches_when_a_route_is_lost(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(ChangeFeed, "follow_routes", lambda self: None)
+
+
+def fill_caches_from_followers(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Tracking, "needs_leader", lambda *_: False)
+
+
 @pytest.mark.skipif(effort(True, False), reason="takes minutes; make test-long runs it")
 @pytest.mark.slow
 @pytest.mark.timeout(600)
@@ -168,10 +179,12 @@ def compare_at_any_index(patch: pytest.MonkeyPatch) -> None:
         (scan_in_an_order_of_the_node, 0, "wrong elements in .SCAN"),
         (compare_at_any_index, 0, "the copies differ"),
         (evict_keys_without_expiry, 1, "wrong (reply|elements)"),
-        (evict_without_logging, 1, "is back"),
+        (evict_without_logging, 1, "is back|wrong number of keys"),
         (load_nothing_after_a_takeover, 1, "exceeds maxmemory"),
         (redirect_a_forwarded_request, 2, "wrong reply"),
         (redirect_to_the_first_leader, 2, "endless redirects"),
+        (keep_caches_when_a_route_is_lost, 0, "is stale"),
+        (fill_caches_from_followers, 0, "is stale"),
     ],
 )
 def test_mixed_clients_find_a_planted_bug(
