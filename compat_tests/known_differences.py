@@ -377,8 +377,10 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "version",
         "INFO server, HELLO, LOLWUT",
         "redis_version of the server",
-        "the compatible redis_version, and its own version in meridian_version",
-        "Clients choose features by redis_version.",
+        "redis_version 7.4.0, and its own version in meridian_version. Commands that 7.0 has "
+        "reply as in 7.0: XINFO has no `inactive` and `active-time`, scores have up to 17 digits, "
+        "small lists and sets are not `listpack`, and scripts have no `os.clock`",
+        "Clients use field expiry and client-side caching only if the version is at least 7.4.",
     ),
     KnownDifference(
         "client-setinfo",

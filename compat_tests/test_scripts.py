@@ -70,7 +70,7 @@ redis.log(redis.LOG_DEBUG)
 redis.log('x', 'y')
 redis.log(10, 'y')
 return redis.log(redis.LOG_DEBUG, 'quiet', 1, {}, 2)
-return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}
+return {redis.REDIS_VERSION:match('^7%.'), math.floor(redis.REDIS_VERSION_NUM / 65536)}
 return {redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING}
 return {redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL}
 return redis.acl_check_cmd('set', 'a', 'b')

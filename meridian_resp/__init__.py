@@ -4,5 +4,6 @@ from __future__ import annotations
 
 __version__ = "0.1.0"
 
-#: The version of Redis with which commands and replies are compatible. INFO and HELLO return it.
-REDIS_VERSION = "7.0.15"
+#: INFO and HELLO return this version, and clients choose their commands by it. Clients take 8 to
+#: mean that JSON and search exist.
+REDIS_VERSION = "7.4.0"

@@ -35,12 +35,7 @@ def test_redis_py_with_a_redirect(client: Any, url: str) -> None:
 
 
 def test_the_cache_of_redis_py(client: Any, url: str, failover: Callable[[], None]) -> None:
-    with (
-        pytest.MonkeyPatch.context() as patch,
-        redis.Redis.from_url(url, protocol=3, cache_config=CacheConfig()) as reader,
-    ):
-        # redis-py refuses servers that report a version before 7.4.
-        patch.setattr("redis.connection.CacheProxyConnection.MIN_ALLOWED_VERSION", "7.0.0")
+    with redis.Redis.from_url(url, protocol=3, cache_config=CacheConfig()) as reader:
         client.set("{app}price", 1)
         assert reader.get("{app}price") == b"1"
         assert reader.get_cache().size == 1
