@@ -46,7 +46,7 @@ class Settings(Parameters):
     is_like_redis: bool = False
     _provenances: dict[str, Provenance] = attrs.field(factory=dict, init=False)
     _hooks: dict[str, list[ChangeHook]] = attrs.field(factory=dict, init=False)
-    _always_applied: set[str] = attrs.field(factory=set, init=False)
+    _reloads: dict[str, ChangeHook] = attrs.field(factory=dict, init=False)
 
     def origin(self, name: str) -> Provenance:
         """Where the value of an option came from.
@@ -81,19 +81,23 @@ class Settings(Parameters):
         text: str = parameter.type.format(self.value(parameter))
         return text.encode("utf-8", "surrogateescape")
 
-    def on_change(self, name: str, hook: ChangeHook, *, even_if_equal: bool = False) -> None:
+    def on_change(self, name: str, hook: ChangeHook) -> None:
         """Calls `hook` after CONFIG SET has given the option another value.
 
         The hook reads the new value from these settings. If it raises `ValueRefusedError`, the
         whole CONFIG SET is undone. A hook of several options is called once per CONFIG SET.
-        With `even_if_equal`, setting the current value counts as a change.
 
         Raises:
             KeyError: no such option.
         """
         self._hooks.setdefault(_known(name).attribute, []).append(hook)
-        if even_if_equal:
-            self._always_applied.add(_known(name).attribute)
+
+    def on_set(self, name: str, reload: ChangeHook) -> None:
+        """Like `on_change`, for a hook that reads files. It is also called for an equal value.
+
+        It runs after all other hooks, since it cannot be undone: the old files may be gone.
+        """
+        self._reloads[_known(name).attribute] = reload
 
     def change(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
         """Applies CONFIG SET to all pairs or to none.
@@ -160,24 +164,25 @@ class Settings(Parameters):
 
         If a hook refuses, all values are restored and the earlier hooks are called again.
         """
-        called: list[ChangeHook] = []
+        due: dict[ChangeHook, str] = {}
         for request in requests:
-            parameter = request.parameter
-            is_equal = self.value(parameter) == before[parameter]
-            if is_equal and parameter.attribute not in self._always_applied:
-                continue
-            for hook in self._hooks.get(parameter.attribute, ()):
-                if hook in called:
-                    continue
-                try:
-                    hook()
-                except ValueRefusedError as error:
-                    self._restore(before)
-                    for earlier in called:
-                        with contextlib.suppress(ValueRefusedError):  # a file may be gone
-                            earlier()
-                    raise RefusedChangeError(request.name, error.reason) from None
-                called.append(hook)
+            if self.value(request.parameter) != before[request.parameter]:
+                for hook in self._hooks.get(request.parameter.attribute, ()):
+                    due.setdefault(hook, request.name)
+        for request in requests:
+            if reload := self._reloads.get(request.parameter.attribute):
+                due.setdefault(reload, request.name)
+        called: list[ChangeHook] = []
+        for hook, name in due.items():
+            try:
+                hook()
+            except ValueRefusedError as error:
+                self._restore(before)
+                for earlier in called:
+                    with contextlib.suppress(ValueRefusedError):  # the others are still undone
+                        earlier()
+                raise RefusedChangeError(name, error.reason) from None
+            called.append(hook)
 
 
 @attrs.frozen(kw_only=True)

@@ -16,7 +16,7 @@ logger = logging.getLogger(__name__)
 
 _OPTIONS: Final = (
     "tls-cert-file", "tls-key-file", "tls-key-file-pass", "tls-ca-cert-file", "tls-ca-cert-dir",
-    "tls-auth-clients", "tls-protocols", "tls-ciphers",
+    "tls-auth-clients", "tls-protocols", "tls-ciphers", "tls-port",
 )  # fmt: skip
 _VERIFY_MODES: Final = {
     ClientCertificates.NO: ssl.CERT_NONE,
@@ -42,10 +42,9 @@ class TlsContextSource:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._context = load_context(settings) if settings.tls_port else None
-        settings.on_change("tls-port", self._reload)
         for name in _OPTIONS:
             # As in Redis, setting the same path reads a renewed file.
-            settings.on_change(name, self._reload, even_if_equal=True)
+            settings.on_set(name, self._reload)
 
     def current(self) -> ssl.SSLContext:
         assert self._context is not None, "only used with tls-port"

@@ -182,6 +182,21 @@ def test_config_set(tmp_path: Path, authority: Authority, stranger: Credentials)
             assert early.ask("PING") == b"+PONG"
 
 
+def test_a_refused_config_set_admits_no_stranger(
+    tmp_path: Path, authority: Authority, ours: Credentials
+) -> None:
+    """The old options cannot be applied again, because their key is gone."""
+    old, number = authority.sign("old"), free_port()
+    options = ("--tls-port", str(number), *options_of(old))
+    with running(tmp_path, *options) as server, server.connect() as plain:
+        Path(old.key).unlink()
+        files = f"tls-cert-file {ours.certificate} tls-key-file {ours.key}"
+        reply = plain.ask(f"CONFIG SET {files} tls-auth-clients no port {number}")
+        assert b"Unable to listen" in reply
+        assert not is_served(number, ours.client_context(shows_certificate=False))
+        assert is_served(number, ours.client_context())
+
+
 def test_a_directory_of_authorities(tmp_path: Path, ours: Credentials) -> None:
     trusted, number = tmp_path / "trusted", free_port()
     trusted.mkdir()
