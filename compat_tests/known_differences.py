@@ -403,8 +403,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "no-touch",
         "CLIENT NO-TOUCH",
         "since 7.2, the client's commands change neither idle times nor the order of eviction",
-        "sets the flag T. Reads never change OBJECT IDLETIME, but always count for eviction",
-        "The order of eviction is that of the cache, which all clients share.",
+        "applies to reads. Writes, scripts, transactions, requests that are forwarded to another "
+        "node, and reads that must load a large collection may still delay an eviction",
+        "The order of eviction is that of the leader's cache, which must keep changed keys.",
     ),
     KnownDifference(
         "tls-ports",

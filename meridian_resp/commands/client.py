@@ -57,7 +57,7 @@ HELP = (
     ),
     ("TRACKINGINFO", "State of client-side caching on this connection."),
     ("NO-EVICT (ON|OFF)", "Set a flag without effect: clients are never evicted."),
-    ("NO-TOUCH (ON|OFF)", "Set a flag without effect: reads still count for eviction."),
+    ("NO-TOUCH (ON|OFF)", "Set whether the reads of this connection are ignored for eviction."),
 )
 
 
@@ -187,7 +187,7 @@ def client_no_evict(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "NO-TOUCH", container="client", arity=3, flags=OWN, group=Group.CONNECTION, since="7.2.0",
-    summary="Sets a flag without effect: reads still count for eviction.",
+    summary="Sets whether the reads of this connection are ignored for eviction.",
     complexity="O(1)", categories=["@connection"],
     arguments=[
         Argument("enabled", "oneof", arguments=(
@@ -199,6 +199,7 @@ def client_no_evict(context: Context, arguments: list[bytes]) -> Reply:
 def client_no_touch(context: Context, arguments: list[bytes]) -> Reply:
     """CLIENT NO-TOUCH ON|OFF."""
     context.session.is_no_touch = switch_argument(arguments[2], b"ON", b"OFF")
+    context.server.change_state(context.session)
     return OK
 
 

@@ -26,6 +26,7 @@ from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
 from meridian_resp.server.conditions import Conditions, has_writes, needs_map, needs_memory
+from meridian_resp.server.no_touch import run_without_touch
 from meridian_resp.session.outcomes import (
     Later,
     NotYet,
@@ -438,7 +439,10 @@ class Dispatcher:
         context.command = runnable.spec, arguments
         started = time.perf_counter()
         try:
-            outcome = runnable.handler(context, arguments)
+            if session.is_no_touch:
+                outcome = run_without_touch(context, runnable, arguments)
+            else:
+                outcome = runnable.handler(context, arguments)
             if context.effects.pending:
                 self._keyspace.apply()
         except Exception as failure:

@@ -79,6 +79,22 @@ def test_unused_keys_are_deleted(policy: str) -> None:
     assert again.ask(again.connect(), "DBSIZE", "GET key:0") == b":%d\r\n$-1\r\n" % size
 
 
+@pytest.mark.parametrize(
+    ("mode", "read", "is_use"),
+    [("ON", "MGET", False), ("ON", "TOUCH", True), ("OFF", "MGET", True)],
+)
+def test_reads_with_no_touch_keep_no_key(mode: str, read: str, is_use: bool) -> None:
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect()
+    keys = [f"read:{number}" for number in range(20)]
+    server.ask(client, "CONFIG SET maxmemory-policy allkeys-lru", f"CLIENT NO-TOUCH {mode}")
+    server.ask(client, *[f"SET {key} 1" for key in keys])
+    for number in range(500):
+        server.ask(client, request("SET", f"key:{number}", VALUE), request(read, *keys))
+    left = int(server.ask(client, request("EXISTS", *keys))[1:])
+    assert left > 10 if is_use else left == 0
+
+
 @pytest.mark.parametrize("policy", ["volatile-lru", "volatile-lfu", "volatile-ttl"])
 @pytest.mark.parametrize("lasting", [20, 120], ids=["few", "most"])
 def test_only_keys_that_expire_are_deleted(policy: str, lasting: int) -> None:
