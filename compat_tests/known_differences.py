@@ -395,7 +395,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "XACKDEL, SET IFEQ, IFNE, IFDEQ and IFDNE, DELEX, DIGEST, MSETEX, DELIFEQ",
         "unknown in 7.0",
         "as in Redis 8.8, and DELIFEQ as in Valkey 9.1. A blocked XREAD with + gets all entries "
-        "that wake it. WAITAOF returns 0 and 0 in a transaction, or if it asks for no copy",
+        "that wake it. SET refuses NX or XX beside a comparison in any order. WAITAOF returns 0 "
+        "and 0 in a transaction, or if it asks for no copy",
         "Locks and queues need fewer scripts with them. WAITAOF counts only copies that it has "
         "seen fsynced.",
     ),
