@@ -14,7 +14,7 @@ from meridian_resp.session.session import ReplyMode
 from tests.harness.fake_server import ServerRunner
 
 HELLO2 = (
-    b"*14\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$6\r\n%b\r\n$5\r\nproto\r\n:2\r\n"
+    b"*14\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$%d\r\n%b\r\n$5\r\nproto\r\n:2\r\n"
     b"$2\r\nid\r\n:1\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n"
     b"$7\r\nmodules\r\n*0\r\n"
 ) % (len(REDIS_VERSION), REDIS_VERSION.encode())
