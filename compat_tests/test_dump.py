@@ -98,7 +98,7 @@ def test_options(both: Both) -> None:
 
 def test_malformed_payloads_change_nothing(both2: Both) -> None:
     both2.do("SET", "key", "kept")
-    for wrong in (b"", b"short", payload(b"\0\0", 11), payload(b"\0\0")[:-8] + bytes(8)):
+    for wrong in (b"", b"short", payload(b"\0\0", 79), payload(b"\0\0")[:-8] + bytes(8)):
         both2.error("version or checksum", "RESTORE", "key", 0, wrong, "REPLACE")
     for body in (
         b"\x63\0", b"\0\x3fa", b"\x01\0", b"\x02\x02\x01a\x01a", b"\0\xc3\x02\x03\x20\0",

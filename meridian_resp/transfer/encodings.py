@@ -1,4 +1,4 @@
-"""The encodings of Redis: lengths, strings, LZF, intsets, listpacks and ziplists.
+"""The encodings of Redis: lengths, strings, LZF, intsets, listpacks, ziplists and zipmaps.
 
 Decoded bytes come from clients. Malformed ones raise CommandError. A claimed length alone
 never causes an allocation.
@@ -192,3 +192,21 @@ def _ziplist_item(cursor: Cursor) -> bytes:
         return b"%d" % (first - 0xF1)
     require(first in _ZIPLIST_INTEGERS)
     return cursor.decimal(_ZIPLIST_INTEGERS[first])
+
+
+def zipmap_items(data: bytes) -> Iterator[bytes]:
+    cursor = Cursor(data, len(data) - 1)
+    claimed, count = cursor.byte(), 0
+    require(data[-1] == _END)
+    while cursor.at < cursor.end:
+        yield cursor.take(_zipmap_length(cursor))
+        length, unused = _zipmap_length(cursor), cursor.byte()
+        yield cursor.take(length + unused)[:length]
+        count += 1
+    require(claimed in (count, 0xFE))
+
+
+def _zipmap_length(cursor: Cursor) -> int:
+    first = cursor.byte()
+    require(first != _END)
+    return cursor.unsigned(4) if first == 0xFE else first

@@ -68,6 +68,21 @@ def read_table(cursor: Cursor, string: ReadString, check: Check) -> Steps[Hash]:
     return value
 
 
+def read_valkey_table(cursor: Cursor, string: ReadString, check: Check) -> Steps[Hash]:
+    """Decodes fields, each with its value and its expiry or -1. Raises CommandError."""
+    value, paused_at = Hash(), cursor.at
+    for _ in range(cursor.length()):
+        field, text = (yield from string(is_value=False)), (yield from string(is_value=True))
+        at_ms = int.from_bytes(cursor.take(_TIME_BYTES), "little", signed=True)
+        require(at_ms != 0)
+        _add(value, field, text, 0 if at_ms == -1 else at_ms, check)
+        if not len(value) % _SLICE_FIELDS or cursor.at > paused_at + _SLICE_BYTES:
+            paused_at = cursor.at
+            yield
+    require(len(value) > 0)
+    return value
+
+
 def read_listpack(cursor: Cursor, string: ReadString, check: Check) -> Steps[Hash]:
     """Decodes a listpack with a field, a value and an expiry in turn. Raises CommandError."""
     cursor.take(_TIME_BYTES)  # the earliest expiry

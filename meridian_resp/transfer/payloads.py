@@ -28,8 +28,15 @@ from meridian_resp.transfer.encodings import (
     listpack_items,
     require,
     ziplist_items,
+    zipmap_items,
 )
-from meridian_resp.transfer.hashes import EXPIRING_VERSION, read_listpack, read_table, write_hash
+from meridian_resp.transfer.hashes import (
+    EXPIRING_VERSION,
+    read_listpack,
+    read_table,
+    read_valkey_table,
+    write_hash,
+)
 from meridian_resp.transfer.streams import StreamReader, write_stream
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.lists.value import List, Splice
@@ -38,6 +45,10 @@ from meridian_resp.types.sorted_sets.value import SortedSet
 from meridian_resp.types.streams.value import Stream
 
 RDB_VERSION: Final = 10
+#: The version of Valkey 9. From type 22 on, its types differ from those of Redis.
+VALKEY_VERSION: Final = 80
+#: Version 14 is that of Redis 8.8.
+READABLE_VERSIONS: Final = frozenset({*range(15), VALKEY_VERSION})
 WRONG_FOOTER: Final = "ERR DUMP payload version or checksum are wrong"
 TOO_COMPRESSED: Final = "ERR DUMP payload takes too much memory when it is decompressed"
 #: A decoded value may take this much memory, plus `_MEMORY_PER_BYTE_MAX` for each byte of its
@@ -67,6 +78,7 @@ class RdbType(enum.IntEnum):
     SORTED_SET_TEXT = 3
     HASH = 4
     SORTED_SET = 5
+    HASH_ZIPMAP = 9
     LIST_ZIPLIST = 10
     SET_INTSET = 11
     SORTED_SET_ZIPLIST = 12
@@ -77,8 +89,13 @@ class RdbType(enum.IntEnum):
     SORTED_SET_LISTPACK = 17
     LIST_OF_LISTPACKS = 18
     STREAM = 19
+    SET_LISTPACK = 20
+    STREAM_WITH_ACTIVE_TIMES = 21
+    EXPIRING_HASH_OF_VALKEY = 22
     EXPIRING_HASH = 24
     EXPIRING_HASH_LISTPACK = 25
+    STREAM_WITH_PRODUCERS = 26
+    STREAM_WITH_RELEASED = 27
 
 
 _Unpack = Callable[[bytes], Iterator[bytes]]
@@ -89,6 +106,7 @@ _COLLECTIONS: Final[dict[int, tuple[type[Collection], _Unpack | None]]] = {
     RdbType.SORTED_SET_TEXT: (SortedSet, None),
     RdbType.HASH: (Hash, None),
     RdbType.SORTED_SET: (SortedSet, None),
+    RdbType.HASH_ZIPMAP: (Hash, zipmap_items),
     RdbType.LIST_ZIPLIST: (List, ziplist_items),
     RdbType.SET_INTSET: (Set, intset_items),
     RdbType.SORTED_SET_ZIPLIST: (SortedSet, ziplist_items),
@@ -97,13 +115,21 @@ _COLLECTIONS: Final[dict[int, tuple[type[Collection], _Unpack | None]]] = {
     RdbType.HASH_LISTPACK: (Hash, listpack_items),
     RdbType.SORTED_SET_LISTPACK: (SortedSet, listpack_items),
     RdbType.LIST_OF_LISTPACKS: (List, None),
+    RdbType.SET_LISTPACK: (Set, listpack_items),
+}
+#: Each revision of the encoding of streams adds to the one before it.
+STREAM_REVISIONS: Final[dict[int, int]] = {
+    RdbType.STREAM_WITHOUT_COUNTERS: 1,
+    RdbType.STREAM: 2,
+    RdbType.STREAM_WITH_ACTIVE_TIMES: 3,
+    RdbType.STREAM_WITH_PRODUCERS: 4,
+    RdbType.STREAM_WITH_RELEASED: 5,
 }
 _EXPIRING_HASHES: Final[dict[int, Callable[..., Steps[Hash]]]] = {
+    RdbType.EXPIRING_HASH_OF_VALKEY: read_valkey_table,
     RdbType.EXPIRING_HASH: read_table,
     RdbType.EXPIRING_HASH_LISTPACK: read_listpack,
 }
-#: The version of Redis 8.8, the newest that is known to have the same encodings of hashes.
-_EXPIRING_VERSION_MAX: Final = 14
 
 
 def write_payload(value: bytes | Collection) -> Steps[bytes]:
@@ -165,8 +191,8 @@ class PayloadReader:
 
     def read_collection(self) -> Steps[Collection]:
         cursor, rdb_type = self._cursor, (yield from self._read_type())
-        if rdb_type in (RdbType.STREAM, RdbType.STREAM_WITHOUT_COUNTERS):
-            return (yield from self._read_stream(has_counters=rdb_type == RdbType.STREAM))
+        if rdb_type in STREAM_REVISIONS:
+            return (yield from self._read_stream(STREAM_REVISIONS[rdb_type]))
         if rdb_type in _EXPIRING_HASHES:
             made = yield from _EXPIRING_HASHES[rdb_type](cursor, self._string, self._check)
             require(cursor.at == cursor.end)
@@ -201,23 +227,25 @@ class PayloadReader:
         return codes
 
     def _read_type(self) -> Steps[int]:
-        yield from self._check_footer()
-        return self._cursor.byte()
+        version, rdb_type = (yield from self._check_footer()), self._cursor.byte()
+        if rdb_type >= RdbType.EXPIRING_HASH_OF_VALKEY:
+            require((version == VALKEY_VERSION) == (rdb_type == RdbType.EXPIRING_HASH_OF_VALKEY))
+        return rdb_type
 
-    def _check_footer(self) -> Steps[None]:
+    def _check_footer(self) -> Steps[int]:
+        """Returns the version."""
         end = self._cursor.end
         if end < 0:
             raise CommandError(WRONG_FOOTER)
         version, checksum = _FOOTER.unpack_from(self._payload, end)
-        newest = _EXPIRING_VERSION_MAX if self._payload[0] in _EXPIRING_HASHES else RDB_VERSION
-        if version > newest or checksum != (yield from _checksum(self._payload, end + 2)):
+        expected = yield from _checksum(self._payload, end + 2)
+        if version not in READABLE_VERSIONS or checksum != expected:
             raise CommandError(WRONG_FOOTER)
+        return int(version)
 
-    def _read_stream(self, *, has_counters: bool) -> Steps[Stream]:
+    def _read_stream(self, revision: int) -> Steps[Stream]:
         cursor, string = self._cursor, partial(self._string, is_value=False)
-        value = yield from StreamReader(
-            cursor, string, self._check, has_counters=has_counters
-        ).read()
+        value = yield from StreamReader(cursor, string, self._check, revision).read()
         require(cursor.at == cursor.end)
         return value
 
@@ -321,12 +349,12 @@ def _checksum(data: bytes, end: int) -> Steps[int]:
     for start in range(0, end, _CHECKSUM_SLICE_BYTES):
         if start:
             yield
-        checksum = _crc64()(data[start : min(end, start + _CHECKSUM_SLICE_BYTES)], checksum)
+        checksum = crc64()(data[start : min(end, start + _CHECKSUM_SLICE_BYTES)], checksum)
     return checksum
 
 
 @cache
-def _crc64() -> Callable[[bytes, int], int]:
+def crc64() -> Callable[[bytes, int], int]:
     """Returns the function that continues a CRC with the Jones polynomial."""
     import crcmod  # most servers never need it
 

@@ -105,7 +105,7 @@ class StreamReader:
         string: reads the next string from the cursor.
         check: is called with the stream and the size of its latest record. It raises an error if
             either is too large.
-        has_counters: True for RDB type 19, False for type 15.
+        revision: of the encoding, from 1 to 5.
     """
 
     def __init__(
@@ -113,13 +113,13 @@ class StreamReader:
         cursor: Cursor,
         string: Callable[[], Steps[bytes]],
         check: Callable[[Stream, int], None],
-        *,
-        has_counters: bool,
+        revision: int,
     ) -> None:
         self._cursor = cursor
         self._string = string
         self._check = check
-        self._has_counters = has_counters
+        self._revision = revision
+        self._has_counters = revision >= 2
         self._stream = Stream()
         self._decoded = 0
 
@@ -138,7 +138,24 @@ class StreamReader:
         yield from self._put(counters_record(last_id, deleted_id, added))
         for _ in range(self._cursor.length()):
             yield from self._read_group()
+        if self._revision >= 4:
+            yield from self._skip_producers()
         return stream
+
+    def _skip_producers(self) -> Steps[None]:
+        """Skips the state of `XADD IDMP`, an option that Meridian does not have."""
+        cursor = self._cursor
+        cursor.length()  # how long ids are kept
+        cursor.length()  # how many are kept
+        for _ in range(cursor.length()):
+            yield from self._name()
+            yield from self._pause()
+            for _ in range(cursor.length()):
+                yield from self._name()
+                self._id()
+                yield from self._pause()
+        cursor.length()  # ids added
+        cursor.length()  # duplicates found
 
     def _read_node(self, base_id: int, items: Iterator[bytes]) -> Steps[None]:
         def number() -> int:
@@ -192,11 +209,14 @@ class StreamReader:
             tag = tag_of(consumer)
             require(tag not in group.consumers)
             yield from self._put(group.consumer_record(consumer, self._time()))
+            if self._revision >= 3:
+                cursor.take(_TIME.size)  # when it last got an entry, which no command here shows
             for _ in range(cursor.length()):
                 entry_id = id_of(cursor.take(ID_BYTES))
                 require(entry_id in unowned)
                 yield from self._put(group.delivery_record(entry_id, tag, *unowned.pop(entry_id)))
         require(len(group.pending) == total)
+        require(self._revision < 5 or cursor.length() == 0)  # entries that XNACK has released
 
     def _name(self) -> Steps[bytes]:
         name = yield from self._string()

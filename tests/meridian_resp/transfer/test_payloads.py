@@ -23,6 +23,9 @@ STREAM = (
     + b"\x01\x05\0\x05\0\0\0\x01" + b"\x01\x01g\x05\0\x01\x01" + ID + bytes(8) + b"\x01"
     + b"\x01\x01c" + bytes(8) + b"\x01" + ID
 )  # fmt: skip
+#: No entries, and the group g with the consumer c, which has two times.
+NEWER_STREAM = b"\0\0\x05" + bytes(6) + b"\x01\x01g\x05\0\0\0\x01\x01c" + bytes(17)
+PRODUCERS = b"\x09\x09\x01\x01p\x01\x01i\x05\0\x01\0"
 BODIES = [
     b"\0\xc3\x05\x0a\0a\xe0\0\0",
     b"\x03\x01\x01a\x031.5",
@@ -34,6 +37,11 @@ BODIES = [
     b"\x12\x02\x01\x01a\x02" + LISTPACK,
     STREAM,
     b"\x0f\0\0\x05\0\x01\x01g\x05\0\0\0",
+    b"\x09\x09\x01\x01f\x01\x02v..\xff",
+    b"\x14" + LISTPACK,
+    b"\x15" + NEWER_STREAM,
+    b"\x1a" + NEWER_STREAM + PRODUCERS,
+    b"\x1b" + NEWER_STREAM + b"\0" + PRODUCERS,
 ]
 
 
@@ -57,7 +65,7 @@ def test_damage_gives_an_error_or_a_usable_value(body: bytes) -> None:
         with pytest.raises(CommandError, match="Bad data format"):
             read(wrong)
     for at in range(len(body)):
-        for byte in range(0, 256, 17 if body is STREAM else 1):
+        for byte in range(0, 256, 17 if len(body) > 30 else 1):
             with suppress(CommandError):
                 finish(write_payload(read(body[:at] + bytes([byte]) + body[at + 1 :])))
 
@@ -66,6 +74,25 @@ def test_damage_gives_an_error_or_a_usable_value(body: bytes) -> None:
 def test_the_limit_of_values_applies(body: bytes) -> None:
     with pytest.raises(CommandError, match="value-size-max-bytes"):
         read(body, 0)
+
+
+def test_newer_versions() -> None:
+    def read_version(body: bytes, version: int):
+        data = body + version.to_bytes(2, "little")
+        reader = PayloadReader(data + payloads.crc64()(data, 0).to_bytes(8, "little"), 1000)
+        return finish(reader.read_collection())
+
+    for version in (11, 14, payloads.VALKEY_VERSION):
+        assert set(read_version(b"\x14" + LISTPACK, version).members) >= {b"a", b"5", b"-1"}
+    with pytest.raises(CommandError, match="version or checksum"):
+        read_version(b"\x14" + LISTPACK, 79)
+    with pytest.raises(CommandError, match="Bad data format"):
+        read_version(b"\x1a" + NEWER_STREAM + PRODUCERS, payloads.VALKEY_VERSION)
+    fields = b"\x16\x02\x01a\x01x" + b"\xff" * 8 + b"\x01b\x01y\x07" + bytes(7)
+    value = read_version(fields, payloads.VALKEY_VERSION)
+    assert [value.expiry_ms(field) for field in (b"a", b"b")] == [0, 7]
+    with pytest.raises(CommandError, match="Bad data format"):
+        read_version(fields, 12)
 
 
 def test_decompression_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
