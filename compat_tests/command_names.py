@@ -45,7 +45,7 @@ GENERIC = (
     "copy", "dbsize", "del", "exists", "expire", "expireat", "expiretime", "flushall", "flushdb",
     "keys", "move", "object", "persist", "pexpire", "pexpireat", "pexpiretime", "pttl",
     "randomkey", "rename", "renamenx", "scan", "sort", "sort_ro", "swapdb", "touch", "ttl", "type",
-    "unlink", "dump", "restore",
+    "unlink", "dump", "restore", "migrate", "restore-asking",
 )  # fmt: skip
 SERVER = (
     "bgsave", "command", "config", "debug", "info", "lastsave", "latency", "memory", "monitor",

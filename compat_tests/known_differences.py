@@ -231,8 +231,18 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "DUMP, RESTORE",
         "DUMP writes compact, compressed encodings; IDLETIME and FREQ influence eviction",
         "DUMP writes plain encodings, which Redis reads. RESTORE always checks the whole payload "
-        "and limits its decompressed size. IDLETIME and FREQ have no effect",
+        "and limits its decompressed size. IDLETIME and FREQ have no effect. It also reads the "
+        "payloads of Redis up to 8.8 and of Valkey 9",
         "Meridian has other data structures, and records neither time nor number of reads.",
+    ),
+    KnownDifference(
+        "migrate",
+        "MIGRATE",
+        "serves no other client until the target has answered; keeps the connection for 10 s",
+        "serves other clients. A key that is changed meanwhile is not deleted, and the error "
+        "begins with TRYAGAIN. Refused in transactions and scripts. Each call connects again; in "
+        "a cluster the leader of the keys does that",
+        "A slow target should not stop the server, and no write may be lost.",
     ),
     KnownDifference(
         "functions",
@@ -518,10 +528,10 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "cluster-failover",
-        "CLUSTER FAILOVER, MIGRATE, RESTORE-ASKING",
-        "move slots and keys between nodes",
-        "FAILOVER returns an error, the others are unknown",
-        "Each partition elects its leader, and moves with all its keys.",
+        "CLUSTER FAILOVER",
+        "makes a replica the master",
+        "returns an error",
+        "Each partition elects its leader.",
     ),
     KnownDifference(
         "cluster-nodes",

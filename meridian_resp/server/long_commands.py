@@ -294,8 +294,22 @@ class LongCommands:
             try:
                 later.before_reply()
             except (RunAgain, CommandError) as failure:
-                reply = _outcome_of(failure)
+                self._complete(turns, session, _outcome_of(failure))
+                return
+        if later.conclude is not None and reply is None and not session.is_gone:
+            reply = self._conclude(session, later.conclude)
         self._complete(turns, session, reply)
+
+    def _conclude(self, session: Session, conclude: Callable[[], Reply]) -> Reply:
+        context = self._context
+        context.enter(session)
+        try:
+            reply = conclude()
+            context.keyspace.apply()
+        except Exception as failure:
+            context.effects.clear()
+            return _error_of(failure)
+        return reply
 
     def _complete(self, turns: TurnsPort, session: Session, reply: Reply | RunAgain) -> None:
         """Adds the reply and lets the session's next commands run."""

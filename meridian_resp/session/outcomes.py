@@ -11,7 +11,7 @@ whenever one of the keys has changed.
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable, Generator, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Hashable, Iterator, Sequence
 from typing import Final, Union
 
 import attrs
@@ -26,6 +26,8 @@ from meridian_resp.session.registry import CommandSpec, Group
 _STREAM_OPTIONS: Final = {
     b"BLOCK": 1, b"COUNT": 1, b"GROUP": 2, b"NOACK": 0, b"STREAMS": sys.maxsize,
 }  # fmt: skip
+#: The options of MIGRATE that have values, with their numbers.
+CREDENTIALS: Final = {b"AUTH": 1, b"AUTH2": 2}
 
 
 @attrs.define(eq=False)
@@ -51,12 +53,15 @@ class Later:
 
     Attributes:
         before_reply: called in the tick that adds the reply. It may raise `RunAgain`.
+        conclude: called after `before_reply` if the work has returned None and the client has not
+            left. Like a handler, it records effects and returns the reply.
         is_wait: the work may wait forever, so the end of the client's input cancels it.
         can_time_out: the work calls `ServerPort.wait_copies`, which CLIENT UNBLOCK can end.
     """
 
     work: Callable[[], Awaitable[Reply]]
     before_reply: Callable[[], None] | None = None
+    conclude: Callable[[], Reply] | None = None
     is_wait: bool = False
     can_time_out: bool = False
 
@@ -151,6 +156,15 @@ def stream_options(arguments: list[bytes]) -> dict[bytes, int]:
         found[name] = at + 1
         at += 1 + _STREAM_OPTIONS[name]
     return found
+
+
+def migrate_options(arguments: list[bytes]) -> Iterator[tuple[bytes, int]]:
+    """Yields the options of MIGRATE up to KEYS, each with the index of the argument after it."""
+    at, name = 6, b""
+    while at < len(arguments) and name != b"KEYS":
+        name = arguments[at].upper()
+        yield name, at + 1
+        at += 1 + CREDENTIALS.get(name, 0)
 
 
 def _timeout_place(spec: CommandSpec, arguments: list[bytes]) -> int | None:

@@ -102,7 +102,7 @@ class Keys:
     `first + count_at`, and the keys follow it.
 
     `search` is for keys that no such rule describes. It returns the indexes of the keys. COMMAND
-    shows these specifications as unknown, unless a `keyword` describes the usual calls.
+    shows these specifications as unknown, unless `keyword` or `first` describes the usual calls.
     """
 
     flags: tuple[str, ...]
@@ -115,6 +115,10 @@ class Keys:
     count_at: int | None = None
     notes: str | None = None
     search: Callable[[list[bytes]], list[int]] | None = None
+
+    @property
+    def is_unknown(self) -> bool:
+        return self.search is not None and self.keyword is None and self.first == 1
 
 
 @attrs.frozen

@@ -14,6 +14,8 @@ from typing import Final
 
 import attrs
 
+from meridian_resp.session.outcomes import CREDENTIALS, migrate_options
+
 #: Maximum number of arguments. The last one tells how many were omitted.
 ARGUMENTS_MAX: Final = 32
 #: Maximum length of an argument.
@@ -112,7 +114,11 @@ _SECRET_PARAMETERS: Final = frozenset(
 
 def redacted(arguments: list[bytes]) -> list[bytes]:
     """Returns the arguments without user names and passwords; the same list if there are none."""
-    word = arguments[0].upper() if len(arguments[0]) <= len(b"CONFIG") else b""
+    word = arguments[0].upper() if len(arguments[0]) <= len(b"MIGRATE") else b""
+    if word == b"MIGRATE":
+        options = migrate_options(arguments)
+        secret = {at + n for name, at in options for n in range(CREDENTIALS.get(name, 0))}
+        return [REDACTED if at in secret else one for at, one in enumerate(arguments)]
     if word == b"AUTH":
         return [arguments[0]] + [REDACTED] * (len(arguments) - 1)
     if word == b"HELLO":

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import expiry_argument, integer_argument
-from meridian_resp.commands.declarations import KEY, READ, integer, word
+from meridian_resp.commands.declarations import KEY, OVERWRITE, READ, integer, word
 from meridian_resp.commands.long_work import compute, compute_draft
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, CommandError
@@ -13,17 +13,30 @@ from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.values import Entry, Live
 from meridian_resp.protocol.replies import OK, Reply, bulk
 from meridian_resp.session.handlers import command
-from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.transfer.payloads import PayloadReader, write_payload
 from meridian_resp.types.hashes.expiry import check_protocol
 from meridian_resp.types.streams.adding import check_creation
 
 if TYPE_CHECKING:
+    from meridian_resp.keyspace.collection import Collection
     from meridian_resp.session.context import Context
 
 COMPLEXITY: Final = "O(N) where N is the size of the value."
 #: The checksum of this many bytes takes as long as encoding an element.
 _BYTES_PER_ELEMENT: Final = 256
+_RESTORE_ARGUMENTS: Final = (
+    KEY, integer("ttl"), Argument("serialized-value", "string"),
+    word("replace", optional=True, since="3.0.0"),
+    word("absttl", optional=True, since="5.0.0"),
+    Argument("seconds", "integer", "IDLETIME", optional=True, since="5.0.0"),
+    Argument("frequency", "integer", "FREQ", optional=True, since="5.0.0"),
+)  # fmt: skip
+_RESTORE_HISTORY: Final = (
+    ("3.0.0", "First version with `REPLACE`."),
+    ("5.0.0", "First version with `ABSTTL`."),
+    ("5.0.0", "First version with `IDLETIME` and `FREQ`."),
+)
 
 
 @command(
@@ -38,29 +51,27 @@ def dump(context: Context, arguments: list[bytes]) -> Reply:
     if live is None:
         return None
     value = context.database.value_of(key, live)
+    return bulk(compute(context, arguments, [key], encoding_work(value), write_payload(value)))
+
+
+def encoding_work(value: bytes | Collection) -> int:
+    """Returns the cost of `write_payload`, as a number of elements."""
     if isinstance(value, bytes):
-        size = len(value) // _BYTES_PER_ELEMENT
-    else:
-        size = len(value) + value.content_bytes // _BYTES_PER_ELEMENT
-    return bulk(compute(context, arguments, [key], size, write_payload(value)))
+        return len(value) // _BYTES_PER_ELEMENT
+    return len(value) + value.content_bytes // _BYTES_PER_ELEMENT
 
 
 @command(
     "RESTORE", arity=-4, flags=Flag.WRITE | Flag.DENYOOM, group=Group.GENERIC, since="2.6.0",
     summary="Creates a key from a payload of DUMP.", complexity=COMPLEXITY,
-    keys=[Keys(("OW", "update"))], categories=["@keyspace", "@dangerous"],
-    arguments=[
-        KEY, integer("ttl"), Argument("serialized-value", "string"),
-        word("replace", optional=True, since="3.0.0"),
-        word("absttl", optional=True, since="5.0.0"),
-        Argument("seconds", "integer", "IDLETIME", optional=True, since="5.0.0"),
-        Argument("frequency", "integer", "FREQ", optional=True, since="5.0.0"),
-    ],
-    history=[
-        ("3.0.0", "First version with `REPLACE`."),
-        ("5.0.0", "First version with `ABSTTL`."),
-        ("5.0.0", "First version with `IDLETIME` and `FREQ`."),
-    ],
+    keys=[OVERWRITE], categories=["@keyspace", "@dangerous"],
+    arguments=_RESTORE_ARGUMENTS, history=_RESTORE_HISTORY, event="restore",
+)  # fmt: skip
+@command(
+    "RESTORE-ASKING", arity=-4, flags=Flag.WRITE | Flag.DENYOOM | Flag.ASKING, group=Group.SERVER,
+    since="3.0.0", summary="RESTORE, as MIGRATE on a node of a cluster sends it.",
+    complexity=COMPLEXITY, keys=[OVERWRITE], categories=["@keyspace", "@dangerous"],
+    arguments=_RESTORE_ARGUMENTS, history=_RESTORE_HISTORY, documentation_flags=["syscmd"],
     event="restore",
 )  # fmt: skip
 def restore(context: Context, arguments: list[bytes]) -> Reply:

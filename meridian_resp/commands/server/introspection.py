@@ -255,7 +255,7 @@ def first_last_step(spec: CommandSpec) -> tuple[int, int, int]:
     ranges = [
         keys
         for keys in spec.keys
-        if keys.keyword is None and keys.count_at is None and keys.search is None
+        if keys.keyword is None and keys.count_at is None and not keys.is_unknown
     ]
     if len(spec.keys) == 1 and ranges:
         only = ranges[0]
@@ -300,7 +300,7 @@ def _key_specification(keys: Keys) -> Reply:
     if keys.notes is not None:
         pairs.append((text("notes"), text(keys.notes)))
     pairs.append((text("flags"), flag_set(ordered_key_flags(keys.flags))))
-    if keys.search is not None and keys.keyword is None:
+    if keys.is_unknown:
         unknown = _search("unknown", [])
         return Map([*pairs, (text("begin_search"), unknown), (text("find_keys"), unknown)])
     if keys.keyword is None:
