@@ -183,7 +183,7 @@ def test_commands_shown_would_work(name: str) -> None:
 
 def test_format_documents_have_an_executed_example() -> None:
     """Each format is shown in hex, and a test of its package reads the document to try it."""
-    packages = ("tests/storage/", "tests/cluster/", "tests/meridian_resp/")
+    packages = ("tests/storage/", "tests/cluster/", "tests/meridian_resp/", "tests/tools/")
     paths = [path for package in packages for path in (ROOT / package).rglob("*.py")]
     tests = "".join(path.read_text(encoding="utf-8") for path in paths)
     for path in (ROOT / "docs" / "formats").glob("*.md"):

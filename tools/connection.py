@@ -1,6 +1,6 @@
 """A blocking connection to a RESP server, for the command-line tools.
 
-It sends one request at a time in RESP2 and waits for the reply. An error reply raises
+It sends requests in RESP2 and waits for their replies. An error reply raises
 `ErrorReply`, any other failure `ConnectionLost`. The messages of both can be shown to users.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+from collections.abc import Iterator, Sequence
 from types import TracebackType
 from typing import Union, cast
 
@@ -15,6 +16,7 @@ import attrs
 import hiredis
 
 Answer = Union[bytes, int, None, list["Answer"]]
+Request = Sequence[Union[bytes, str, int]]
 
 RECEIVE_BYTES = 1 << 16
 TIMEOUT_S = 10.0
@@ -119,20 +121,31 @@ class Connection:
             ErrorReply: the server returned an error.
             ConnectionLost: there was no reply.
         """
+        (answer,) = self.pipeline([arguments])
+        if isinstance(answer, ErrorReply):
+            raise answer
+        return answer
+
+    def pipeline(self, requests: Sequence[Request]) -> Iterator[Answer | ErrorReply]:
+        """Sends commands at once, and yields their replies. The caller must take all of them.
+
+        Raises:
+            ConnectionLost: a reply is missing.
+        """
         try:
-            self._socket.sendall(encode_request(*arguments))
-            while (answer := self._reader.gets()) is False:
-                data = self._socket.recv(RECEIVE_BYTES)
-                if not data:
-                    raise ConnectionLost(f"{self.address} closed the connection")
-                self._reader.feed(data)
+            self._socket.sendall(b"".join([encode_request(*request) for request in requests]))
+            for _ in requests:
+                while (answer := self._reader.gets()) is False:
+                    data = self._socket.recv(RECEIVE_BYTES)
+                    if not data:
+                        raise ConnectionLost(f"{self.address} closed the connection")
+                    self._reader.feed(data)
+                is_error = isinstance(answer, hiredis.ReplyError)
+                yield ErrorReply(str(answer)) if is_error else cast("Answer", answer)
         except OSError as error:
             raise ConnectionLost(f"{self.address}: {reason(error)}") from error
         except hiredis.ProtocolError as error:
             raise ConnectionLost(f"{self.address} does not speak RESP: {error}") from error
-        if isinstance(answer, hiredis.ReplyError):
-            raise ErrorReply(str(answer))
-        return cast("Answer", answer)
 
     def call_text(self, *arguments: bytes | str | int) -> str:
         """Sends a command whose reply is a status or a bulk string."""

@@ -17,6 +17,7 @@ from tools.ctl.commands import (
     repair,
     sstable,
     status,
+    transfer,
     verify,
     wal,
 )
@@ -36,6 +37,7 @@ examples:
   meridian-ctl demo                            try a cluster of three nodes on this machine
   meridian-ctl --server db1:7401 health        for scripts: the exit code is 0 or 1
   meridian-ctl config set maxclients 20000
+  meridian-ctl import dump.rdb                 copy the data of Redis; export writes such a file
   meridian-ctl plan                            which partitions would move
   meridian-ctl commit 14 --wait                carry out that plan
   meridian-ctl drain 8c6f --wait               empty the node whose id begins with 8c6f
@@ -43,7 +45,9 @@ examples:
 COMMAND --help describes a command.
 """
 
-MODULES = (status, configuration, inspection, changes, repair, wal, sstable, verify, demo)
+MODULES = (
+    status, configuration, inspection, changes, repair, transfer, wal, sstable, verify, demo,
+)  # fmt: skip
 
 NO_PASSWORD = f" Use --password or the variable {PASSWORD_VARIABLE}"
 

@@ -1,0 +1,443 @@
+"""`meridian-ctl import` and `export`, and MIGRATE under writes, with real servers."""
+
+from __future__ import annotations
+
+import json
+import random
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from compat_tests.servers import Server, redis_program, redis_server
+from tests.harness.cluster_processes import ClusterProcess, cluster_of, form, wait_until
+from tests.harness.server_process import Wire, running
+from tools.connection import ConnectionLost, encode_request
+from tools.ctl.__main__ import main
+from tools.ctl.output import Failure
+from tools.ctl.transfer.held_expiry import held, with_held_expiry
+from tools.ctl.transfer.source import Backlog, Source, parse_url
+
+pytestmark = pytest.mark.skipif(redis_program() is None, reason="redis-server is not installed")
+
+LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
+FUTURE_MS = 4_000_000_000_000
+
+
+def client_of(port: int, **options: Any) -> redis.Redis:
+    client = redis.Redis(port=port, protocol=2, single_connection_client=True, **options)
+    client.response_callbacks.clear()
+    return client
+
+
+@contextmanager
+def started_redis(directory: Path) -> Iterator[Server]:
+    server = redis_server(directory, "--repl-diskless-sync-delay", "0")
+    server.start()
+    try:
+        yield server
+    finally:
+        server.kill()
+
+
+@pytest.fixture
+def old(tmp_path: Path) -> Iterator[redis.Redis]:
+    """A Redis that saves to `tmp_path`."""
+    with started_redis(tmp_path) as server, client_of(server.address.port) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
+def single_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    with running(tmp_path_factory.mktemp("single"), "--loglevel", "notice") as server:
+        yield server.port
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[ClusterProcess]]:
+    with cluster_of(tmp_path_factory.mktemp("cluster"), 3) as started:
+        form(started)
+        yield started
+
+
+@contextmanager
+def emptied(port: int) -> Iterator[redis.Redis]:
+    with client_of(port) as client:
+        client.flushall()
+        client.function_flush()
+        yield client
+
+
+@pytest.fixture
+def single(single_port: int) -> Iterator[redis.Redis]:
+    with emptied(single_port) as client:
+        yield client
+
+
+@pytest.fixture(params=["single", "cluster"])
+def new(request: pytest.FixtureRequest, single_port: int) -> Iterator[redis.Redis]:
+    is_single = request.param == "single"
+    with emptied(single_port if is_single else request.getfixturevalue("nodes")[0].port) as client:
+        yield client
+
+
+def port_of(client: redis.Redis) -> int:
+    return client.connection_pool.connection_kwargs["port"]
+
+
+def url_of(client: redis.Redis) -> str:
+    return f"redis://127.0.0.1:{port_of(client)}"
+
+
+def ctl(server: redis.Redis, *arguments: object) -> int:
+    return main(["--server", f":{port_of(server)}", *map(str, arguments)])
+
+
+def databases_of(client: redis.Redis) -> tuple[int, ...]:
+    return (0,) if b"cluster_enabled:1" in client.info("cluster") else (0, 5)
+
+
+def fill(client: redis.Redis, databases: tuple[int, ...] = (0,)) -> None:
+    client.function_load(LIBRARY)
+    for database in reversed(databases):
+        client.select(database)
+        client.mset({f"text{n}": "abc" * n for n in range(600)} | {b"\0\xff": -70_000, 12: ""})
+        for count in (3, 1500):
+            client.rpush(f"list{count}", *range(count))
+            client.sadd(f"numbers{count}", *range(count))
+            client.sadd(f"set{count}", *[f"m{n}" for n in range(count)])
+            client.hset(f"hash{count}", mapping={f"f{n}": n for n in range(count)})
+            client.zadd(f"scores{count}", {f"m{n}": n / 4 for n in range(count)})
+        for n in range(1, 150):
+            client.xadd("stream", {"f": n}, f"{n}-1")
+        client.xdel("stream", "7-1")
+        client.xgroup_create("stream", "group", "0")
+        client.xreadgroup("group", "worker", {"stream": ">"}, 3)
+        for n, key in enumerate(("text1", "list3", "hash1500", "stream")):
+            client.pexpireat(key, FUTURE_MS + n)
+
+
+def contents(client: redis.Redis, databases: tuple[int, ...] = (0,)) -> dict[Any, Any]:
+    found: dict[Any, Any] = {"libraries": client.function_list(withcode=True)}
+    reads = {
+        b"string": "GET", b"list": "LRANGE 0 -1", b"set": "SORT_RO ALPHA", b"hash": "HGETALL",
+        b"zset": "ZRANGE 0 -1 WITHSCORES", b"stream": "XRANGE - +",
+    }  # fmt: skip
+    for database in reversed(databases):
+        client.select(database)
+        for key in client.keys("*"):
+            name, *arguments = reads[client.type(key)].split()
+            value = client.execute_command(name, key, *arguments)
+            if name == "HGETALL":
+                value = dict(zip(value[::2], value[1::2], strict=True))
+            if key == b"stream":
+                value = value, client.xpending(key, "group")
+            found[database, key] = value, client.pexpiretime(key)
+    return found
+
+
+# --- files ---
+
+
+def test_a_round_trip_through_files(old: redis.Redis, new: redis.Redis, tmp_path: Path) -> None:
+    databases = databases_of(new)
+    fill(old, databases)
+    old.save()
+    assert ctl(new, "import", tmp_path / "dump.rdb") == 0
+    expected = contents(old, databases)
+    assert contents(new, databases) == expected
+    (back := tmp_path / "back").mkdir()
+    assert ctl(new, "export", back / "dump.rdb") == 0
+    with started_redis(back) as server, client_of(server.address.port) as again:
+        assert again.execute_command("DEBUG DIGEST") == old.execute_command("DEBUG DIGEST")
+        assert contents(again, databases) == expected
+
+
+def test_keys_that_are_not_imported_are_listed(
+    old: redis.Redis, new: redis.Redis, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    old.execute_command("DEBUG SET-ACTIVE-EXPIRE 0")
+    old.mset({"kept": 1, "large": bytes(2 << 20), "k" * 600: 1})
+    old.set("expired", 1, px=1)
+    old.select(5)
+    old.set("elsewhere", 1)
+    old.save()
+    assert ctl(new, "--json", "import", tmp_path / "dump.rdb") == 1
+    lines = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    refused = {line["key"]: line["reason"] for line in lines if line["event"] == "refused"}
+    assert "value-size-max-bytes" in refused.pop("large")
+    assert "key-size-max-bytes" in refused.pop("k" * 600)
+    assert list(refused) == ([] if 5 in databases_of(new) else ["elsewhere"])
+    assert lines[-1]["keys"] + lines[-1]["refused"] == 4
+    assert (lines[-1]["expired"], new.keys()) == (1, [b"kept"])
+
+
+def test_a_damaged_file_changes_nothing(
+    old: redis.Redis, single: redis.Redis, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fill(old)
+    old.save()
+    data, path = (tmp_path / "dump.rdb").read_bytes(), tmp_path / "damaged.rdb"
+    for damaged in (data[:-9], data.replace(b"text599", b"text999"), b""):
+        path.write_bytes(damaged)
+        assert ctl(single, "import", path) == 1
+        assert "Nothing was imported" in capsys.readouterr().err
+    assert (single.dbsize(), single.function_list()) == (0, [])
+
+
+def test_nothing_is_overwritten_without_replace(single: redis.Redis, tmp_path: Path) -> None:
+    single.set("key", "exported")
+    assert ctl(single, "export", path := tmp_path / "dump.rdb") == 0
+    single.mset({"key": "newer", "other": 1})
+    assert ctl(single, "export", path) == ctl(single, "import", path) == 1
+    assert single.get("key") == b"newer"
+    assert ctl(single, "import", "--replace", path) == 0
+    assert single.mget("key", "other") == [b"exported", b"1"]
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_a_node_that_redirects_is_refused(nodes: list[ClusterProcess], tmp_path: Path) -> None:
+    with client_of(nodes[1].port) as node:
+        node.config_set("cluster-redirects", "yes")
+        code = ctl(node, "export", tmp_path / "dump.rdb")
+        node.config_set("cluster-redirects", "no")
+    assert (code, list(tmp_path.iterdir())) == (1, [])
+
+
+# --- a running Redis ---
+
+
+@pytest.mark.parametrize("diskless", ["yes", "no"])
+def test_a_snapshot_of_redis(
+    old: redis.Redis, single: redis.Redis, diskless: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fill(old)
+    old.config_set("repl-diskless-sync", diskless)
+    old.execute_command("ACL SETUSER copy on >p@ss +psync +replconf")
+    url = url_of(old).replace("//", "//copy:p%40ss@")
+    assert ctl(single, "import", url.replace("p%40ss", "wrong")) == 1
+    assert "refused AUTH: WRONGPASS" in capsys.readouterr().err
+    assert ctl(single, "import", url) == 0
+    assert contents(single) == contents(old)
+
+
+@contextmanager
+def following(old: redis.Redis, new: redis.Redis, *options: str) -> Iterator[subprocess.Popen]:
+    command = [sys.executable, "-m", "tools.ctl", "--server", f":{port_of(new)}", "--json"]
+    with subprocess.Popen(
+        [*command, "import", url_of(old), "--follow", *options],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def wait_following(process: subprocess.Popen) -> None:
+    assert any(json.loads(line)["event"] == "following" for line in process.stdout)
+
+
+def write_some(client: redis.Redis, rng: random.Random, databases: tuple[int, ...]) -> None:
+    """Sends writes that would show if one were lost, repeated or out of order."""
+    n = rng.randrange(20)
+    with client.pipeline(transaction=rng.random() < 0.5) as pipe:
+        pipe.select(rng.choice(databases)).incr(f"counter{n}").rpush("queue", n, n).lpop("queue")
+        pipe.set(f"lease{n}", n, ex=900).expire(f"counter{n}", 900 + n, gt=n > 9).spop("set1500")
+        pipe.xadd("stream", {"n": n}, maxlen=160, limit=500).incrbyfloat("float", 0.1)
+        pipe.xreadgroup("group", f"worker{n}", {"stream": ">"}, 1).delete(
+            f"text{n}", f"lease{n + 1}"
+        )
+        pipe.eval("redis.call('append', KEYS[1], 'x') redis.call('incr', 'runs')", 1, f"log{n}")
+        pipe.execute()
+
+
+def test_following_under_writes(old: redis.Redis, new: redis.Redis) -> None:
+    databases, rng = databases_of(new), random.Random(1)
+    fill(old, databases)
+    with following(old, new, "--backlog-max", "1") as process:
+        wait_until(
+            lambda: write_some(old, rng, databases) or new.exists("runs"), 30, "a write arrives",
+            pause_s=0.005,
+        )  # fmt: skip
+        for _ in range(5):  # more than the backlog holds at once
+            old.set("large", rng.randbytes(400_000))
+            assert old.wait(1, 20_000) == 1
+            assert new.get("large") == old.get("large")
+        for _ in range(200):
+            write_some(old, rng, databases)
+        process.send_signal(signal.SIGINT)
+        assert process.wait(30) == 0, process.stderr.read()
+    assert contents(new, databases) == contents(old, databases)
+
+
+def test_a_key_does_not_expire_before_its_extension_arrives(
+    old: redis.Redis, single: redis.Redis
+) -> None:
+    with following(old, single) as process:
+        wait_following(process)
+        old.set("session", "kept", px=1000)
+        old.set("short", 1, px=1000)
+        assert old.wait(1, 20_000) == 1
+        process.send_signal(signal.SIGSTOP)
+        assert old.pexpireat("session", FUTURE_MS)
+        wait_until(lambda: not old.exists("short"), 10, "the first expiry has passed")
+        process.send_signal(signal.SIGCONT)
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(30) == 0
+    assert (single.keys(), single.pexpiretime("session")) == ([b"session"], FUTURE_MS)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_refused_command_ends_following(
+    old: redis.Redis, single: redis.Redis, in_transaction: bool
+) -> None:
+    with following(old, single) as process:
+        wait_following(process)
+        old.pipeline(in_transaction).set("a", 1).set("large", bytes(2 << 20)).execute()
+        assert process.wait(30) == 1
+        assert 'answered SET "large" with: ERR value is too long' in process.stderr.read()
+
+
+def test_a_lost_source_ends_following(old: redis.Redis, single: redis.Redis) -> None:
+    with following(old, single) as process:
+        wait_following(process)
+        old.set("key", 1, pxat=FUTURE_MS)
+        assert old.wait(1, 20_000) == 1
+        old.client_kill_filter(_type="replica")
+        assert process.wait(30) == 1
+        assert "any later writes are missing" in process.stderr.read()
+    assert single.pexpiretime("key") == FUTURE_MS
+
+
+def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "f").open("w+b") as file:
+        source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"))
+        sent, taken = random.Random(1).randbytes(1_000_000), b""
+        with closing(source), listener.accept()[0] as peer, Backlog(source, file, 700_000) as ring:
+            for start, end in ((0, 600_000), (600_000, 900_000), (900_000, 1_000_000)):
+                peer.sendall(sent[start:end])
+                wait_until(lambda end=end: ring.received == end, 10, "the bytes arrive")
+                taken += ring.take(0)
+            assert taken + ring.take(0) + ring.take(0) == sent
+        source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"))
+        with closing(source), listener.accept()[0] as peer, Backlog(source, file, 10) as ring:
+            peer.sendall(bytes(11))
+            with pytest.raises(ConnectionLost, match="--backlog-max"):
+                ring.take(10)
+
+
+def test_held_expiry_can_be_restored_later(single: redis.Redis) -> None:
+    single.set("held", 1, pxat=held(FUTURE_MS))
+    single.set("other", 1, pxat=FUTURE_MS)
+    assert ctl(single, "import", "--restore-expiry") == 0
+    assert single.pexpiretime("held") == single.pexpiretime("other") == FUTURE_MS
+
+
+def test_times_of_older_and_newer_versions_of_redis() -> None:
+    for given, expected in {
+        "EXPIRE k 5": "PEXPIREAT k @", "EXPIREAT k 6 GT": "PEXPIREAT k @",
+        "PSETEX k 5000 v": "SET k v PXAT @", "SET k EX ex x nx ex 5": "SET k EX PXAT @",
+        "HSETEX k KEEPTTL FIELDS 1 f 0.5": "HSET k f 0.5",
+        "RESTORE k 5000 \0": "RESTORE k @ \0 ABSTTL", "RESTORE k 0 \0": "RESTORE k 0 \0 ABSTTL",
+    }.items():  # fmt: skip
+        command = with_held_expiry(given.encode().split(), 1000)
+        assert command == expected.replace("@", str(held(6000))).encode().split()
+    for given in ("EVALSHA abc 0", "HPEXPIREAT k 1 FIELDS 1 f", "RESTORE k 0 \x18", "EXPIRE k"):
+        with pytest.raises(Failure):
+            with_held_expiry(given.encode().split(), 1000)
+
+
+# --- MIGRATE ---
+
+
+@contextmanager
+def migrating(source: redis.Redis, words: str, timeout_ms: int = 20_000) -> Iterator[tuple]:
+    """Yields the client of MIGRATE and the target's socket, which has received the key `last`."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(20)
+        with Wire(("127.0.0.1", port_of(source))) as client:
+            port = listener.getsockname()[1]
+            request = ["MIGRATE", "127.0.0.1", port, "", 0, timeout_ms, "KEYS", *words.split()]
+            client.socket.sendall(encode_request(*request))
+            with listener.accept()[0] as target, target.makefile("rb") as requests:
+                assert b"SELECT\r\n" in requests
+                target.sendall(b"+OK\r\n")
+                assert any(line.endswith(b"last\r\n") for line in requests)
+                yield client, target
+
+
+@pytest.mark.parametrize("tag", ["{a}", "{b}", "{c}"])
+def test_a_write_during_migrate_is_kept(new: redis.Redis, tag: str) -> None:
+    keys = text, items, _, last = [tag + name for name in ("text", "list", "expiry", "last")]
+    new.mset(dict.fromkeys([text, keys[2], last], 1))
+    new.rpush(items, *range(2000))
+    with migrating(new, " ".join(keys)) as (client, target):
+        assert (new.incr(text), new.lset(items, 5, "x"), new.expire(keys[2], 99)) == (2, b"OK", 1)
+        target.sendall(b"+OK\r\n" * 4)
+        assert client.reply().startswith(f"-TRYAGAIN The key '{text}' was copied".encode())
+    assert [new.exists(key) for key in keys] == [1, 1, 1, 0]
+    assert (new.get(text), new.lindex(items, 5)) == (b"2", b"x")
+
+
+@pytest.mark.parametrize("answer", [b"", b"+QUEUED\r\n", b"+OK", b"x" * 9000])
+def test_migrate_deletes_only_acknowledged_keys(single: redis.Redis, answer: bytes) -> None:
+    single.mset({"first": 1, "last": 2})
+    with migrating(single, "first last", 300) as (client, target):
+        target.sendall(b"+OK\r\n" + answer)
+        assert client.reply() == b"-IOERR error or timeout reading to target instance"
+    assert single.keys() == [b"last"]
+
+
+def test_migrate_deletes_nothing_during_a_pause(single: redis.Redis) -> None:
+    single.set("last", 1)
+    with migrating(single, "last") as (client, target):
+        single.client_pause(20_000, all=False)
+        target.sendall(b"+OK\r\n")
+        reply = client.reply()
+        single.client_unpause()
+    assert (reply[:9], single.exists("last")) == (b"-TRYAGAIN", 1)
+
+
+def test_migrate_logs_in(old: redis.Redis, new: redis.Redis) -> None:
+    old.execute_command("ACL SETUSER mover on >word ~* +@all")
+    old.config_set("requirepass", "secret")
+    new.mset({"a": 1, "b": 2})
+
+    def migrate(key: str, database: int, options: str) -> bytes:
+        with Wire(("127.0.0.1", port_of(new))) as wire:
+            return wire.ask(
+                f"MIGRATE 127.0.0.1 {port_of(old)} {key} {database} 9000 {options}".strip()
+            )
+
+    assert b"error: NOAUTH" in migrate("a", 0, "")
+    assert b"error: WRONGPASS" in migrate("a", 0, "AUTH wrong")
+    assert b"error: ERR DB index" in migrate("a", 99, "AUTH secret")
+    assert migrate("a", 0, "AUTH secret") == migrate("b", 0, "AUTH2 mover word") == b"+OK"
+    assert (old.mget("a", "b"), new.exists("a", "b")) == ([b"1", b"2"], 0)
+
+
+def test_migrate_is_refused_where_it_cannot_wait(single: redis.Redis) -> None:
+    single.set("key", 1)
+    with pytest.raises(redis.ResponseError, match="not allowed in a transaction or script"):
+        single.pipeline().migrate("127.0.0.1", 1, "key", 0, 100).execute()
+    with pytest.raises(redis.ResponseError, match="not allowed in a transaction or script"):
+        single.eval("return redis.call('migrate', '127.0.0.1', 1, 'key', 0, 100)", 0)
+
+
+def test_cluster_import_of_redis_cli(old: redis.Redis, nodes: list[ClusterProcess]) -> None:
+    old.mset({f"key{n}": n for n in range(50)})
+    expected = contents(old)
+    command = ["redis-cli", "--cluster", "import", f"127.0.0.1:{nodes[0].port}", "--cluster-from"]
+    with emptied(nodes[2].port) as new:
+        subprocess.run([*command, f"127.0.0.1:{port_of(old)}"], check=True, timeout=60)
+        assert (contents(new), old.dbsize()) == (expected, 0)

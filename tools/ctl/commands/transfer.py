@@ -1,0 +1,224 @@
+"""`meridian-ctl import` and `export`: copy data from and to Redis."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import stat
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from typing import TYPE_CHECKING, BinaryIO
+
+from tools.connection import ConnectionLost, ErrorReply
+from tools.ctl.commands import add_command
+from tools.ctl.general import connect
+from tools.ctl.output import Failure, Line
+from tools.ctl.progress import Pace
+from tools.ctl.transfer.following import Following
+from tools.ctl.transfer.held_expiry import release
+from tools.ctl.transfer.server import TIMEOUT_S, Server, Ticker
+from tools.ctl.transfer.snapshots import Import, export
+from tools.ctl.transfer.source import PASSWORD_VARIABLE, Backlog, Source, parse_url
+
+if TYPE_CHECKING:
+    from tools.ctl.commands import Commands
+
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+
+def add(commands: Commands) -> None:
+    command = add_command(
+        commands, "import", run_import, "copy keys and functions from an RDB file or from Redis"
+    )
+    what = command.add_mutually_exclusive_group(required=True)
+    what.add_argument(
+        "source",
+        nargs="?",
+        metavar="SOURCE",
+        help="an RDB file, or redis://[user:password@]host[:port];"
+        f" the variable {PASSWORD_VARIABLE} is safer for the password",
+    )
+    what.add_argument(
+        "--restore-expiry",
+        action="store_true",
+        help="only repeat the last step of --follow, if it was interrupted",
+    )
+    how = command.add_mutually_exclusive_group()
+    how.add_argument(
+        "--replace",
+        action="store_true",
+        help="allow a server that has keys, and overwrite those with the same names",
+    )
+    how.add_argument(
+        "--follow", action="store_true", help="also apply all later writes of Redis, until Ctrl-C"
+    )
+    command.add_argument(
+        "--backlog-max",
+        type=int,
+        default=4096,
+        metavar="MB",
+        help="size of the temporary file for writes that are not applied yet [4096]",
+    )
+    command = add_command(
+        commands, "export", run_export, "write all keys and functions to an RDB file"
+    )
+    command.add_argument("file", metavar="FILE")
+    command.add_argument("--replace", action="store_true", help="overwrite an existing file")
+
+
+def run_import(options: argparse.Namespace) -> Iterator[Line]:
+    """The exit code is 0 only if all keys and libraries were imported."""
+    if options.backlog_max < 1:
+        raise Failure("--backlog-max must be at least 1", 2)
+    if options.restore_expiry:
+        with _server(options) as server:
+            yield from release(server)
+    elif "://" in options.source:
+        yield from _import_from_redis(options)
+    elif options.follow:
+        raise Failure("--follow needs the address of a Redis server, not a file", 2)
+    elif not stat.S_ISREG(os.stat(options.source).st_mode):
+        raise Failure(f"{options.source} is not a regular file; the import must read it twice")
+    else:
+        with open(options.source, "rb") as file:
+            yield from _import_file(options, file)
+
+
+def _import_file(options: argparse.Namespace, file: BinaryIO) -> Iterator[Line]:
+    with _target(options) as server:
+        work = Import(server, file)
+        with _explained("Nothing was imported"):
+            yield from work.check()
+        with _explained("The import is incomplete. Run it again with --replace"):
+            yield from work.run()
+    _require_all(work)
+
+
+def _import_from_redis(options: argparse.Namespace) -> Iterator[Line]:
+    location = parse_url(options.source)
+    with _target(options):
+        pass  # find problems of the target before Redis has to write a snapshot
+    with tempfile.TemporaryFile() as file:
+        with closing(Source(location)) as source:
+            with _explained("Nothing was imported"):
+                yield from source.download(file, Ticker(Pace()))
+            if options.follow:
+                yield from _follow(options, source, file)
+                return
+        yield from _import_file(options, file)
+
+
+def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> Iterator[Line]:
+    with _target(options) as server:
+        with ExitStack() as stack:
+            file = stack.enter_context(tempfile.TemporaryFile())
+            backlog = stack.enter_context(Backlog(source, file, options.backlog_max << 20))
+            work = Import(server, snapshot, holds_expiry=True)
+            with _explained("Nothing was imported"):
+                yield from work.check()
+            with _explained(
+                "The server has no complete copy, and its keys do not expire. Empty it with"
+                " FLUSHALL before you start again"
+            ):
+                yield from work.run()
+                _require_all(work)
+                snapshot.truncate(0)
+                following = Following(server, source, backlog, work.stream_database)
+                must_stop = stack.enter_context(_stop_request())
+                text = (
+                    "following Redis. To switch, stop the programs that write, then press Ctrl-C"
+                )
+                yield Line(text, {"event": "following"})
+                yield from following.run(must_stop)
+        source.close()
+        if not following.interruption:
+            text = "the server has all writes of Redis. Programs can use it now"
+            yield Line(text, {"event": "complete"})
+        with _explained("Some keys do not expire. Run `meridian-ctl import --restore-expiry`"):
+            yield from release(server)
+    if following.interruption:
+        raise Failure(
+            f"{following.interruption}. The server has the data of Redis as of offset"
+            f" {backlog.applied}; any later writes are missing"
+        )
+
+
+def run_export(options: argparse.Namespace) -> Iterator[Line]:
+    """The file gets its name only when it is complete and fsynced."""
+    path = os.path.realpath(options.file)
+    if os.path.exists(path) and not (options.replace and os.path.isfile(path)):
+        raise Failure(f"{options.file} exists. --replace overwrites a regular file")
+    directory, name = os.path.split(path)
+    with _server(options) as server, _explained("No file was written"):
+        descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
+        try:
+            with open(descriptor, "w+b") as file:
+                summary = yield from export(server, file)
+                file.flush()
+                os.fsync(descriptor)
+            os.replace(temporary, path)
+        except BaseException:
+            os.unlink(temporary)
+            raise
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+    yield summary
+
+
+@contextmanager
+def _server(options: argparse.Namespace) -> Iterator[Server]:
+    with connect(options, timeout_s=TIMEOUT_S) as connection:
+        yield Server(connection, Pace())
+
+
+@contextmanager
+def _target(options: argparse.Namespace) -> Iterator[Server]:
+    with _server(options) as server:
+        if not options.replace and server.used_databases():
+            hint = "--follow needs an empty one" if options.follow else "--replace allows that"
+            raise Failure(f"the server already has keys; {hint}. Nothing was imported")
+        if options.follow and server.may_evict:
+            raise Failure(
+                "the server may evict keys that later commands change. Set maxmemory-policy to"
+                " noeviction for the time of --follow"
+            )
+        yield server
+
+
+def _require_all(work: Import) -> None:
+    if work.refused:
+        raise Failure(f"not imported: {work.refused} of the keys and libraries, as listed above")
+
+
+@contextmanager
+def _explained(consequence: str) -> Iterator[None]:
+    """Adds to the message of any failure what it means for the data."""
+    try:
+        yield
+    except (Failure, ConnectionLost, ErrorReply, OSError) as error:
+        raise Failure(f"{str(error).rstrip('.')}. {consequence}") from error
+    except KeyboardInterrupt:
+        raise Failure(f"interrupted. {consequence}", 130) from None
+
+
+@contextmanager
+def _stop_request() -> Iterator[Callable[[], bool]]:
+    """Turns the first SIGINT or SIGTERM into a request to stop. The second one interrupts."""
+    received: list[int] = []
+
+    def handle(number: int, _: object) -> None:
+        if received:
+            raise KeyboardInterrupt
+        received.append(number)
+
+    previous = {number: signal.signal(number, handle) for number in _STOP_SIGNALS}
+    try:
+        yield lambda: bool(received)
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)

@@ -1,0 +1,128 @@
+"""The Meridian server or cluster that data is copied to or from, through one connection."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from tools.connection import Answer, Connection, ErrorReply, Request, as_list
+from tools.ctl.output import Failure
+from tools.ctl.progress import Pace
+
+#: RESTORE of a collection with millions of elements takes minutes.
+TIMEOUT_S: Final = 900.0
+#: How long requests are repeated while a partition has no leader.
+RETRY_S: Final = 60.0
+_PASSING_ERRORS: Final = ("NOQUORUM", "UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY ")
+#: Keys per SCAN. Requests for all of them must fit into the socket's buffers.
+_SCAN_COUNT: Final = 200
+#: A command needs this much room besides its payload.
+_COMMAND_BYTES: Final = 64 << 10
+
+
+def is_passing(answer: Answer | ErrorReply) -> bool:
+    """Returns whether an error may end by itself. The command may have been executed."""
+    return isinstance(answer, ErrorReply) and str(answer).startswith(_PASSING_ERRORS)
+
+
+class Server:
+    """The constructor raises Failure if the connection would not reach all keys."""
+
+    def __init__(self, connection: Connection, pace: Pace) -> None:
+        self.connection = connection
+        self.pace = pace
+        self.is_cluster = connection.info("cluster").get("cluster_enabled") == "1"
+        self.database_count = 1 if self.is_cluster else int(self._option("databases"))
+        self.payload_bytes_max = min(
+            int(self._option("proto-max-bulk-len")),
+            int(self._option("client-query-buffer-limit")) - _COMMAND_BYTES,
+        )
+        has_limit = self._option("maxmemory") != b"0"
+        self.may_evict = has_limit and self._option("maxmemory-policy") != b"noeviction"
+        if self.is_cluster:
+            if self._option("cluster-redirects") == b"yes":
+                raise Failure(
+                    f"{connection.address} does not forward requests to other nodes. Run"
+                    " `meridian-ctl config set cluster-redirects no` on it first"
+                )
+            connection.call("CONSISTENCY", "QUORUM")
+        seconds, microseconds = map(as_bytes, as_list(connection.call("TIME")))
+        self._clock_offset_s = int(seconds) + int(microseconds) / 1e6 - time.monotonic()
+
+    def _option(self, name: str) -> bytes:
+        return as_bytes(as_list(self.connection.call("CONFIG", "GET", name))[-1])
+
+    def now_ms(self) -> int:
+        """Returns the Unix time on the server's clock."""
+        return int((time.monotonic() + self._clock_offset_s) * 1000)
+
+    def repeat(self, requests: Sequence[Request]) -> list[Answer | ErrorReply]:
+        """Sends requests until none has a passing error. They must be safe to repeat.
+
+        Raises:
+            ErrorReply: such an error remains after `RETRY_S`.
+        """
+        deadline = None
+        while True:
+            answers = list(self.connection.pipeline(requests))
+            failure = next(filter(is_passing, answers), None)
+            if not isinstance(failure, ErrorReply):
+                return answers
+            deadline = deadline or self.pace.clock() + RETRY_S
+            if self.pace.clock() > deadline:
+                raise failure
+            self.pace.sleep(self.pace.interval_s)
+
+    def call(self, *request: bytes | str | int) -> Answer:
+        """Like `repeat`, for one request. Raises ErrorReply for any error."""
+        return checked(self.repeat([request])[0])
+
+    def used_databases(self) -> list[int]:
+        """Returns the numbers of the databases that have keys."""
+        if self.is_cluster:
+            return [0] if next(self.scan(0), None) else []
+        return [int(name.removeprefix("db")) for name in self.connection.info("keyspace")]
+
+    def scan(self, database: int) -> Iterator[list[bytes]]:
+        """Selects a database, and yields its keys in batches. No key occurs twice."""
+        self.call("SELECT", database)
+        cursor = b"0"
+        while True:
+            following, keys = as_list(self.call("SCAN", cursor, "COUNT", _SCAN_COUNT))
+            if keys:
+                yield [as_bytes(key) for key in as_list(keys)]
+            if (cursor := as_bytes(following)) == b"0":
+                return
+
+
+def checked(answer: Answer | ErrorReply) -> Answer:
+    if isinstance(answer, ErrorReply):
+        raise answer
+    return answer
+
+
+def as_bytes(answer: Answer) -> bytes:
+    if not isinstance(answer, bytes):
+        raise Failure(f"expected a string as reply, got {answer!r}")
+    return answer
+
+
+def as_integer(answer: Answer) -> int:
+    if not isinstance(answer, int):
+        raise Failure(f"expected a number as reply, got {answer!r}")
+    return answer
+
+
+class Ticker:
+    """Limits lines of progress to one per second."""
+
+    def __init__(self, pace: Pace) -> None:
+        self._clock = pace.clock
+        self._due_at = pace.clock() + 1
+
+    def is_due(self) -> bool:
+        if self._clock() < self._due_at:
+            return False
+        self._due_at = self._clock() + 1
+        return True

@@ -1,0 +1,216 @@
+"""Imports and exports RDB files, with RESTORE and DUMP."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import BinaryIO, Final
+
+from tools.connection import ErrorReply, Request, as_list
+from tools.ctl.output import Failure, Line, plural, quoted, readable, size
+from tools.ctl.transfer.held_expiry import FIELD_EXPIRY, held
+from tools.ctl.transfer.rdb import EXPIRING_FIELDS, Key, Library, RdbReader, RdbWriter
+from tools.ctl.transfer.server import Server, Ticker, as_bytes, checked, is_passing
+
+_BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
+_NOTES_MAX: Final = 100
+#: The first Redis that loads an RDB version.
+_FIRST_READERS: Final = {10: "7.0", 11: "7.2", 12: "7.4"}
+
+
+class Import:
+    """Imports one file. With `holds_expiry`, keys do not expire (held_expiry.py).
+
+    Attributes:
+        refused: the number of keys and libraries that were not imported.
+        stream_database: see `RdbReader`.
+    """
+
+    def __init__(self, server: Server, file: BinaryIO, *, holds_expiry: bool = False) -> None:
+        self._server = server
+        self._file = file
+        self._holds_expiry = holds_expiry
+        self._ticker = Ticker(server.pace)
+        self._batch: list[Key] = []
+        self._batch_bytes = 0
+        self._total = self._keys = self._expired = self._libraries = 0
+        self.refused = self.stream_database = 0
+
+    def check(self) -> Iterator[Line]:
+        """Reads the whole file, because its checksum is at the end. Raises Failure for damage."""
+        reader = RdbReader(self._file, 0)
+        notes: set[str] = set()
+        for item in reader.items():
+            if isinstance(item, Key):
+                self._total += 1
+            elif not isinstance(item, Library) and len(notes) < _NOTES_MAX:
+                notes.add(f"the import leaves out {item.description}")
+            if self._ticker.is_due():
+                yield _progress("checking the file", "check", reader, self._total)
+        if not reader.has_checksum:
+            notes.add(
+                "the file has no checksum, so damage in its keys and values may go unnoticed"
+            )
+        if self._server.may_evict:
+            notes.add("the server evicts keys above maxmemory, also imported ones")
+        self.stream_database = reader.stream_database
+        for note in sorted(notes):
+            yield Line(f"note: {note}", {"event": "note", "text": note})
+
+    def run(self) -> Iterator[Line]:
+        """Sends the contents. Yields a line for each key that is refused, and a summary."""
+        reader = RdbReader(self._file, self._server.payload_bytes_max)
+        for item in reader.items():
+            if isinstance(item, Key):
+                yield from self._add(item)
+            elif isinstance(item, Library):
+                yield from self._load(item)
+            if self._ticker.is_due():
+                yield _progress("importing", "import", reader, self._keys)
+        yield from self._flush()
+        text = f"imported {self._keys} of {plural(self._total, 'key')}"
+        text += f"; function libraries: {self._libraries}" if self._libraries else ""
+        text += f"; {self._expired} had expired" if self._expired else ""
+        yield Line(
+            text,
+            {
+                "event": "imported", "keys": self._keys, "keys_in_file": self._total,
+                "expired": self._expired, "libraries": self._libraries, "refused": self.refused,
+            },
+        )  # fmt: skip
+
+    def _add(self, key: Key) -> Iterator[Line]:
+        server, at_ms = self._server, key.expire_at_ms
+        if at_ms is not None and at_ms <= server.now_ms() and not self._holds_expiry:
+            self._expired += 1
+        elif key.problem:
+            yield self._refuse(key, key.problem)
+        elif key.database >= server.database_count:
+            limit = "a cluster has only database 0" if server.is_cluster else "option databases"
+            yield self._refuse(key, f"the server does not have this database ({limit})")
+        elif self._holds_expiry and key.payload[0] in EXPIRING_FIELDS:
+            yield self._refuse(key, FIELD_EXPIRY)
+        else:
+            self._batch_bytes += len(key.payload)
+            if self._batch and (
+                key.database != self._batch[0].database
+                or len(self._batch) >= _BATCH_KEYS
+                or self._batch_bytes > _BATCH_BYTES
+            ):
+                yield from self._flush()
+                self._batch_bytes = len(key.payload)
+            self._batch.append(key)
+
+    def _flush(self) -> Iterator[Line]:
+        batch, self._batch = self._batch, []
+        if not batch:
+            return
+        self._server.call("SELECT", batch[0].database)
+        answers = self._server.repeat([self._request(key) for key in batch])
+        for key, answer in zip(batch, answers, strict=True):
+            if _is_refusal(answer):
+                yield self._refuse(key, _reason(key, str(answer)))
+            else:
+                self._keys += 1
+
+    def _request(self, key: Key) -> Request:
+        at_ms = key.expire_at_ms
+        if at_ms is not None and self._holds_expiry:
+            at_ms = held(at_ms)
+        return "RESTORE", key.name, at_ms or 0, key.payload, "REPLACE", "ABSTTL"
+
+    def _load(self, library: Library) -> Iterator[Line]:
+        (answer,) = self._server.repeat([("FUNCTION", "LOAD", "REPLACE", library.code)])
+        if not _is_refusal(answer):
+            self._libraries += 1
+            return
+        self.refused += 1
+        head = library.code.partition(b"\n")[0]
+        yield Line(
+            f"not imported: the library {quoted(head)}: {answer!s}",
+            {"event": "refused", "library": readable(head), "reason": str(answer)},
+        )
+
+    def _refuse(self, key: Key, reason: str) -> Line:
+        self.refused += 1
+        return Line(
+            f"not imported: {quoted(key.name)} in database {key.database}: {reason}",
+            {
+                "event": "refused",
+                "database": key.database,
+                "key": readable(key.name),
+                "reason": reason,
+            },
+        )
+
+
+def _is_refusal(answer: object) -> bool:
+    """Raises an error that would also hit all later keys, such as OOM or a full disk."""
+    if isinstance(answer, ErrorReply) and not str(answer).startswith("ERR"):
+        raise answer
+    return isinstance(answer, ErrorReply)
+
+
+def _reason(key: Key, reply: str) -> str:
+    if reply != "ERR Bad data format":
+        return reply
+    return f"its value (RDB type {key.payload[0]}) is empty, damaged or not supported"
+
+
+def _progress(text: str, phase: str, reader: RdbReader, keys: int) -> Line:
+    sizes = {"bytes": reader.offset, "bytes_total": reader.size}
+    return Line(
+        f"{text}: {100 * reader.offset // reader.size} % of {size(reader.size)}, {keys} keys",
+        {"event": "progress", "phase": phase, "keys": keys, **sizes},
+        is_progress=True,
+    )
+
+
+def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
+    """Writes all keys and libraries; yields progress, and returns the summary."""
+    writer, ticker, count = RdbWriter(file), Ticker(server.pace), 0
+    writer.add_libraries(as_bytes(server.call("FUNCTION", "DUMP")))
+    for database in server.used_databases():
+        for names in server.scan(database):
+            for key in _dump(server, database, names):
+                writer.add(key)
+                count += 1
+            if ticker.is_due():
+                data = {"keys": count, "bytes": file.tell()}
+                text = f"exporting: {count} keys, {size(file.tell())}"
+                yield Line(
+                    text, {"event": "progress", "phase": "export", **data}, is_progress=True
+                )
+    writer.finish()
+    reader = _FIRST_READERS.get(writer.version, "8")
+    return Line(
+        f"exported {plural(count, 'key')}, {size(file.tell())}, for Redis {reader} or later",
+        {"event": "exported", "keys": count, "bytes": file.tell(), "rdb_version": writer.version},
+    )
+
+
+def _dump(server: Server, database: int, names: list[bytes]) -> Iterator[Key]:
+    """Yields the keys that still exist, each with the expiry that belongs to its value.
+
+    DUMP of a large value in a transaction would delay all clients. So only the keys whose expiry
+    changes during their DUMP are read in one.
+    """
+    steps, again = ("PEXPIRETIME", "DUMP", "PEXPIRETIME"), []
+    answers = server.connection.pipeline([(step, name) for name in names for step in steps])
+    for name in names:
+        before, payload, after = three = next(answers), next(answers), next(answers)
+        if any(map(is_passing, three)) or before != after or (after == -2) != (payload is None):
+            again.append(name)
+        elif payload is not None:
+            yield _key(database, name, payload, after)
+    for name in again:
+        transaction = [("MULTI",), ("DUMP", name), ("PEXPIRETIME", name), ("EXEC",)]
+        payload, after = as_list(checked(server.repeat(transaction)[-1]))
+        if payload is not None:
+            yield _key(database, name, payload, after)
+
+
+def _key(database: int, name: bytes, payload: object, expiry: object) -> Key:
+    if not isinstance(payload, bytes) or not isinstance(expiry, int):
+        problem = expiry if isinstance(payload, bytes) else payload
+        raise Failure(f"cannot read {quoted(name)} in database {database}: {problem}")
+    return Key(database, name, None if expiry < 0 else expiry, payload)
