@@ -173,9 +173,9 @@ def _look_for_redis_files(directory: str) -> None:
         logger.warning("%s, which is ignored. Meridian uses its own data in this directory", found)
         return
     raise OSError(
-        f"{found}, which Meridian cannot read, so all keys would be missing. To start"
-        " without them, choose another directory with dir. docs/moving-from-redis.md shows how to"
-        " copy keys"
+        f"{found}, which the server does not load, so all keys would be missing. Start it with"
+        " another directory (option dir), then copy the keys with `meridian-ctl import FILE.rdb`."
+        " See docs/moving-from-redis.md"
     )
 
 
