@@ -132,6 +132,12 @@ _EXPIRING_HASHES: Final[dict[int, Callable[..., Steps[Hash]]]] = {
 }
 
 
+def is_type_of_version(rdb_type: int, version: int) -> bool:
+    """Returns False for a type of Valkey in a version of Redis, and the other way round."""
+    own = RdbType.EXPIRING_HASH_OF_VALKEY
+    return rdb_type < own or (rdb_type == own) == (version == VALKEY_VERSION)
+
+
 def write_payload(value: bytes | Collection) -> Steps[bytes]:
     """Encodes a value, which must not change in the meantime."""
     if isinstance(value, bytes):
@@ -228,8 +234,7 @@ class PayloadReader:
 
     def _read_type(self) -> Steps[int]:
         version, rdb_type = (yield from self._check_footer()), self._cursor.byte()
-        if rdb_type >= RdbType.EXPIRING_HASH_OF_VALKEY:
-            require((version == VALKEY_VERSION) == (rdb_type == RdbType.EXPIRING_HASH_OF_VALKEY))
+        require(is_type_of_version(rdb_type, version))
         return rdb_type
 
     def _check_footer(self) -> Steps[int]:

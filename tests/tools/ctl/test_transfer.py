@@ -203,6 +203,18 @@ def test_nothing_is_overwritten_without_replace(single: redis.Redis, tmp_path: P
     assert list(tmp_path.iterdir()) == [path]
 
 
+def test_fields_keep_their_expiry(
+    single: redis.Redis, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    single.hset("hash", mapping={"a": 1, "b": 2})
+    single.hpexpireat("hash", FUTURE_MS, "a")
+    assert ctl(single, "export", tmp_path / "dump.rdb") == 0
+    assert "for Redis 7.4 or later" in capsys.readouterr().out
+    single.flushall()
+    assert ctl(single, "import", tmp_path / "dump.rdb") == 0
+    assert single.hpexpiretime("hash", "a", "b") == [FUTURE_MS, -1]
+
+
 def test_a_node_that_redirects_is_refused(nodes: list[ClusterProcess], tmp_path: Path) -> None:
     with client_of(nodes[1].port) as node:
         node.config_set("cluster-redirects", "yes")
@@ -347,6 +359,7 @@ def test_times_of_older_and_newer_versions_of_redis() -> None:
     for given, expected in {
         "EXPIRE k 5": "PEXPIREAT k @", "EXPIREAT k 6 GT": "PEXPIREAT k @",
         "PSETEX k 5000 v": "SET k v PXAT @", "SET k EX ex x nx ex 5": "SET k EX PXAT @",
+        "MSETEX 1 EX v NX EX 5": "MSETEX 1 EX v PXAT @",
         "HSETEX k KEEPTTL FIELDS 1 f 0.5": "HSET k f 0.5",
         "RESTORE k 5000 \0": "RESTORE k @ \0 ABSTTL", "RESTORE k 0 \0": "RESTORE k 0 \0 ABSTTL",
     }.items():  # fmt: skip

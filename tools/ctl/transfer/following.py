@@ -161,7 +161,7 @@ def _without_limit(command: list[bytes]) -> list[bytes]:
                 return command[:at] + command[at + 2 :]
             if word in (b"MAXLEN", b"MINID"):
                 at += 3 if command[at + 1 : at + 2] in ([b"="], [b"~"]) else 2
-            elif word == b"NOMKSTREAM":
+            elif word in (b"NOMKSTREAM", b"KEEPREF", b"DELREF", b"ACKED"):
                 at += 1
             else:
                 break

@@ -39,7 +39,6 @@ _REFUSED: Final = {
         (b"EVAL", b"EVALSHA"),
         "--follow needs the effects of scripts, which Redis sends from version 5 on",
     ),
-    **dict.fromkeys((b"MSETEX", b"INCREX"), "--follow does not support this command"),
 }
 #: Programs may already use the server. An expiry that one of them has just set must stay.
 _RELEASE: Final = (
@@ -78,11 +77,12 @@ def with_held_expiry(command: list[bytes], now_ms: int) -> list[bytes]:
         return [b"SET", *command[1:2], *command[3:], b"PXAT", time_at(2, *_UNITS[name])]
     if name in _UNITS:
         return [b"PEXPIREAT", *command[1:2], time_at(2, *_UNITS[name])]
-    if name == b"SET":
+    if name in (b"SET", b"MSETEX") and len(command) > 2:
+        first = 3 if name == b"SET" else 2 + 2 * (parse_int64(command[1]) or 0)
         # If the option is repeated, the last one counts.
-        for at in range(len(command) - 2, 2, -1):
+        for at in range(len(command) - 2, first - 1, -1):
             if unit := _SET_UNITS.get(command[at].upper()):
-                return [*command[:3], b"PXAT", time_at(at + 1, *unit)]
+                return [*command[:first], b"PXAT", time_at(at + 1, *unit)]
     if name in (b"RESTORE", b"RESTORE-ASKING") and len(command) > 3:
         if command[3] and command[3][0] in EXPIRING_FIELDS:
             raise Failure(FIELD_EXPIRY)

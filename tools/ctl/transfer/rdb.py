@@ -24,11 +24,13 @@ from meridian_resp.transfer.payloads import (
     VALKEY_VERSION,
     RdbType,
     crc64,
+    is_type_of_version,
 )
 from tools.ctl.output import Failure
 
-#: The types of hashes whose fields can expire. Valkey uses the first for its own encoding.
-EXPIRING_FIELDS: Final = range(22, 26)
+EXPIRING_FIELDS: Final = frozenset(
+    {RdbType.EXPIRING_HASH_OF_VALKEY, RdbType.EXPIRING_HASH, RdbType.EXPIRING_HASH_LISTPACK}
+)
 
 _READ_BYTES: Final = 1 << 20
 #: Limit of keys, libraries and auxiliary fields.
@@ -60,9 +62,10 @@ _LAYOUTS: Final[dict[int, tuple[str, str]]] = {
     RdbType.SORTED_SET_LISTPACK: ("s", ""),
     RdbType.LIST_OF_LISTPACKS: ("", "ns"),
     RdbType.SET_LISTPACK: ("s", ""),
-    **dict(zip(EXPIRING_FIELDS, [("", "nss"), ("s", ""), ("8", "nss"), ("8s", "")], strict=True)),
+    RdbType.EXPIRING_HASH_OF_VALKEY: ("", "ss8"),
+    RdbType.EXPIRING_HASH: ("8", "nss"),
+    RdbType.EXPIRING_HASH_LISTPACK: ("8s", ""),
 }
-_VALKEY_HASH: Final = ("", "ss8")
 
 
 class _Opcode(enum.IntEnum):
@@ -217,12 +220,9 @@ class RdbReader:
 
     def _skip_value(self, rdb_type: int) -> str:
         """Moves to the end of a value; returns the reason if no server could restore it."""
-        layout = _LAYOUTS.get(rdb_type)
-        if self._is_valkey and rdb_type >= EXPIRING_FIELDS[0]:
-            if rdb_type > EXPIRING_FIELDS[0]:
-                raise self._damaged(f"the value type {rdb_type} is unknown")
-            layout = _VALKEY_HASH
-        if layout is not None:
+        if not is_type_of_version(rdb_type, self._version):
+            raise self._damaged(f"the value type {rdb_type} is unknown in this version")
+        if layout := _LAYOUTS.get(rdb_type):
             self._skip_parts(layout[0])
             if layout[1]:
                 self._skip_each(layout[1])
