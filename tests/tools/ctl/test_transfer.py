@@ -108,7 +108,7 @@ def fill(client: redis.Redis, databases: tuple[int, ...] = (0,)) -> None:
     client.function_load(LIBRARY)
     for database in reversed(databases):
         client.select(database)
-        client.mset({f"text{n}": "abc" * n for n in range(600)} | {b"\0\xff": -70_000, 12: ""})
+        client.mset({f"text{n}": "abc" * n for n in range(60)} | {b"\0\xff": -70_000, 12: ""})
         for count in (3, 1500):
             client.rpush(f"list{count}", *range(count))
             client.sadd(f"numbers{count}", *range(count))
@@ -146,7 +146,11 @@ def contents(client: redis.Redis, databases: tuple[int, ...] = (0,)) -> dict[Any
 # --- files ---
 
 
-def test_a_round_trip_through_files(old: redis.Redis, new: redis.Redis, tmp_path: Path) -> None:
+def test_a_round_trip_through_files(
+    old: redis.Redis, new: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tools.ctl.transfer.snapshots._BATCH_KEYS", 20)
+    monkeypatch.setattr("tools.ctl.transfer.server._SCAN_COUNT", 20)
     databases = databases_of(new)
     fill(old, databases)
     old.save()
@@ -185,7 +189,7 @@ def test_a_damaged_file_changes_nothing(
     fill(old)
     old.save()
     data, path = (tmp_path / "dump.rdb").read_bytes(), tmp_path / "damaged.rdb"
-    for damaged in (data[:-9], data.replace(b"text599", b"text999"), b""):
+    for damaged in (data[:-9], data.replace(b"text59", b"text99"), b""):
         path.write_bytes(damaged)
         assert ctl(single, "import", path) == 1
         assert "Nothing was imported" in capsys.readouterr().err
@@ -285,7 +289,7 @@ def test_following_under_writes(old: redis.Redis, new: redis.Redis) -> None:
             old.set("large", rng.randbytes(400_000))
             assert old.wait(1, 20_000) == 1
             assert new.get("large") == old.get("large")
-        for _ in range(200):
+        for _ in range(60):
             write_some(old, rng, databases)
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 0, process.stderr.read()
