@@ -445,15 +445,26 @@ def geosearchstore(context: Context, arguments: list[bytes]) -> Outcome:
     return search.run(context, arguments, arguments[2])
 
 
+def _stored_after(keyword: str, first: int) -> Keys:
+    """The keys after every such option. The last one is written, so the first is not enough."""
+
+    def search(arguments: list[bytes]) -> list[int]:
+        found, index = [], first
+        while index < len(arguments) - 1:
+            option = arguments[index].upper()
+            if option == keyword.encode():
+                found.append(index + 1)
+            index += 1 + (SEARCH_OPTIONS | STORING).get(option, 0)
+        return found
+
+    return Keys(("OW", "update"), keyword=keyword, keyword_from=first, search=search)
+
+
 @command(
     "GEORADIUS", arity=-6, flags=Flag.WRITE | Flag.DENYOOM | Flag.MOVABLEKEYS, group=Group.GEO,
     since="3.2.0", summary="Returns or stores the members within a distance of a position.",
     complexity=SEARCH_COST,
-    keys=[
-        READ,
-        Keys(("OW", "update"), keyword="STORE", keyword_from=6),
-        Keys(("OW", "update"), keyword="STOREDIST", keyword_from=6),
-    ],
+    keys=[READ, _stored_after("STORE", 6), _stored_after("STOREDIST", 6)],
     categories=["@geo"],
     arguments=[
         KEY, LONGITUDE, LATITUDE, RADIUS, UNIT, *DETAILS, COUNT_AND_NEW_ANY, ORDER, *STORED,
@@ -494,11 +505,7 @@ def _search_circle(context: Context, arguments: list[bytes], options: dict[bytes
     group=Group.GEO, since="3.2.0",
     summary="Returns or stores the members within a distance of a given member.",
     complexity=SEARCH_COST,
-    keys=[
-        READ,
-        Keys(("OW", "update"), keyword="STORE", keyword_from=5),
-        Keys(("OW", "update"), keyword="STOREDIST", keyword_from=5),
-    ],
+    keys=[READ, _stored_after("STORE", 5), _stored_after("STOREDIST", 5)],
     categories=["@geo"],
     arguments=[KEY, Argument("member"), RADIUS, UNIT, *DETAILS, COUNT, ORDER, *STORED],
     history=[UPPER_CASE_UNITS], documentation_flags=["deprecated"], deprecated_since="6.2.0",
