@@ -21,7 +21,7 @@ from tools.ctl.commands import (
     verify,
     wal,
 )
-from tools.ctl.general import PASSWORD_VARIABLE, add_general
+from tools.ctl.general import PASSWORD_VARIABLE, USER_VARIABLE, add_general
 from tools.ctl.output import Failure, Line, print_lines
 
 EXAMPLES = """\
@@ -88,7 +88,8 @@ def parser() -> argparse.ArgumentParser:
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    add_general(top, server=Address(), password=os.environ.get(PASSWORD_VARIABLE, ""), json=False)
+    user, password = (os.environ.get(name, "") for name in (USER_VARIABLE, PASSWORD_VARIABLE))
+    add_general(top, server=Address(), user=user, password=password, json=False)
     commands = top.add_subparsers(required=True, metavar="COMMAND")
     for module in MODULES:
         module.add(commands)

@@ -9,6 +9,7 @@ from tools.connection import TIMEOUT_S, Address, Connection, parse_address, reas
 from tools.ctl.output import Failure
 
 PASSWORD_VARIABLE = "MERIDIAN_PASSWORD"
+USER_VARIABLE = "MERIDIAN_USER"
 _TLS_FILES = {
     "cacert": "authority of the server's certificate; implies --tls [those of the system]",
     "cert": "certificate of this client; implies --tls",
@@ -17,7 +18,12 @@ _TLS_FILES = {
 
 
 def add_general(
-    parser: argparse.ArgumentParser, *, server: object, password: object, json: object
+    parser: argparse.ArgumentParser,
+    *,
+    server: object,
+    user: object,
+    password: object,
+    json: object,
 ) -> None:
     """Adds the options. Pass `argparse.SUPPRESS` to keep values given before the command name."""
     parser.add_argument(
@@ -26,6 +32,9 @@ def add_general(
         default=server,
         metavar="HOST:PORT",
         help="address or Unix socket of the server [127.0.0.1:7401]",
+    )
+    parser.add_argument(
+        "--user", default=user, help=f"name of the user, or the variable {USER_VARIABLE} [default]"
     )
     parser.add_argument(
         "--password",
@@ -53,13 +62,15 @@ def address(text: str) -> Address:
 
 
 def connect(options: argparse.Namespace, *, timeout_s: float = TIMEOUT_S) -> Connection:
-    """Connects to the server given by `--server`, and logs in if there is a password.
+    """Connects to the server given by `--server`, and logs in if there is a user or a password.
 
     Raises:
         ConnectionLost: the server cannot be reached.
         ErrorReply: the password is wrong.
     """
-    return log_in(options.server, options.password, timeout_s=timeout_s, tls=_tls(options))
+    return log_in(
+        options.server, options.password, user=options.user, timeout_s=timeout_s, tls=_tls(options)
+    )
 
 
 def _tls(options: argparse.Namespace) -> ssl.SSLContext | None:
@@ -82,19 +93,20 @@ def log_in(
     address: Address,
     password: str,
     *,
+    user: str = "",
     timeout_s: float = TIMEOUT_S,
     tls: ssl.SSLContext | None = None,
 ) -> Connection:
-    """Connects to a server, and logs in if there is a password.
+    """Connects to a server, and logs in if there is a user or a password.
 
     Raises:
         ConnectionLost: the server cannot be reached.
         ErrorReply: the password is wrong.
     """
     connection = Connection(address, timeout_s=timeout_s, tls=tls)
-    if password:
+    if user or password:
         try:
-            connection.call("AUTH", password)
+            connection.call("AUTH", *([user] if user else []), password)
         except Exception:
             connection.close()
             raise

@@ -13,7 +13,7 @@ from tools.ctl.general import add_general, address
 def test_what_is_suppressed_is_left_as_it_was() -> None:
     none = argparse.SUPPRESS
     parser = argparse.ArgumentParser()
-    add_general(parser, server=none, password=none, json=none)
+    add_general(parser, server=none, user=none, password=none, json=none)
     assert vars(parser.parse_args([])) == {}
     assert parser.parse_args(["--json"]).json is True
 

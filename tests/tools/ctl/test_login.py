@@ -48,3 +48,20 @@ def test_without_a_password_none_is_sent() -> None:
     with answering_server(answering) as server:
         assert main(["--server", str(server.address), "health"]) == 0
     assert b"AUTH" not in seen
+
+
+def test_a_user_name_is_sent_with_the_password(monkeypatch: pytest.MonkeyPatch) -> None:
+    logins: list[list[bytes]] = []
+
+    def answering(command: list[bytes]) -> bytes:
+        if command[0] != b"AUTH":
+            return guarded(command)
+        logins.append(command[1:])
+        return b"+OK\r\n"
+
+    monkeypatch.setenv("MERIDIAN_USER", "alice")
+    with answering_server(answering) as server:
+        words = ["--server", str(server.address)]
+        assert main([*words, "--password", "secret", "health"]) == 0
+        assert main([*words, "health", "--user", "bob"]) == 0
+    assert logins == [[b"alice", b"secret"], [b"bob", b""]]

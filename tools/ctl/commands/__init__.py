@@ -31,5 +31,5 @@ def _added(commands: Commands, name: str, text: str) -> argparse.ArgumentParser:
     parser = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
     # Suppressed, so that these defaults do not replace options given before the command.
     none = argparse.SUPPRESS
-    add_general(parser, server=none, password=none, json=none)
+    add_general(parser, server=none, user=none, password=none, json=none)
     return parser
