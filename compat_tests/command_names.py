@@ -49,7 +49,7 @@ GENERIC = (
 )  # fmt: skip
 SERVER = (
     "bgsave", "command", "config", "debug", "info", "lastsave", "latency", "memory", "monitor",
-    "save", "shutdown", "slowlog", "time",
+    "save", "shutdown", "slowlog", "time", "acl",
 )  # fmt: skip
 CLUSTER = ("cluster", "asking", "readonly", "readwrite")
 PUBSUB = (
@@ -67,6 +67,21 @@ COMMANDS = (
 WITH_LATER_ARITY = ("zrank", "zrevrank")
 
 SUBCOMMANDS = {
+    "acl": (
+        "cat",
+        "deluser",
+        "dryrun",
+        "genpass",
+        "getuser",
+        "help",
+        "list",
+        "load",
+        "log",
+        "save",
+        "setuser",
+        "users",
+        "whoami",
+    ),
     "pubsub": ("channels", "help", "numpat", "numsub", "shardchannels", "shardnumsub"),
     "client": (
         "caching",

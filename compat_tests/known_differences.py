@@ -552,11 +552,39 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Redis has nothing equivalent.",
     ),
     KnownDifference(
-        "later-commands",
-        "ACL SETUSER and the other subcommands that manage users",
-        "all commands of 7.0",
-        "missing; the reply is `unknown command`",
-        "They are not implemented yet. docs/commands.md lists all commands that are.",
+        "acl-rules",
+        "ACL GETUSER, LIST, SAVE, SETUSER",
+        "describes the allowed commands by categories that it computes; accepts an empty user "
+        "name, `%~pattern`, unbalanced quotes in a selector and a first argument with spaces",
+        "describes them by the rules that were given, as Redis 7.2 does; shows `%RW~*` as such; "
+        "refuses those names and rules, and more than 10,000 users",
+        "A saved rule such as `-@dangerous` must also cover the commands of a later version. Each "
+        "user must be the same after it was saved and loaded.",
+    ),
+    KnownDifference(
+        "acl-checks",
+        "commands of restricted users",
+        "serves a blocked command that is no longer allowed; checks only the first STORE key of "
+        "GEORADIUS, but writes the last; logs whole keys",
+        "ends the blocked command with NOPERM; checks every STORE key; logs 1024 bytes of a "
+        "key. An invalid call may get NOPERM instead of its own error, or the other way round",
+        "A permission that is missing must not be usable in any way.",
+    ),
+    KnownDifference(
+        "acl-files",
+        "aclfile, user, requirepass",
+        "ignores requirepass if there is an aclfile; refuses two equal `user` lines",
+        "uses requirepass if the file has no user default; counts equal lines once",
+        "A password in the configuration must not be dropped silently. CONFIG REWRITE copies "
+        "users from the command line to the file.",
+    ),
+    KnownDifference(
+        "acl-cluster",
+        "EXEC after permissions were withdrawn, and ACL LOG, in a cluster",
+        "runs the commands that are still allowed; logs on the client's node",
+        "discards the transaction with EXECABORT if its keys are on another node; logs the denied "
+        "calls of a script on the node that ran it",
+        "Redis does not forward requests.",
     ),
 )
 

@@ -38,6 +38,7 @@ from meridian_resp.commands.server.persistence import redis_files
 from meridian_resp.config.component_options import cluster_options, storage_options
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.settings import Settings
+from meridian_resp.config.users import RuleError, RuleParser
 from meridian_resp.keyspace.database import Database
 from meridian_resp.routing.slot_data import SlotData
 from meridian_resp.server.cluster_history import ClusterHistory
@@ -51,6 +52,7 @@ from meridian_resp.server.supervisor import Supervisor, find_supervisor
 from meridian_resp.server.tls import TlsConnection, TlsListener
 from meridian_resp.server.tls_contexts import TlsContextSource
 from meridian_resp.session.handlers import Command
+from meridian_resp.session.permissions import rule_names
 from meridian_resp.session.registry import CommandTable
 from storage import StorageError
 from storage.engine import Engine
@@ -83,6 +85,14 @@ def main(settings: Settings) -> int:
     except ValueError as failure:
         logger.critical("Meridian cannot start: rename-command: %s", failure)
         return 1
+    parser = RuleParser(names=rule_names(table))
+    for name, user in settings.user.items():
+        try:
+            parser.check_names(user)
+        except RuleError as error:
+            text = "Meridian cannot start: the rule %s of the user %s: %s"
+            logger.critical(text, error.rule, name, error.reason)
+            return 1
     _follow_maxclients(settings)
     code = 1
     try:

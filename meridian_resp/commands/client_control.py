@@ -8,8 +8,8 @@ import attrs
 
 from meridian_resp.commands.arguments import integer_argument, shown, switch_argument
 from meridian_resp.commands.client import client_line
-from meridian_resp.commands.connection import DEFAULT_USER
 from meridian_resp.commands.help_lines import refuse_call
+from meridian_resp.config.users import to_text
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.protocol.numbers import INT64_MAX, parse_int64
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, Verbatim, integer
@@ -110,7 +110,7 @@ class KillFilter:
 
     identifier: int | None = None
     client_type: bytes | None = None
-    user: bytes | None = None
+    user: str | None = None
     address: bytes | None = None
     local_address: bytes | None = None
     spares_caller: bool = True
@@ -121,7 +121,7 @@ class KillFilter:
         return not (
             (self.identifier is not None and session.identifier != self.identifier)
             or (self.client_type is not None and not _has_type(session, self.client_type))
-            or (self.user is not None and session.user.encode() != self.user)
+            or (self.user is not None and session.user != self.user)
             or (self.address is not None and session.address.encode() != self.address)
             or (
                 self.local_address is not None
@@ -132,7 +132,7 @@ class KillFilter:
         )
 
 
-def _kill_filter(arguments: list[bytes], now_s: float) -> KillFilter:
+def _kill_filter(context: Context, arguments: list[bytes]) -> KillFilter:
     """The filter that KILL's options describe. Raises CommandError."""
     wanted = KillFilter()
     if len(arguments) % 2:
@@ -151,14 +151,14 @@ def _kill_filter(arguments: list[bytes], now_s: float) -> KillFilter:
         elif word == b"LADDR":
             wanted.local_address = value
         elif word == b"USER":
-            if value != DEFAULT_USER.encode():
+            wanted.user = to_text(value)
+            if wanted.user not in context.settings.all_users:
                 raise CommandError(f"ERR No such user '{shown(value)}'")
-            wanted.user = value
         elif word == b"MAXAGE":
             age_s = integer_argument(value, "ERR maxage is not an integer or out of range")
             if age_s < 1:
                 raise CommandError("ERR maxage should be greater than 0")
-            wanted.created_before_s = now_s - age_s
+            wanted.created_before_s = context.server.monotonic() - age_s
         elif word == b"SKIPME":
             wanted.spares_caller = switch_argument(value, b"YES", b"NO")
         else:
@@ -207,7 +207,7 @@ def client_kill(context: Context, arguments: list[bytes]) -> Reply:
     if is_old_form:
         wanted = KillFilter(address=arguments[2], spares_caller=False)
     else:
-        wanted = _kill_filter(arguments, context.server.monotonic())
+        wanted = _kill_filter(context, arguments)
     caller = context.session
     victims = [session for session in context.server.sessions() if wanted.fits(session, caller)]
     for session in victims:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from meridian_resp import REDIS_VERSION
 from meridian_resp.commands.arguments import database_argument, integer_argument, shown
+from meridian_resp.config.users import DEFAULT_USER, RuleParser, to_text
 from meridian_resp.errors import (
     DB_INDEX,
     NO_PROTOCOL,
@@ -28,6 +29,7 @@ from meridian_resp.protocol.replies import (
     text,
 )
 from meridian_resp.session.handlers import command
+from meridian_resp.session.permissions import Reason, permissions_of
 from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.session.session import ReplyMode
 
@@ -46,23 +48,40 @@ def check_client_attribute(value: bytes, refusal: str) -> None:
         raise CommandError(refusal)
 
 
-#: The only user.
-DEFAULT_USER = "default"
-
-
 def authenticate(context: Context, user: bytes, password: bytes) -> bool:
     """Authenticates the client. Returns False, and changes nothing, if the password is wrong."""
-    if user != DEFAULT_USER.encode() or not context.settings.default_user.accepts(password):
+    name, settings = to_text(user), context.settings
+    found = settings.default_user if name == DEFAULT_USER else settings.user.get(name)
+    if found is None or not found.accepts(password):
         return False
-    context.session.user = DEFAULT_USER
+    context.session.user, context.session.permissions = name, permissions_of(name, found)
     _set_authenticated(context.session, True)
     return True
 
 
 def forget_user(session: Session, settings: Settings) -> None:
     """Resets the authentication of a client to that of a new connection."""
-    session.user = DEFAULT_USER
-    _set_authenticated(session, settings.default_user.is_free)
+    user = settings.default_user
+    session.user, session.permissions = DEFAULT_USER, permissions_of(DEFAULT_USER, user)
+    _set_authenticated(session, user.is_free)
+
+
+def disconnect_user(context: Context, session: Session) -> None:
+    """Closes a client whose user is deleted. The rest of its transaction is denied."""
+    session.permissions = permissions_of(session.user, RuleParser().new_user())
+    context.server.change_state(session)
+    context.server.pubsub.forget(session)
+    context.server.close_session(session)
+
+
+def _log_in(context: Context, command: bytes, user: bytes, password: bytes) -> None:
+    """Authenticates the client, or logs the failure and raises CommandError."""
+    if not authenticate(context, user, password):
+        place = "multi" if context.server.is_in_transaction else "toplevel"
+        context.server.access_log.add(context.session, Reason.AUTH, place, command, user)
+        raise CommandError(WRONG_PASSWORD)
+    context.note_connection_change()
+    context.server.change_state(context.session)
 
 
 def _set_authenticated(session: Session, is_authenticated: bool) -> None:
@@ -128,10 +147,7 @@ def auth(context: Context, arguments: list[bytes]) -> Reply:
         user = b"default"
     else:
         user = arguments[1]
-    if not authenticate(context, user, arguments[-1]):
-        raise CommandError(WRONG_PASSWORD)
-    context.note_connection_change()
-    context.server.change_state(context.session)
+    _log_in(context, arguments[0], user, arguments[-1])
     return OK
 
 
@@ -160,8 +176,8 @@ def hello(context: Context, arguments: list[bytes]) -> Reply:
         if protocol not in (2, 3):
             raise CommandError(NO_PROTOCOL)
     credentials, name = _hello_options(arguments)
-    if credentials is not None and not authenticate(context, *credentials):
-        raise CommandError(WRONG_PASSWORD)
+    if credentials is not None:
+        _log_in(context, arguments[0], *credentials)
     if not session.is_authenticated:
         raise CommandError(HELLO_NEEDS_AUTH)
     if name is not None:

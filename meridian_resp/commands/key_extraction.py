@@ -10,6 +10,7 @@ import attrs
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.session.outcomes import stream_options
+from meridian_resp.session.permissions import access_of
 from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
 
 NO_KEYS = "ERR The command has no key arguments"
@@ -58,6 +59,20 @@ def keys_with_flags(spec: CommandSpec, arguments: list[bytes]) -> list[FoundKey]
     ]
     if not found and Flag.NO_MANDATORY_KEYS not in spec.flags:
         raise CommandError(BAD_COUNT)
+    return found
+
+
+def keys_with_access(spec: CommandSpec, arguments: list[bytes]) -> list[tuple[bytes, int]]:
+    """Returns the keys of a call, each with the bits `READ` and `WRITE` that it needs.
+
+    A command that only reveals metadata, such as TYPE, needs neither, but a pattern must match.
+    """
+    found = []
+    for one in () if spec.group is Group.PUBSUB else spec.keys:
+        is_variable = "variable_flags" in one.flags
+        access = access_of(flags_in_use(spec, one, arguments) if is_variable else one.flags)
+        for place in _places(one, arguments):
+            found.append((arguments[place], access))
     return found
 
 

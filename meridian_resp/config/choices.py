@@ -64,6 +64,13 @@ class ClientCertificates(enum.StrEnum):
     OPTIONAL = "optional"
 
 
+class NewChannels(enum.StrEnum):
+    """Which channels a new user may use."""
+
+    ALL = "allchannels"
+    NONE = "resetchannels"
+
+
 class ConsistencyLevel(enum.StrEnum):
     """What a request waits for before its reply is sent."""
 

@@ -118,11 +118,11 @@ def is_limited_to_this_machine(settings: Parameters) -> bool:
 
 def protection_bypass(settings: Parameters, host: str) -> str | None:
     """Returns a message if this gossip address is less protected than the client port."""
-    has_password = settings.default_user.needs_password
-    is_protected = settings.protected_mode or has_password
+    has_rules = not settings.default_user.is_free or settings.default_user.is_restricted
+    is_protected = settings.protected_mode or has_rules
     if not is_protected or settings.cluster_secret or is_loopback(host):
         return None
-    alternative = "" if has_password else " (or protected-mode no on a private network)"
+    alternative = "" if has_rules else " (or protected-mode no on a private network)"
     return (
         f"other machines can reach the gossip port at {host} and could read and write all data:"
         f" set cluster-secret to the same long text on all nodes{alternative}"

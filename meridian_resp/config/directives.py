@@ -86,7 +86,6 @@ _NAMES_BY_REASON: dict[str, str] = {
     "hz does not depend on the number of clients": "dynamic-hz=yes",
     _CPU: "server_cpulist bio_cpulist aof_rewrite_cpulist bgsave_cpulist socket-mark-id",
     _MODULES: "loadmodule enable-module-command=no",
-    "there is only the user default": "acllog-max-len=128 acl-pubsub-default",
     "options that need protection cannot change at run time": "enable-protected-configs=no",
     "latency is measured for all commands, see /metrics": (
         "latency-tracking=yes latency-tracking-info-percentiles=50,99,99.9"
@@ -116,11 +115,6 @@ _NO_NODE_TLS = (
 
 #: Refused directives: the harmless values, which are ignored, and the reason.
 _REFUSED: dict[str, tuple[tuple[str, ...], str]] = {
-    "aclfile": (
-        ("",),
-        "only the user default is supported; remove the line, and set the password with"
-        " requirepass",
-    ),
     "replicaof": (("no one",), _NO_REPLICA),
     "slaveof": (("no one",), _NO_REPLICA),
     "min-replicas-to-write": (("0",), _NO_QUORUM),

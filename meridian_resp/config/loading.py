@@ -42,6 +42,7 @@ from meridian_resp.config.sources import (
     split_words,
     with_includes,
 )
+from meridian_resp.config.user_files import UsersType, read_acl_file
 
 PORT_MAX = 65535
 _OTHER_PASSWORDS = (
@@ -82,16 +83,29 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
     problems = applied.problems
     if is_toml:
         problems += [_unknown_key(given) for given in applied.unknown]
-    problems = problems or broken_relations(settings)
+    settings.record_provenances(applied.provenances)
+    problems = problems or _load_acl_file(settings) or broken_relations(settings)
     if problems:
         raise StartError(tuple(problems))
-    settings.record_provenances(applied.provenances)
     settings.start_warnings = _warnings(line.file, applied)
-    if settings.user and settings.requirepass and not settings.user.accepts(settings.requirepass):
+    if settings.requirepass and not settings.default_user.accepts(settings.requirepass):
         settings.start_warnings += (_OTHER_PASSWORDS,)
     if settings.cluster_enabled and is_limited_to_this_machine(settings):
         settings.start_warnings += (_LOCAL_NODES_ONLY,)
     return settings
+
+
+def _load_acl_file(settings: Settings) -> list[str]:
+    """Sets the users of `aclfile`, if there is one; returns the problems."""
+    if not settings.aclfile:
+        return []
+    if settings.user:
+        return ["users can be defined by aclfile or by user, but not by both"]
+    try:
+        settings.user = read_acl_file(settings.located(settings.aclfile), settings.rule_parser)
+    except ValueRefusedError as error:
+        return [f"aclfile is refused: {error.reason}"]
+    return []
 
 
 def is_toml_file(path: str) -> bool:
@@ -151,14 +165,16 @@ def apply(assignments: Iterable[Assignment], target: Parameters) -> Applied:
     collected in the result, so that the user sees all of them at once.
     """
     applied = Applied()
-    for assignment in assignments:
+    # Users come last, because their rules depend on `acl-pubsub-default`.
+    for assignment in sorted(assignments, key=lambda one: one.name.lower() == "user"):
         parameter = find(assignment.name)
         if parameter is None:
             _apply_unknown(assignment, applied)
             continue
         value = getattr(target, parameter.attribute)
+        value_type = UsersType(target.rule_parser) if parameter.name == "user" else parameter.type
         try:
-            parsed = parameter.type.parse(_words(parameter, assignment), value)
+            parsed = value_type.parse(_words(parameter, assignment), value)
             if parameter.attribute in applied.provenances:
                 parsed = parameter.type.combine(value, parsed)
         except ValueRefusedError as error:
@@ -295,7 +311,7 @@ def broken_relations(parameters: Parameters) -> list[str]:
             f"level0-tables-stop must be more than level0-tables-slow"
             f" ({parameters.level0_tables_slow}), not {parameters.level0_tables_stop}"
         )
-    if parameters.requirepass and parameters.user and not parameters.user.needs_password:
+    if parameters.requirepass and not parameters.default_user.needs_password:
         problems.append(
             "requirepass has no effect, because the rules of `user default` contain nopass: remove"
             " one of the two"

@@ -43,15 +43,12 @@ from meridian_resp.config.redis_values import (
     BufferLimitsType,
     CommandRename,
     CommandRenamesType,
-    DefaultUser,
-    DefaultUserType,
     KeyspaceEvents,
     KeyspaceEventsType,
     SavePoint,
     SavePointsType,
-    user_with_password,
 )
-from meridian_resp.config.tls_parameters import TlsParameters
+from meridian_resp.config.user_parameters import UserParameters
 from meridian_resp.config.values import (
     INT32_MAX,
     INT64_MAX,
@@ -80,7 +77,7 @@ _ENCODING_UNUSED = "Meridian has its own encodings"
 
 
 @attrs.define(eq=False, kw_only=True)
-class Parameters(TlsParameters):
+class Parameters(UserParameters):
     """All options as typed attributes. They use `__slots__`, so reading one is fast."""
 
     # Network
@@ -133,16 +130,6 @@ class Parameters(TlsParameters):
 
     # Security
 
-    requirepass: bytes = row(
-        "requirepass", SecretType(), b"", Section.SECURITY,
-        "Password that clients must give with AUTH or HELLO; none is needed if empty.",
-    )
-    user: DefaultUser | None = row(
-        "user", DefaultUserType(), None, Section.SECURITY,
-        "Rules of the user default, as Redis writes them to its file. They replace requirepass"
-        " until CONFIG SET changes it. Restrictions and other users are not supported.",
-        change=Change.NEVER, visible=False,
-    )
     protected_mode: bool = switch(
         "protected-mode", True, Section.SECURITY,
         "Without a password, accept clients only from this machine.",
@@ -717,11 +704,6 @@ class Parameters(TlsParameters):
         "activerehashing", True, Section.ENCODINGS,
         "Rehash the main table of Redis in small steps.", no_effect=_ENCODING_UNUSED,
     )
-
-    @property
-    def default_user(self) -> DefaultUser:
-        """The only user."""
-        return self.user or user_with_password(self.requirepass)
 
 
 def _table() -> tuple[Parameter, ...]:

@@ -32,6 +32,7 @@ from meridian_resp.config.sources import (
     with_includes,
     words_of_line,
 )
+from meridian_resp.config.user_files import DUPLICATE, NO_USERS
 from meridian_resp.config.values import TomlValue
 from storage.os_files import OsFileSystem
 
@@ -54,7 +55,7 @@ def rewrite(settings: Settings) -> None:
         old = read_text(path)
         new = rewritten(old, path, settings)
         if new != old:
-            _replace(path, new.encode("utf-8", "surrogateescape"))
+            replace_file(path, new.encode("utf-8", "surrogateescape"))
     except StartError as error:
         raise RewriteError(f"Rewriting config file: {error.problems[0]}") from None
     except OSError as error:
@@ -93,7 +94,13 @@ def _differing(text: str, path: Path, current: Parameters) -> list[Parameter]:
     is_toml = is_toml_file(str(path))
     set_defaults(restarted, from_redis_conf=not is_toml)
     parse = parse_toml if is_toml else parse_redis_conf
-    apply(with_includes(parse(text, str(path))), restarted)
+    problems = apply(with_includes(parse(text, str(path))), restarted).problems
+    if current.aclfile:
+        restarted.user = current.user  # ACL SAVE writes them
+    elif restarted.acl_pubsub_default != current.acl_pubsub_default and current.user:
+        restarted.user = NO_USERS  # their lines would get another meaning
+    if any(DUPLICATE in problem for problem in problems):
+        raise RewriteError(f"Rewriting config file: the server would not start: {problems[0]}")
     return [
         parameter
         for parameter in PARAMETERS
@@ -232,10 +239,10 @@ def _comment(part: str) -> str:
     return ""
 
 
-def _replace(path: Path, content: bytes) -> None:
-    """Writes the file in one step, so that no reader sees a part of it."""
+def replace_file(path: Path, content: bytes) -> None:
+    """Writes the file in one step, so that no reader sees a part of it. Raises OSError."""
     target = path.resolve()
-    mode = target.stat().st_mode & 0o7777
+    mode = target.stat().st_mode & 0o7777 if target.exists() else 0o600
     descriptor, temporary = tempfile.mkstemp(prefix=f".{target.name}.", dir=target.parent)
     try:
         with open(descriptor, "wb") as file:

@@ -22,6 +22,8 @@ from meridian_resp.config.errors import (
 from meridian_resp.config.parameter import Change, Parameter
 from meridian_resp.config.parameters import PARAMETERS, Parameters, find
 from meridian_resp.config.sources import Origin, Provenance
+from meridian_resp.config.user_files import Users
+from meridian_resp.config.users import DEFAULT_USER
 
 ChangeHook = Callable[[], None]
 
@@ -66,7 +68,7 @@ class Settings(Parameters):
         return value
 
     def located(self, path: str) -> str:
-        """Resolves the path of `logfile` or `unixsocket`.
+        """Resolves the path of `logfile`, `unixsocket` or `aclfile`.
 
         With the defaults of Redis and an explicit `dir`, the path is relative to `dir`.
         """
@@ -114,11 +116,23 @@ class Settings(Parameters):
             except ValueRefusedError as error:
                 self._restore(before)
                 raise RefusedChangeError(request.name, error.reason) from None
-        if self.requirepass != before.get(_REQUIREPASS, self.requirepass):
-            self.user = None
+        # The same password is set again too, because ACL SETUSER may have changed the user.
+        sets_password = _REQUIREPASS in before and (self.requirepass or before[_REQUIREPASS])
+        if sets_password and DEFAULT_USER in self.user:
+            changed = self.default_user.with_password(self.requirepass)
+            self.user = {**self.user, DEFAULT_USER: changed}
         self._call_hooks(requests, before)
         for request in requests:
             self._provenances[request.parameter.attribute] = Provenance(Origin.RUN_TIME)
+
+    def change_users(self, users: Users) -> None:
+        """Replaces the option `user`, and calls its hooks.
+
+        Raises:
+            RefusedChangeError: a hook has refused; no user has changed.
+        """
+        before, self.user = self.user, users
+        self._call_hooks([_Request(name="user", parameter=_USER, words=[])], {_USER: before})
 
     def _resolve(self, pairs: Sequence[tuple[bytes, bytes]]) -> list[_Request]:
         """Looks up all names before any value is parsed, as Redis does."""

@@ -282,7 +282,9 @@ def parse_toml(text: str, where: str) -> list[Assignment]:
             )
             continue
         provenance = Provenance(Origin.FILE, f"{where} key {key}")
-        assignments.append(Assignment(key.replace("_", "-"), words, provenance))
+        lines = _lines_of_users(value) if key.lower() == "user" else None
+        name = key.replace("_", "-")
+        assignments += [Assignment(name, line, provenance) for line in lines or [words]]
     if problems:
         raise StartError(tuple(problems))
     return assignments
@@ -307,6 +309,12 @@ def words_of_value(value: object) -> tuple[str, ...] | None:
         except UnbalancedQuotesError:
             return None
     return tuple(words) or ("",)
+
+
+def _lines_of_users(value: object) -> list[tuple[str, ...]] | None:
+    """Returns the words of each text in a list of users; None if the list is one user's words."""
+    lines = [words_of_value([item]) or () for item in value] if isinstance(value, list) else []
+    return lines if all(len(line) > 1 for line in lines) else None
 
 
 def _word_of_scalar(value: object) -> str | None:

@@ -9,7 +9,8 @@ A request is refused only if this node will never serve its slot in the group an
 request names. The order of requests depends on this (forwarding.py).
 
 Requests run without authentication, and the sender may be faulty. So only commands that have the
-same effect on every node are accepted (`is_portable`).
+same effect on every node are accepted (`is_portable`). The sender has checked the permissions of
+its client, except for the commands that scripts call.
 """
 
 from __future__ import annotations
@@ -21,11 +22,13 @@ from typing import TYPE_CHECKING, Final, Protocol
 from cluster.replication.quorum_waits import Failed, Failure
 from meridian_resp import errors
 from meridian_resp.commands.consistency import ALL_LEVELS, split_level
+from meridian_resp.config.users import RuleError
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
 from meridian_resp.routing.messages import ANY_TERM, ForwardedReply, Kind, Status
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import with_last_arguments
+from meridian_resp.session.permissions import Permissions, parse_permissions
 from meridian_resp.session.registry import Flag, Group
 from meridian_resp.session.replies import LongReply
 from meridian_resp.session.session import InternalSession
@@ -89,6 +92,13 @@ class ProxySession(InternalSession):
     @property
     def origin(self) -> Origin:
         return self.peer, self.request.client
+
+    def find_permissions(self) -> Permissions | None:
+        """Returns the permissions for the scripts of the request. Raises CommandError."""
+        try:
+            return parse_permissions(self.request.user) if self.request.user else None
+        except RuleError:
+            raise CommandError(MALFORMED) from None
 
     def replace_last_arguments(self, last: Sequence[bytes]) -> None:
         """Changes the blocked request here and at its sender; see `WaitForKeys`."""

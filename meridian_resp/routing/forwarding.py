@@ -166,6 +166,7 @@ class Forwarding:
         level: str,
         is_write: bool,
         kind: Kind = Kind.COMMAND,
+        user: bytes = b"",
     ) -> Request:
         """Starts a request. The caller may still change its message until the tick ends."""
         number = self._last_number = self._last_number + 1
@@ -180,6 +181,8 @@ class Forwarding:
             kind,
         )
         size = 0
+        if user:
+            request.message.user, size = user, len(user)
         for command in commands:
             size += sum(map(len, command))
         request.session = session
@@ -285,6 +288,13 @@ class Forwarding:
             self._blocking[request.session] = request
             if self._is_stopping:
                 self.end_wait(request.session, STOPPING)
+
+    def find_blocked(self, session: Session) -> tuple[CommandSpec, list[bytes]] | None:
+        """Returns the command of a client's blocking request, with its arguments."""
+        request = self._blocking.get(session)
+        if request is None or request.blocking is None:
+            return None
+        return request.blocking, request.message.commands[0]
 
     def end_wait(self, session: Session, refusal: str = "") -> bool:
         """Ends a client's blocking request with an error or null; returns False if it has none."""

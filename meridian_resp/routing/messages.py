@@ -12,6 +12,8 @@ from cluster.slots import SLOT_COUNT
 
 #: In place of a term: any replica may answer.
 ANY_TERM: Final = 0
+#: The protocol version that introduced `ForwardedRequest.user`.
+USERS_PROTOCOL: Final = 4
 
 Command = Annotated[list[bytes], msgspec.Meta(min_length=1)]
 
@@ -62,6 +64,8 @@ class ForwardedRequest(msgspec.Struct, array_like=True, gc=False):
         group, term: the leadership for which the request is meant.
         watched: versions that keys must still have, for a transaction.
         refusal: set when a blocking request is cancelled: its error, or "" for a null reply.
+        user: for scripts, the name and the rules of the client's user; empty if it may do
+            everything. Older nodes would ignore it, so it needs `USERS_PROTOCOL`.
     """
 
     number: int
@@ -76,6 +80,7 @@ class ForwardedRequest(msgspec.Struct, array_like=True, gc=False):
     count: int = 0
     watched: dict[bytes, int] | None = None
     refusal: str | None = None
+    user: bytes = b""
 
 
 class ForwardedReply(msgspec.Struct, array_like=True, gc=False):

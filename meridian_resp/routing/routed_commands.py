@@ -18,11 +18,12 @@ from typing import TYPE_CHECKING, Final
 
 from cluster.replication.quorum_waits import Failure
 from cluster.slots import slot_of
+from meridian_resp.commands.access_checks import refuse_queued
 from meridian_resp.commands.consistency import at_level, split_level
 from meridian_resp.commands.key_extraction import keys_of
 from meridian_resp.commands.tracking import track_forwarded
 from meridian_resp.commands.transactions import give_up
-from meridian_resp.errors import CommandError
+from meridian_resp.errors import CommandError, exec_aborted
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.protocol.replies import error
 from meridian_resp.routing.forward_execution import (
@@ -33,7 +34,7 @@ from meridian_resp.routing.forward_execution import (
 )
 from meridian_resp.routing.forwarding import STOPPING
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
-from meridian_resp.routing.messages import ForwardedRequest, Kind
+from meridian_resp.routing.messages import USERS_PROTOCOL, ForwardedRequest, Kind
 from meridian_resp.routing.replicas import ONE
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import (
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
 _OPEN_BRACE: Final = ord("{")
 _NODE_GONE: Final = (b"-UNKNOWN", error(STOPPING))
 _EVAL_NAMES: Final = {"evalsha": b"EVAL", "evalsha_ro": b"EVAL_RO"}
+_OLD_NODES: Final = "ERR A restricted user's script needs all nodes of the cluster to be upgraded"
 #: Commands without keys that must not overtake the client's forwarded requests.
 _ORDERED: Final = frozenset({"publish", "spublish", "wait", "waitaof"})
 
@@ -278,8 +280,12 @@ class RoutedCommands:
         if context.settings.cluster_redirects:
             self._routing.redirect(slot, is_tls=session.is_tls)
         if command.is_script:
+            user = self._user_of_scripts(session)
             track_forwarded(context, command.spec, arguments)
-            arguments = _with_source(context, command.spec, arguments)
+            commands = [_with_source(context, command.spec, arguments)]
+            return self._forwarding.forward(
+                session, slot, commands, level, command.is_write, user=user
+            )
         request = self._forwarding.forward(session, slot, [arguments], level, command.is_write)
         if not is_blocking:
             return request
@@ -411,6 +417,14 @@ class RoutedCommands:
                 peer.requests.append(ForwardedRequest(0, 0, 0, 2, "", sources, Kind.SCRIPTS))
         return reply
 
+    def _user_of_scripts(self, session: Session) -> bytes:
+        """Returns `ForwardedRequest.user` for a request with scripts. Raises CommandError."""
+        if session.permissions is None:
+            return b""
+        if self._replicas.map is not None and self._replicas.map.protocol < USERS_PROTOCOL:
+            raise CommandError(_OLD_NODES)
+        return session.permissions.line
+
     def check_call(
         self, client: Session, spec: CommandSpec, arguments: list[bytes], slot: int | None
     ) -> None:
@@ -513,12 +527,17 @@ class RoutedCommands:
                 "EXECABORT Transaction discarded because of: its keys are on another node, and "
                 f"'{local.full_name}' applies only to this node or connection"
             )
+        for spec, given in queue if session.permissions else ():
+            if refusal := refuse_queued(context, session, spec, given):
+                raise CommandError(exec_aborted(refusal))
+        has_scripts = any(Flag.SCRIPT in spec.flags for spec, _ in queue)
+        user = self._user_of_scripts(session) if has_scripts else b""
         if session.tracking is not None:
             for spec, given in queue:
                 track_forwarded(context, spec, split_level(given)[1])
         commands = [_with_source(context, spec, given) for spec, given in queue]
         kind = Kind.TRANSACTION
-        request = self._forwarding.forward(session, slot, commands, level, is_write, kind)
+        request = self._forwarding.forward(session, slot, commands, level, is_write, kind, user)
         request.message.watched = watched
         return request
 

@@ -16,7 +16,7 @@ from meridian_resp.session.registry import Flag
 from meridian_resp.session.replies import PushedMessage
 from meridian_resp.session.runnable import Runnable
 from meridian_resp.session.session import Session
-from meridian_resp.session.slow_log import SlowLog
+from meridian_resp.session.slow_log import SlowLog, redacted
 
 
 class Accounting:
@@ -68,7 +68,7 @@ class Accounting:
         usec = int(took_s * 1e6)
         now_s = self._context.now_ms // 1000
         if 0 <= self._slow_log.threshold_usec <= usec and Flag.SKIP_SLOWLOG not in flags:
-            self._slow_log.add(now_s, usec, arguments, session.address, session.name)
+            self._slow_log.add(now_s, usec, self._shown(arguments), session.address, session.name)
         if 0 < self._latency.threshold_ms <= usec // 1000:
             event = "fast-command" if Flag.FAST in flags else "command"
             self._latency.add(event, now_s, usec // 1000)
@@ -76,7 +76,15 @@ class Accounting:
     def feed_monitors(self, session: Session, arguments: list[bytes]) -> None:
         now_s = self._context.now_ms / 1000
         index = session.database.index
-        line = PushedMessage(format_monitor_line(now_s, index, session.address, arguments))
+        shown = self._shown(arguments)
+        line = PushedMessage(format_monitor_line(now_s, index, session.address, shown))
         for monitor in self._conditions.monitors:
             monitor.replies.ready.append(line)
             self._output.mark_dirty(monitor)
+
+    def _shown(self, arguments: list[bytes]) -> list[bytes]:
+        """Removes the passwords of a renamed command, which `redacted` cannot recognize."""
+        spec = self._context.commands.find(arguments[0])
+        if spec is None or spec.name.encode() == arguments[0].lower():
+            return arguments
+        return [arguments[0], *redacted([spec.name.encode(), *arguments[1:]])[1:]]

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
     from meridian_resp.session.outcomes import WaitForKeys
+    from meridian_resp.session.registry import CommandSpec
     from meridian_resp.session.runnable import Runnable
     from meridian_resp.session.session import Session
 
@@ -90,6 +91,11 @@ class BlockedClients:
             if len(self._deadlines) > 2 * len(self._commands) + _STALE_DEADLINES_MAX:
                 self._deadlines = [one for one in self._deadlines if self.is_waiting(one[2])]
                 heapq.heapify(self._deadlines)
+
+    def find(self, session: Session) -> tuple[CommandSpec, list[bytes]] | None:
+        """Returns the blocked command of a session, with its arguments."""
+        command = self._commands.get(session)
+        return None if command is None else (command.runnable.spec, command.arguments)
 
     def is_waiting(self, command: BlockedCommand) -> bool:
         return self._commands.get(command.session) is command

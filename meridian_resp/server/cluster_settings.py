@@ -42,5 +42,5 @@ def follow_settings(port: ClusterPort, settings: Settings) -> None:
         settings.on_change(name, take_endpoint)
     for name in ("cluster-announce-port", "port", "cluster-announce-tls-port", "tls-port"):
         settings.on_change(name, take_client_port)
-    for name in ("requirepass", "protected-mode"):
+    for name in ("requirepass", "protected-mode", "user"):
         settings.on_change(name, check_protection)

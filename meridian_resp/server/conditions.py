@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.session.registry import WRITING, CommandSpec, Flag
-from meridian_resp.session.runnable import Runnable
+from meridian_resp.session.runnable import AllowedCommands, Runnable
 from meridian_resp.session.session import ReplyMode, Session
 
 if TYPE_CHECKING:
@@ -41,8 +41,9 @@ def needs_memory(session: Session, spec: CommandSpec) -> bool:
 
 
 class Conditions:
-    def __init__(self, keyspace: Keyspace) -> None:
+    def __init__(self, keyspace: Keyspace, allowed: AllowedCommands) -> None:
         self._keyspace = keyspace
+        self._allowed = allowed
         self.is_plain = True
         #: `maxmemory` is reached, and no key may be deleted.
         self.is_out_of_memory = False
@@ -61,7 +62,8 @@ class Conditions:
         self._is_notifying = False
 
     def change_state(self, session: Session) -> None:
-        """Updates `session.is_plain` after the state of a session has changed."""
+        """Updates `is_plain` and `plain` after the state of a session has changed."""
+        session.plain = self._allowed.of(session.permissions)
         session.is_plain = (
             session.is_authenticated
             and session.queue is None

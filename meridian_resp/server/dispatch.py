@@ -4,7 +4,8 @@ The plain path is used for sessions in the normal state (authenticated, not in M
 while the node is in the normal state (writes accepted, no monitors, no pause). It consists of one
 dictionary lookup, the arity check, the handler and its effects. Any other state resets a flag
 `is_plain`, so that the commands take the gated path, which makes all checks in the order of
-`processCommand` in redis-server. So rare features cost nothing in the common case.
+`processCommand` in redis-server. So rare features cost nothing in the common case. The dictionary
+of a session has only the commands that its user may call with any arguments.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp import errors
+from meridian_resp.commands.access_checks import refuse_queued, refuse_request
 from meridian_resp.commands.consistency import refusal_of_level, split_level
 from meridian_resp.commands.tracking import track_read
 from meridian_resp.commands.transactions import give_up
@@ -92,7 +94,7 @@ class Dispatcher:
         self._context = context
         self._keyspace = context.keyspace
         self._runnables = runnables
-        self._plain = runnables.plain
+        self._find_allowed = runnables.allowed.find
         self._conditions = conditions
         self.accounting = accounting
         self._touched = accounting.touched
@@ -113,7 +115,7 @@ class Dispatcher:
         """
         if not (session.is_plain and self._conditions.is_plain):
             return False
-        runnable = self._plain.get(arguments[0])
+        runnable = session.plain.get(arguments[0]) or self._find_allowed(session, arguments)
         if runnable is None or not runnable.least <= len(arguments) <= runnable.most:
             return False
         context = self._context
@@ -149,9 +151,7 @@ class Dispatcher:
         """Executes commands[at:end] in order; returns the index of the next command.
 
         Stops early if the session closes, is blocked or must wait, has large replies, or has too
-        many pending requests to other nodes.
-
-        Never raises an exception because of client input.
+        many pending requests to other nodes. Never raises an exception because of client input.
         """
         context = self._context
         context.session = session
@@ -160,18 +160,20 @@ class Dispatcher:
         pending = state.pending
         append = session.replies.ready.append
         touched = self._touched
-        table = self._plain if session.is_plain and self._conditions.is_plain else _NO_TABLE
+        table = session.plain if session.is_plain and self._conditions.is_plain else _NO_TABLE
         runnable: Runnable | None = None
         big_bytes = 0
         while at < end:
             arguments = commands[at]
-            runnable = table.get(arguments[0])
+            runnable = table.get(arguments[0]) or (
+                None if table is _NO_TABLE else self._find_allowed(session, arguments)
+            )
             if runnable is None:
                 if not self._run_gated(session, arguments):
                     return at + (not session.is_waiting)
                 at += 1
                 is_plain = session.is_plain and self._conditions.is_plain
-                table = self._plain if is_plain else _NO_TABLE
+                table = session.plain if is_plain else _NO_TABLE
                 big_bytes += _big_bytes(session.replies.ready)
                 if big_bytes > TURN_OUTPUT_BYTES_MAX or state.long_bytes > TICK_BATCH_BYTES_MAX:
                     break
@@ -358,6 +360,8 @@ class Dispatcher:
             return self._refuse(session, runnable, errors.wrong_arguments(runnable.name))
         if not session.is_authenticated and Flag.NO_AUTH not in spec.flags:
             return self._refuse(session, runnable, errors.NO_AUTH)
+        if session.permissions and (text := refuse_request(self._context, session, spec, given)):
+            return self._refuse(session, runnable, text)
         if self._conditions.is_starting and needs_map(spec):
             raise MustWait
         if (
@@ -522,7 +526,10 @@ class Dispatcher:
         for spec, given in queue:
             runnable = self._runnables.of(spec)
             level, arguments = split_level(given)
-            if level:
+            outcome: Outcome
+            if session.permissions and (why := refuse_queued(self._context, session, spec, given)):
+                outcome = self.accounting.count_error(why)
+            elif level:
                 outcome = self._at_level(session, runnable, arguments, level)
             else:
                 outcome = self.call(session, runnable, arguments)

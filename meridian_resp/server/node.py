@@ -15,6 +15,7 @@ import trio
 
 from cluster.overview import Event
 from cluster.replication.messages import Comparison
+from meridian_resp.commands.client import client_line
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.component_options import CHANGEABLE_STORAGE_OPTIONS, storage_options
 from meridian_resp.config.settings import Settings
@@ -48,7 +49,9 @@ from meridian_resp.server.saving import Saving
 from meridian_resp.server.script_calls import ScriptCalls
 from meridian_resp.server.sessions import Sessions
 from meridian_resp.server.turns import Turns
+from meridian_resp.server.user_changes import follow_users
 from meridian_resp.server.value_loading import ValueLoading
+from meridian_resp.session.access_log import AccessLog
 from meridian_resp.session.cluster_port import ReplicationStatus, SlotMarks
 from meridian_resp.session.context import Context
 from meridian_resp.session.handlers import Command
@@ -117,8 +120,9 @@ class Node:
         self.started_at_s = io.wall_ms() / 1000
         self.limits = RequestLimits(bulk_bytes_max=settings.proto_max_bulk_len_bytes)
         self.runnables = Runnables(table, is_in_cluster=cluster is not None)
-        self.conditions = Conditions(keyspace)
+        self.conditions = Conditions(keyspace, self.runnables.allowed)
         self.slow_log = SlowLog(settings.slowlog_log_slower_than_us, settings.slowlog_max_len)
+        self.access_log = AccessLog(settings, io.monotonic, client_line)
         self.latency = LatencyMonitor(settings.latency_monitor_threshold_ms)
         #: A transaction or script is running; see `ServerPort`.
         self.is_in_transaction = False
@@ -284,6 +288,7 @@ class Node:
             hook()
             for name in names:
                 self.settings.on_change(name, hook)
+        follow_users(self.context, self.dispatcher.blocked, self.serving)
 
     def _take_thresholds(self) -> None:
         settings = self.settings

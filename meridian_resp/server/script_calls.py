@@ -11,12 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 from cluster.slots import slot_of
 from meridian_resp import errors
+from meridian_resp.commands.access_checks import find_denial, refuse_in_script
 from meridian_resp.commands.tracking import track_read
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY
+from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import Later, Slices, WaitForKeys
-from meridian_resp.session.registry import NO_FLAGS, WRITING, Flag, Keys
+from meridian_resp.session.registry import NO_FLAGS, WRITING, Flag
+from meridian_resp.session.runnable import AllowedCommands
 from meridian_resp.session.session import InternalSession, Session
 
 if TYPE_CHECKING:
@@ -64,14 +67,16 @@ class ScriptCalls:
         self._busy = busy
         self._router = router
         #: Commands that most scripts call; they need none of the checks of `_call_checked`.
-        self._usual = {
+        usual = {
             name: runnable
             for name, runnable in runnables.plain.items()
             if not runnable.spec.flags & (Flag.NOSCRIPT | Flag.MAY_REPLICATE)
-            and (router is None or _has_one_key(runnable))
+            and (router is None or runnable.spec.has_one_key)
         }
-        #: Empty for a tracking client, whose reads must be recorded.
-        self._unchecked = self._usual
+        self._allowed = AllowedCommands(usual)
+        #: The part of them that the user of the running script may call with any arguments. Empty
+        #: for a tracking client, whose reads must be recorded.
+        self._unchecked: dict[bytes, Runnable] = {}
         self.allows_all = False
         self._client: Session
         self._run: Run
@@ -82,11 +87,15 @@ class ScriptCalls:
 
     def begin(self, run: Run) -> None:
         context, session = self._context, self._session
+        client = context.session
+        session.permissions = (
+            client.find_permissions() if isinstance(client, ProxySession) else client.permissions
+        )
         if not context.server.is_in_transaction:
             self._keyspace.begin_transaction()
         self._run = run
-        self._client = context.script_client = context.session
-        self._unchecked = self._usual if self._client.tracking is None else {}
+        self._client = context.script_client = client
+        self._unchecked = self._allowed.of(session.permissions) if client.tracking is None else {}
         if self._router is not None:
             self._slot = common_slot(run.command[3 : 3 + run.key_count])
         self._was_in_transaction = context.server.is_in_transaction
@@ -113,12 +122,12 @@ class ScriptCalls:
         self._session.protocol = version
 
     def may_call(self, arguments: list[bytes]) -> bool | None:
-        """See `Caller.may_call`. There is only one user, who may execute all commands."""
         try:
-            self._dispatcher.find(arguments)
+            spec = self._dispatcher.find(arguments).spec
         except CommandError:
             return None
-        return True
+        permissions = self._session.permissions
+        return permissions is None or find_denial(permissions, spec, arguments) is None
 
     def serve_others(self) -> None:
         self._busy.serve(self._client)
@@ -126,6 +135,8 @@ class ScriptCalls:
 
     def call(self, arguments: list[bytes]) -> bytes:
         runnable = self._unchecked.get(arguments[0])
+        if runnable is None and self._client.tracking is None:
+            runnable = self._allowed.find(self._session, arguments)
         run = self._run
         if (
             runnable is None
@@ -192,7 +203,10 @@ class ScriptCalls:
         flags = runnable.spec.flags
         if Flag.NOSCRIPT in flags and not self.allows_all:
             return NOT_ALLOWED
-        run = self._run
+        run, permissions = self._run, self._session.permissions
+        if permissions and (denial := find_denial(permissions, runnable.spec, arguments)):
+            self._client.last_command = self._dispatcher.find(run.command).name
+            return refuse_in_script(self._context, self._client, permissions, denial)
         if run.is_read_only and flags & WRITING:
             return READ_ONLY
         is_out = self._conditions.is_out_of_memory and not run.has_written
@@ -207,9 +221,3 @@ class ScriptCalls:
             except CommandError as failure:
                 return failure.text
         return None
-
-
-def _has_one_key(runnable: Runnable) -> bool:
-    """Returns whether the first argument is the only key of a command."""
-    keys = runnable.spec.keys
-    return len(keys) == 1 and keys[0] == Keys(keys[0].flags, notes=keys[0].notes)

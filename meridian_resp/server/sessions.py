@@ -10,6 +10,7 @@ from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.protocol.requests import RequestParser
 from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.tls import TlsConnection
+from meridian_resp.session.permissions import permissions_of
 from meridian_resp.session.session import Connection, Outlet, Session
 
 _TOO_MANY = b"-ERR max number of clients reached\r\n"
@@ -73,14 +74,14 @@ class Sessions:
             self._turn_away(connection, _TOO_MANY)
             return None
         is_unix = peer.endswith(":0")
-        needs_password = self._settings.default_user.needs_password
-        is_protected = self._settings.protected_mode and not needs_password
+        user = self._settings.default_user
+        is_protected = self._settings.protected_mode and not user.needs_password
         if is_protected and not is_unix and not peer.startswith(_LOOPBACKS):
             self._turn_away(connection, _DENIED)
             return None
         self.accepted_count += 1
         self._last_identifier += 1
-        is_authenticated = self._settings.default_user.is_free
+        is_authenticated = user.is_free
         session = Session(
             self._last_identifier,
             connection,
@@ -94,6 +95,7 @@ class Sessions:
         )
         session.is_authenticated = is_authenticated
         session.is_tls = isinstance(connection, TlsConnection)
+        session.permissions = permissions_of(session.user, user)
         self._conditions.change_state(session)
         self.by_number[session.fd] = session
         self._by_identifier[session.identifier] = session

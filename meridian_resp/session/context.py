@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
+    from meridian_resp.session.access_log import AccessLog
     from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus, SlotMarks
     from meridian_resp.session.latency import LatencyMonitor
     from meridian_resp.session.pubsub import PubSub
@@ -43,6 +44,7 @@ class ServerPort(Protocol):
     """The functions of the server for commands."""
 
     slow_log: SlowLog
+    access_log: AccessLog
     latency: LatencyMonitor
     pubsub: PubSub
     tracking: Tracking

@@ -70,6 +70,10 @@ class NotYet(Exception):
     """The command has done nothing, and runs again when `Session.is_waiting` is reset."""
 
 
+class Restarted(list[bytes]):
+    """The arguments of `RunAgain`. Their prefix `CONSISTENCY level` needs no permission."""
+
+
 class RunAgain(Exception):
     """A long or blocked command must start again, because its partition was closed.
 
@@ -79,7 +83,7 @@ class RunAgain(Exception):
 
     def __init__(self, arguments: list[bytes]) -> None:
         super().__init__(arguments)
-        self.arguments = arguments
+        self.arguments = Restarted(arguments)
 
 
 @attrs.define(eq=False)

@@ -176,6 +176,12 @@ class CommandSpec:
         """`config|get` for a subcommand, otherwise the name."""
         return f"{self.container}|{self.name}" if self.container else self.name
 
+    @property
+    def has_one_key(self) -> bool:
+        """Whether the first argument is the only key."""
+        keys = self.keys
+        return len(keys) == 1 and keys[0] == Keys(keys[0].flags, notes=keys[0].notes)
+
     def accepts(self, count: int) -> bool:
         """Returns whether the arity allows `count` arguments, including the name."""
         return count == self.arity if self.arity >= 0 else count >= -self.arity
@@ -224,6 +230,8 @@ class CommandTable(Generic[S_co]):
                 children = tuple(inner.pop(spec.name, ()))
                 self.by_name[spec.name] = attrs.evolve(spec, subcommands=children)
         assert not inner, f"sub-commands without a container: {sorted(inner)}"
+        #: All commands by their names before `rename`, including the disabled ones.
+        self.originals = dict(self.by_name)
 
     def rename(self, old: bytes, new: bytes) -> None:
         """Renames a command, or disables it if `new` is empty.

@@ -12,6 +12,7 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
 from meridian_resp.session.handlers import Command
 from meridian_resp.session.registry import CommandSpec, CommandTable, Flag
@@ -19,6 +20,8 @@ from meridian_resp.session.statistics import DURATION_BOUNDS_S
 
 if TYPE_CHECKING:
     from meridian_resp.session.handlers import Handler
+    from meridian_resp.session.permissions import Permissions
+    from meridian_resp.session.session import Session
 
 #: Forwarded requests are counted under this label instead of a consistency level.
 FORWARDED: Final = "forwarded"
@@ -89,6 +92,31 @@ class Runnable:
         self.duration_buckets[bisect_left(DURATION_BOUNDS_S, duration_s)] += calls
 
 
+class AllowedCommands:
+    """For each user, the part of a table of commands that needs no check of permissions."""
+
+    def __init__(self, table: dict[bytes, Runnable]) -> None:
+        self._table = table
+        self._parts: WeakKeyDictionary[Permissions, dict[bytes, Runnable]] = WeakKeyDictionary()
+
+    def of(self, permissions: Permissions | None) -> dict[bytes, Runnable]:
+        if permissions is None:
+            return self._table
+        part = self._parts.get(permissions)
+        if part is None:
+            allows = permissions.always_allows
+            part = {name: one for name, one in self._table.items() if allows(one.spec)}
+            self._parts[permissions] = part
+        return part
+
+    def find(self, session: Session, arguments: list[bytes]) -> Runnable | None:
+        """Returns a command of the table if a key pattern of a restricted user allows the call."""
+        runnable, permissions = self._table.get(arguments[0]), session.permissions
+        if runnable is None or permissions is None or len(arguments) < 2:
+            return None
+        return runnable if permissions.allows_first_key(runnable.spec, arguments[1]) else None
+
+
 class Runnables:
     """All runnable commands, and lookup tables for them."""
 
@@ -107,6 +135,7 @@ class Runnables:
                 # Not the name in the spec, because the command may have been renamed.
                 self.plain[name.encode("latin-1")] = runnable
                 self.plain[name.encode("latin-1").upper()] = runnable
+        self.allowed = AllowedCommands(self.plain)
 
     def _add(self, spec: Command) -> Runnable:
         runnable = self.by_full_name[spec.full_name] = Runnable(spec, self.unfinished)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import attrs
 
+from meridian_resp.config.users import DEFAULT_USER
 from meridian_resp.protocol.replies import Parts, Reply, encode
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.protocol.requests import RequestParser
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from cluster.replication.group import Group
     from meridian_resp.keyspace.database import Database
     from meridian_resp.protocol.requests import ProtocolError
+    from meridian_resp.session.permissions import Permissions
     from meridian_resp.session.registry import CommandSpec
 
 #: Identifies a client in a cluster: the peer that has forwarded its request or None, and its id.
@@ -158,6 +160,8 @@ class Session:
         "outlet",
         "parser",
         "patterns",
+        "permissions",
+        "plain",
         "protocol",
         "queue",
         "queue_bytes",
@@ -209,7 +213,9 @@ class Session:
     def _begin_protocol(self) -> None:
         """Initializes the protocol state."""
         self.protocol = 2
-        self.user = "default"
+        self.user = DEFAULT_USER
+        #: None if the user may do everything. A change needs `ServerPort.change_state`.
+        self.permissions: Permissions | None = None
         self.is_authenticated = False
         self.name = b""
         self.library_name = b""
@@ -238,6 +244,8 @@ class Session:
         self.tracking: TrackingClient | None = None
         #: Whether its commands may run on the plain path; set by `Conditions`.
         self.is_plain = False
+        #: The part of `Runnables.plain` that needs no check of permissions; set by `Conditions`.
+        self.plain: dict[bytes, Any] = {}
         # Totals.
         self.last_command = ""
         self.command_count = 0

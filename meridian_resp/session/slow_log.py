@@ -125,6 +125,8 @@ def redacted(arguments: list[bytes]) -> list[bytes]:
         return _without_credentials(arguments)
     if word == b"CONFIG" and len(arguments) > 3 and arguments[1].upper() == b"SET":
         return _without_secret_values(arguments)
+    if word == b"ACL" and len(arguments) > 2 and arguments[1].upper() == b"SETUSER":
+        return arguments[:2] + [REDACTED] * (len(arguments) - 2)
     return arguments
 
 

@@ -8,8 +8,11 @@ from typing import TypeVar, cast
 import trio
 
 from cluster.overview import Event
+from meridian_resp.commands.client import client_line
+from meridian_resp.config.settings import Settings
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.protocol.requests import RequestParser
+from meridian_resp.session.access_log import AccessLog
 from meridian_resp.session.cluster_port import ClusterPort, SlotMarks
 from meridian_resp.session.context import ServerPort
 from meridian_resp.session.latency import LatencyMonitor
@@ -31,6 +34,7 @@ class FakeServer:
     def __init__(self) -> None:
         self.slow_log = SlowLog()
         self.latency = LatencyMonitor()
+        self.access_log = AccessLog(Settings(), self.monotonic, client_line)
         self.notifications: Notifications
         self.pubsub = PubSub(lambda session: None, lambda: None)
         self.is_in_transaction = False

@@ -141,6 +141,12 @@ def test_an_unknown_command_to_rename_is_refused(tmp_path: Path) -> None:
     assert "nosuch" in "".join(server.log)
 
 
+def test_an_unknown_command_in_the_rules_of_a_user_is_refused(tmp_path: Path) -> None:
+    server = launch(tmp_path / "data", "--user", "alice on +@all -flushal")
+    assert server.wait_end() != 0
+    assert "the rule -flushal of the user alice" in "".join(server.log)
+
+
 def test_a_redis_configuration_as_first_argument(tmp_path: Path) -> None:
     path = tmp_path / "redis.conf"
     path.write_text(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from meridian_resp.commands.access_checks import may_read_all_keys
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import KEY, READ, integer, word
 from meridian_resp.commands.long_work import in_parts, store
@@ -102,7 +103,7 @@ class Request:
 )  # fmt: skip
 def sort(context: Context, arguments: list[bytes]) -> Reply:
     """SORT key [BY p] [LIMIT offset count] [GET p ...] [ASC | DESC] [ALPHA] [STORE key]."""
-    request = _read_options(context, arguments[2:], may_store=True)
+    request = _read_options(context, arguments, may_store=True)
     value = _source(context, arguments[1])
     if request.destination is None:
         return _shown(_values(context, value, request))
@@ -131,7 +132,7 @@ def sort(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def sort_ro(context: Context, arguments: list[bytes]) -> Reply:
     """SORT_RO key [BY p] [LIMIT offset count] [GET p ...] [ASC | DESC] [ALPHA]."""
-    request = _read_options(context, arguments[2:], may_store=False)
+    request = _read_options(context, arguments, may_store=False)
     return _shown(_values(context, _source(context, arguments[1]), request))
 
 
@@ -142,8 +143,9 @@ def _shown(values: list[bytes | None]) -> Reply:
     return Array([None if value is None else bulk(value) for value in values])
 
 
-def _read_options(context: Context, options: list[bytes], *, may_store: bool) -> Request:
-    request = Request()
+def _read_options(context: Context, arguments: list[bytes], *, may_store: bool) -> Request:
+    request, options = Request(), arguments[2:]
+    may_read_all = may_read_all_keys(context, "sort" if may_store else "sort_ro", arguments)
     index = 0
     while index < len(options):
         option = options[index].upper()
@@ -151,11 +153,14 @@ def _read_options(context: Context, options: list[bytes], *, may_store: bool) ->
         index += 1 + len(values)
         if len(values) < VALUES.get(option, 0) or (option == b"STORE" and not may_store):
             raise CommandError(SYNTAX)
-        if context.settings.cluster_enabled and (
-            option == b"GET" or (option == b"BY" and b"*" in values[0])
-        ):
+        is_pattern = option == b"GET" or (option == b"BY" and b"*" in values[0])
+        if is_pattern and context.settings.cluster_enabled:
             # The keys that a pattern names may be on other nodes.
             raise CommandError(f"ERR {option.decode()} option of SORT denied in cluster mode.")
+        if is_pattern and not may_read_all:
+            raise CommandError(
+                f"ERR {option.decode()} option of SORT denied due to insufficient ACL permissions."
+            )
         match option:
             case b"ASC" | b"DESC":
                 request.is_descending = option == b"DESC"

@@ -55,7 +55,6 @@ def test_case_does_not_matter() -> None:
 @pytest.mark.parametrize(
     ("name", "arguments"),
     [
-        ("aclfile", ("/etc/redis/users.acl",)),
         ("TLS-REPLICATION", ("yes",)),
         ("tls-ciphersuites", ("TLS_AES_256_GCM_SHA384",)),
         ("tls-cluster", ("yes",)),
@@ -74,7 +73,6 @@ def test_protection_that_is_not_supported_is_refused(
 @pytest.mark.parametrize(
     ("name", "arguments"),
     [
-        ("aclfile", ("",)),
         ("tls-replication", ("no",)),
         ("tls-cluster", ("no",)),
         ("replicaof", ("no", "one")),

@@ -15,9 +15,10 @@ from meridian_resp.config.component_options import gossip_host
 from meridian_resp.config.errors import StartError
 from meridian_resp.config.loading import Applied, apply, broken_relations, load
 from meridian_resp.config.parameters import Parameters
-from meridian_resp.config.redis_values import DefaultUser, SavePoint
+from meridian_resp.config.redis_values import SavePoint
 from meridian_resp.config.rewrite import rewrite
 from meridian_resp.config.sources import Assignment, Origin, Provenance, parse_redis_conf
+from meridian_resp.config.users import User
 
 CONF = """\
 port 7000
@@ -306,7 +307,7 @@ def test_broken_relations_of_a_cluster_are_named(parameters: Parameters, words: 
         ("requirepass\u00a0secret", r"with requirepass and the character '\\xa0'"),
         ("\ufeffrequirepass secret", r"but with the character '\\ufeff'"),
         ("requirepass secret # mine", "requirepass is refused: it must be one word"),
-        ("user alice on >secret ~* +@all", "user is refused: only the user default"),
+        ("user alice on secret ~* +@all", "user is refused: a rule of the user alice"),
     ],
 )
 def test_a_server_does_not_start_without_its_protection(line: str, reason: str) -> None:
@@ -317,7 +318,7 @@ def test_a_server_does_not_start_without_its_protection(line: str, reason: str) 
 
 
 def test_a_password_without_an_effect_is_refused() -> None:
-    (problem,) = broken_relations(Parameters(requirepass=b"x", user=DefaultUser()))
+    (problem,) = broken_relations(Parameters(requirepass=b"x", user={"default": User()}))
     assert "requirepass has no effect" in problem
 
 

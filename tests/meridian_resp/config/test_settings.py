@@ -18,9 +18,9 @@ from meridian_resp.config.errors import (
 from meridian_resp.config.loading import load
 from meridian_resp.config.parameter import Change
 from meridian_resp.config.parameters import PARAMETERS, find, names
-from meridian_resp.config.redis_values import DefaultUser
 from meridian_resp.config.settings import SHOWN_NAMES, Settings
 from meridian_resp.config.sources import Origin
+from meridian_resp.config.users import User
 
 
 def error_of(settings: Settings, *words: bytes) -> str:
@@ -186,8 +186,8 @@ def test_unknown_names_are_mistakes_of_the_program() -> None:
 
 
 def test_a_new_password_replaces_the_rules_of_the_user() -> None:
-    user = DefaultUser(needs_password=True, password_hashes=("0" * 64,))
-    settings = Settings(user=user)
+    user = User(needs_password=True, password_hashes=("0" * 64,))
+    settings = Settings(user={"default": user})
     assert not settings.default_user.accepts(b"new")
     settings.change([(b"hz", b"20")])
     with pytest.raises(ChangeError):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from typing import Any
 
 import pytest
@@ -18,8 +17,6 @@ from meridian_resp.config.redis_values import (
     BufferLimitsType,
     CommandRename,
     CommandRenamesType,
-    DefaultUser,
-    DefaultUserType,
     KeyspaceEvents,
     KeyspaceEventsType,
     SavePoint,
@@ -456,57 +453,3 @@ def test_renames_need_both_names() -> None:
     for arguments in ([], ["GET"], ["", "X"]):
         with pytest.raises(ValueRefusedError):
             rename_type.parse(arguments, ())
-
-
-A_HASH = hashlib.sha256(b"a").hexdigest()
-B_HASH = hashlib.sha256(b"b").hexdigest()
-ALL = "~* &* +@all"
-
-
-@pytest.mark.parametrize(
-    ("rules", "user"),
-    [
-        (f"on >a {ALL}", DefaultUser(True, True, (A_HASH,))),
-        (f"on sanitize-payload #{A_HASH} {ALL}", DefaultUser(True, True, (A_HASH,))),
-        (f"on >a #{B_HASH} >b {ALL}", DefaultUser(True, True, (A_HASH, B_HASH))),
-        ("ON >a allkeys allchannels allcommands", DefaultUser(True, True, (A_HASH,))),
-        (f"on nopass {ALL}", DefaultUser(True, False)),
-        (f"on >a nopass {ALL}", DefaultUser(True, False)),
-        (f"on nopass >a {ALL}", DefaultUser(True, True, (A_HASH,))),
-        (f"on {ALL}", DefaultUser(True, True)),
-        (f"on >a {ALL} resetkeys ~*", DefaultUser(True, True, (A_HASH,))),
-        ("off resetchannels -@all", DefaultUser(False, True)),
-    ],
-)
-def test_rules_of_the_default_user_are_those_of_redis(rules: str, user: DefaultUser) -> None:
-    user_type = DefaultUserType()
-    assert user_type.parse(["default", *rules.split()], None) == user
-    check_round_trip(user_type, user)
-
-
-@pytest.mark.parametrize(
-    ("rules", "reason"),
-    [
-        (f"alice on >secret {ALL}", "only the user default is supported"),
-        ("default on >secret", "must have all permissions"),
-        ("default on >secret ~* +@all", "must have all permissions"),
-        (f"default on >secret {ALL} -@dangerous", "the rule -@dangerous of the user default"),
-        ("default on >secret ~cache:* &* +@all", "the rule ~cache:* of the user default"),
-        (f"default on #secret {ALL}", "a rule of the user default is not supported"),
-        (f"default on secret {ALL}", "a rule of the user default is not supported"),
-        (f"default on >secret <secret {ALL}", "a rule of the user default is not supported"),
-    ],
-)
-def test_restricted_and_other_users_are_refused(rules: str, reason: str) -> None:
-    with pytest.raises(ValueRefusedError) as refused:
-        DefaultUserType().parse(rules.split(), None)
-    assert reason in str(refused.value)
-    assert "secret" not in str(refused.value)
-
-
-def test_a_user_accepts_each_of_its_passwords() -> None:
-    user = DefaultUser(True, True, (A_HASH, B_HASH))
-    assert [user.accepts(password) for password in (b"a", b"b", b"c", b"")] == [1, 1, 0, 0]
-    assert DefaultUser().accepts(b"anything")
-    assert not DefaultUser(False, True, (A_HASH,)).accepts(b"a")
-    assert not DefaultUser(False, False).is_free

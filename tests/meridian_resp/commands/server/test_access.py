@@ -8,7 +8,7 @@ from tests.harness.fake_server import ServerRunner
 DIGEST = hashlib.sha256(b"secret").hexdigest().encode()
 
 
-def test_there_is_one_user() -> None:
+def test_a_new_server_has_one_user() -> None:
     """WHOAMI and USERS name it, another one is null."""
     runner = ServerRunner()
     assert runner.run("acl whoami") == b"$7\r\ndefault\r\n"
@@ -45,11 +45,3 @@ def test_all_acl_categories_of_redis_are_listed() -> None:
     assert runner.run("acl cat x y") == (
         b"-ERR unknown subcommand or wrong number of arguments for 'cat'. Try ACL HELP.\r\n"
     )
-
-
-def test_commands_that_manage_users_are_refused() -> None:
-    runner = ServerRunner()
-    assert runner.run("acl setuser bob on") == (
-        b"-ERR unknown subcommand 'setuser'. Try ACL HELP.\r\n"
-    )
-    assert b"+WHOAMI\r\n" in runner.run("acl help")
