@@ -62,6 +62,7 @@ class ChangeFeed:
         self._subscription = 0
         self._last_subscription = 0
         self._lost_routes = 0
+        self._was_supported = True
         #: The leader of some partition may not be sending its changes.
         self._has_gap = False
         self._gap_reported_at = 0.0
@@ -121,7 +122,10 @@ class ChangeFeed:
         elif not self._subscription:
             self._subscription = self._last_subscription = self._last_subscription + 1
             self._has_gap = not self._is_complete()
+        was_supported, self._was_supported = self._was_supported, self._is_supported
         if self._is_supported:
+            if not was_supported:  # no leader has reported the changes after the reads so far
+                self._tracking.invalidate_all(is_doubt=True)
             for peer in self._connections.by_node.values():
                 if peer.subscription != self._subscription:
                     peer.subscription = self._subscription

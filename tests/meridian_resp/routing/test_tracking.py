@@ -188,3 +188,19 @@ async def test_tracking_that_began_before_an_old_map_is_invalidated_each_second(
     await after(cache, 2)
     assert (await cache.pipeline(f"GET {A}"))[0] is None
     assert await after(cache, 2) == [EVERYTHING]
+
+
+async def test_tracking_that_began_before_an_old_map_is_invalidated_when_the_version_rises(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    assert servers.map is not None
+    servers.kill(4)
+    await servers.start(4, is_confirmed=False)
+    cache = await tracking(servers, 4)
+    servers.set_map(replace(servers.map, epoch=servers.map.epoch + 1, protocol=3))
+    await after(cache, 2)
+    assert await cache.pipeline(f"GET {A}") == [None]
+    await servers.ask(1, f"SET {A} 1")
+    assert await cache.take() == []
+    servers.set_map(replace(servers.map, epoch=servers.map.epoch + 1, protocol=4))
+    assert await after(cache, 3) == [EVERYTHING]
