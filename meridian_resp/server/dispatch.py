@@ -310,7 +310,8 @@ class Dispatcher:
             session.is_waiting = True
             return False
         if session.tracking is not None and not isinstance(outcome, (Slices, Later, WaitForKeys)):
-            self._context.server.tracking.end_command(session.tracking, arguments[0])
+            _, command = split_level(arguments)
+            self._context.server.tracking.end_command(session.tracking, command[0])
         if self._keyspace.ready:
             self.serve_blocked()
             self._context.enter(session)

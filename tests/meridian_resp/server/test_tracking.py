@@ -109,3 +109,10 @@ def test_prefixes_are_limited() -> None:
     server = SimulatedServer().open()
     cache = tracking(server, "BCAST" + "".join([f" PREFIX {n:03}" for n in range(256)]))
     assert b"at most 256 prefixes" in server.ask(cache, "CLIENT TRACKING ON BCAST PREFIX x")
+
+
+def test_client_caching_with_a_level_applies_to_the_next_command() -> None:
+    server = SimulatedServer().open()
+    cache = tracking(server, "OPTIN")
+    server.ask(cache, "CONSISTENCY QUORUM CLIENT CACHING YES", "CONSISTENCY QUORUM GET k")
+    assert server.ask(cache, "SET k 1") == b"+OK\r\n" + KEY
