@@ -319,7 +319,10 @@ class Tracking:
         return has_sent
 
     def _push(self, client: TrackingClient, invalidations: list[bytes | None]) -> bool:
-        """Returns False if the receiver must first read its output."""
+        """Returns False if the receiver must first read its output.
+
+        The invalidations then become one of all keys, because each tick tries them again.
+        """
         session, redirect = client.session, client.options.redirect
         receiver = self._find_session(redirect) if redirect else session
         if receiver is None or (redirect and receiver.is_closing):
@@ -335,6 +338,7 @@ class Tracking:
             pushes = []  # in RESP2, a push would be taken for a reply
         if pushes and not receiver.is_closing:
             if receiver.replies.size > BACKLOG_BYTES_MAX:
+                invalidations[:] = [None]
                 return False
             encoded = b"".join([encode(push, receiver.protocol) for push in pushes])
             receiver.replies.ready.append(PushedMessage(encoded))

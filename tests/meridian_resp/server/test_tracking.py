@@ -116,3 +116,20 @@ def test_client_caching_with_a_level_applies_to_the_next_command() -> None:
     cache = tracking(server, "OPTIN")
     server.ask(cache, "CONSISTENCY QUORUM CLIENT CACHING YES", "CONSISTENCY QUORUM GET k")
     assert server.ask(cache, "SET k 1") == b"+OK\r\n" + KEY
+
+
+def test_few_invalidations_are_kept_for_a_client_that_does_not_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each tick tries to send them."""
+    monkeypatch.setattr("meridian_resp.session.tracking.BACKLOG_BYTES_MAX", 10_000)
+    server = SimulatedServer().open()
+    cache, writer = tracking(server, buffer_bytes=1000), server.connect()
+    server.ask(writer, request("SET", "long", "x" * 20_000))
+    server.ask(cache, request("MGET", *range(100)), "GET long")
+    server.ask(writer, request("MSET", *[number // 2 for number in range(200)]))
+    received = b""
+    while part := cache.take():
+        received += part
+        server.step()
+    assert received.endswith(b"x\r\n" + EVERYTHING)
