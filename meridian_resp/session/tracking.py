@@ -35,7 +35,7 @@ PROTOCOL: Final = 4
 #: Limits the invalidations that wait for a client, and the unsent output to which they are added.
 #: Beyond it, the client later gets one invalidation of all keys instead.
 BACKLOG_BYTES_MAX: Final = 32 << 20
-#: Keys that a tick removes from a full table, besides as many as it has added.
+#: Keys that a tick removes from a full or cleared table, besides as many as it has added.
 _EVICTIONS_MAX: Final = 500
 #: What a waiting invalidation counts besides its bytes.
 _OVERHEAD_BYTES: Final = 64
@@ -288,8 +288,9 @@ class Tracking:
         allowed, self._added_count = self._added_count + _EVICTIONS_MAX, 0
         for _ in range(min(excess, allowed)):
             self._invalidate_key(table.choose_old_key(), 0, ())
-        if table.garbage:
-            table.garbage.pop()
+        freed = 0
+        while table.garbage and freed < allowed:
+            freed += len(table.garbage.pop())
         if excess > allowed or table.garbage:
             self._request_tick()
         self.is_active = bool(self.clients or table.garbage)

@@ -133,3 +133,13 @@ def test_few_invalidations_are_kept_for_a_client_that_does_not_read(
         received += part
         server.step()
     assert received.endswith(b"x\r\n" + EVERYTHING)
+
+
+def test_cleared_tables_are_freed_as_fast_as_they_are_filled() -> None:
+    server = SimulatedServer().open()
+    cache = tracking(server)
+    for _ in range(20):
+        cache.send(request("MGET", *range(1000)) + line("FLUSHALL"))
+        server.tick()
+        assert cache.take().endswith(EVERYTHING)
+    assert sum(map(len, server.node.tracking.table.garbage)) <= 1000
