@@ -35,6 +35,8 @@ PROTOCOL: Final = 4
 #: Limits the invalidations that wait for a client, and the unsent output to which they are added.
 #: Beyond it, the client later gets one invalidation of all keys instead.
 BACKLOG_BYTES_MAX: Final = 32 << 20
+#: Limits the size of the keys in the table. Any name can be read, however long it is.
+TABLE_BYTES_MAX: Final = 256 << 20
 #: Keys that a tick removes from a full or cleared table, besides as many as it has added.
 _EVICTIONS_MAX: Final = 500
 #: What a waiting invalidation counts besides its bytes.
@@ -281,17 +283,23 @@ class Tracking:
 
     # --- the end of a tick ---
 
+    @property
+    def _is_full(self) -> bool:
+        keys_max = self._settings.tracking_table_max_keys
+        return 0 < keys_max < self.table.key_count or self.table.key_bytes > TABLE_BYTES_MAX
+
     def send(self) -> None:
         """Limits the table, and adds invalidations after the replies of this tick."""
-        table, keys_max = self.table, self._settings.tracking_table_max_keys
-        excess = table.key_count - keys_max if keys_max else 0
+        table = self.table
         allowed, self._added_count = self._added_count + _EVICTIONS_MAX, 0
-        for _ in range(min(excess, allowed)):
+        for _ in range(allowed):
+            if not self._is_full:
+                break
             self._invalidate_key(table.choose_old_key(), 0, ())
         freed = 0
         while table.garbage and freed < allowed:
             freed += len(table.garbage.pop())
-        if excess > allowed or table.garbage:
+        if self._is_full or table.garbage:
             self._request_tick()
         self.is_active = bool(self.clients or table.garbage)
         for client in list(self.waiting):

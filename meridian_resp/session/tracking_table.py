@@ -18,6 +18,7 @@ class TrackingTable:
 
     Attributes:
         key_count: number of keys.
+        key_bytes: their total length.
         item_count: number of pairs of a key and a client.
         garbage: shards of a cleared table. The owner frees them one by one.
     """
@@ -25,7 +26,7 @@ class TrackingTable:
     def __init__(self) -> None:
         self._shards: list[_Shard] = [{} for _ in range(SHARDS)]
         self._next_shard = 0
-        self.key_count = self.item_count = 0
+        self.key_count = self.key_bytes = self.item_count = 0
         self.garbage: list[_Shard] = []
 
     def add(self, key: bytes, client: int, tracking: Collection[int]) -> bool:
@@ -37,15 +38,19 @@ class TrackingTable:
         if len(readers) > 2 * len(tracking):  # a key that never changes would collect old ids
             kept = tuple([one for one in readers if one in tracking])
         shard[key] = (*kept, client)
-        self.key_count += not readers
+        if not readers:
+            self.key_count += 1
+            self.key_bytes += len(key)
         self.item_count += len(kept) + 1 - len(readers)
         return True
 
     def take(self, key: bytes) -> tuple[int, ...]:
         """Removes a key; returns its clients."""
         readers = self._shards[hash(key) & SHARD_MASK].pop(key, ())
-        self.key_count -= bool(readers)
-        self.item_count -= len(readers)
+        if readers:
+            self.key_count -= 1
+            self.key_bytes -= len(key)
+            self.item_count -= len(readers)
         return readers
 
     def choose_old_key(self) -> bytes:
@@ -59,4 +64,4 @@ class TrackingTable:
         if self.key_count:
             self.garbage += filter(None, self._shards)
             self._shards = [{} for _ in range(SHARDS)]
-            self.key_count = self.item_count = 0
+            self.key_count = self.key_bytes = self.item_count = 0

@@ -143,3 +143,12 @@ def test_cleared_tables_are_freed_as_fast_as_they_are_filled() -> None:
         server.tick()
         assert cache.take().endswith(EVERYTHING)
     assert sum(map(len, server.node.tracking.table.garbage)) <= 1000
+
+
+def test_long_keys_do_not_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A key that is too long to be written may still be read."""
+    monkeypatch.setattr("meridian_resp.session.tracking.TABLE_BYTES_MAX", 5500)
+    server = SimulatedServer().open()
+    cache = tracking(server)
+    received = b"".join([server.ask(cache, f"GET {number:01000}") for number in range(20)])
+    assert (server.node.tracking.table.key_count, received.count(INVALIDATE)) == (5, 15)
