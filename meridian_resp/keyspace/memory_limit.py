@@ -24,7 +24,7 @@ from meridian_resp.keyspace.values import ABSENT, OVERHEAD_BYTES, Entry, Live, l
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Container, Generator, Iterator
 
     from meridian_resp.keyspace.database import Database, KeyspaceState, Place
 
@@ -34,6 +34,9 @@ _KEYS_PER_STEP: Final = 16
 #: If a smaller share of the keys has an expiry, the volatile policies use the expiry index,
 #: because searching the cache for such keys would take too long.
 _EXPIRING_SHARE_MIN: Final = 0.1
+#: That share includes hashes in which only fields expire, although they are not evicted. So the
+#: search also turns to the index after this many of them in a row.
+_SKIPPED_HASHES_MAX: Final = 100
 _ALL_KEYS: Final = frozenset(
     {EvictionPolicy.ALLKEYS_LRU, EvictionPolicy.ALLKEYS_LFU, EvictionPolicy.ALLKEYS_RANDOM}
 )
@@ -156,6 +159,8 @@ class MemoryLimit:
         """Keys that were not used recently. Each shard is visited at most twice."""
         databases = self._state.all_databases
         shards = SHARDS * len(databases)
+        taken: list[Place] = []
+        skipped = 0
         for _ in range(2 * shards):
             index, shard = divmod(self._at % shards, SHARDS)
             database = databases[index]
@@ -164,15 +169,23 @@ class MemoryLimit:
                 for key, live in list(islice(cold.items(), _KEYS_PER_STEP)):
                     if live is ABSENT or (only_expiring and not _expires(live)):
                         database.hot[shard][key] = cold.pop(key)
+                        skipped += isinstance(live, Entry) and live.fields_due_ms != 0
                     else:
                         del cold[key]
+                        taken.append((database, key))
+                        skipped = 0
                         yield database, key, live
+                if skipped > _SKIPPED_HASHES_MAX:
+                    yield from self._expiring_first(set(taken))
+                    return
             if database.hot[shard]:
                 database.rotate(shard)
             self._at = (self._at + 1) % shards
 
-    def _expiring_first(self) -> Iterator[tuple[Database, bytes, Live]]:
-        """Keys in the order of their expiry."""
+    def _expiring_first(
+        self, taken: Container[Place] = ()
+    ) -> Iterator[tuple[Database, bytes, Live]]:
+        """Keys in the order of their expiry, except those already `taken` out of the cache."""
         state = self._state
         databases = {one.keyspace_id: one for one in state.databases}
         while first := state.expiry_index.take_first():
@@ -180,7 +193,7 @@ class MemoryLimit:
             database = databases.get(keyspace_id)
             if state.by_slot:
                 database = state.find_database(0, key)  # partitions share keyspace ids
-            if database is not None:
+            if database is not None and (database, key) not in taken:
                 live = database.peek(key)
                 # A different bucket means that the expiry has changed. The index then has another
                 # item for the new expiry.

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 import trio
 
+from meridian_resp.keyspace import memory_limit
+from meridian_resp.keyspace.values import live_bytes
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.memory_io import MemoryClient
 from tests.harness.simulated_server import SimulatedServer, request
@@ -190,3 +194,33 @@ def test_loading_values_deletes_nothing_in_another_database() -> None:
     server.ask(client, "CONFIG SET maxmemory 1gb")
     trio.run(server.node.value_loading.load)
     assert server.ask(client, "SWAPDB 0 1", "GET a") == b"+OK\r\n$1\r\n2\r\n"
+
+
+def fill_with_hashes(server: SimulatedServer, client: MemoryClient, count: int) -> None:
+    """Creates hashes that have an expiring field, but no expiry of their own."""
+    server.ask(client, *[f"HSETEX hash:{n} EX 100 FIELDS 1 f v" for n in range(count)])
+
+
+def test_a_tick_does_not_search_all_hashes_with_expiring_fields() -> None:
+    server = SimulatedServer().open()
+    client, database = server.connect(buffer_bytes=1 << 20), server.node.keyspace.databases[0]
+    fill_with_hashes(server, client, 2000)
+    server.ask(client, "CONFIG SET maxmemory-policy volatile-lru")
+    server.ask(client, f"CONFIG SET maxmemory {database.cache_bytes}")
+    with patch.object(memory_limit, "_expires", wraps=memory_limit._expires) as expires:
+        assert server.ask(client, "SET a b") == OOM
+    assert expires.call_count < 500
+
+
+def test_volatile_keys_are_found_among_hashes_with_expiring_fields() -> None:
+    server = SimulatedServer().open()
+    client, database = server.connect(buffer_bytes=1 << 20), server.node.keyspace.databases[0]
+    fill_with_hashes(server, client, 2000)
+    limit = database.cache_bytes + 10_000
+    server.ask(client, f"CONFIG SET maxmemory-policy volatile-lru maxmemory {limit}")
+    assert fill(server, client, 0, 100, "EX", "100") == 100
+    assert database.cache_bytes == sum([live_bytes(*one) for one in database.cached()])
+    assert database.cache_bytes <= limit
+    assert (
+        server.ask(client, request("EXISTS", *[f"hash:{n}" for n in range(2000)])) == b":2000\r\n"
+    )
