@@ -18,7 +18,7 @@ from typing import Final
 from meridian_resp.keyspace.database import SHARDS, Database, KeyspaceState
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.store import Store
-from meridian_resp.keyspace.value_records import has_expiring_fields, live_of
+from meridian_resp.keyspace.value_records import has_expiring_fields, key_expiry_of, live_of
 from meridian_resp.keyspace.values import is_living
 from storage.keys import (
     PREFIX_BYTES,
@@ -186,8 +186,11 @@ def walk_expiring(database: Database) -> Generator[None, None, None]:
         for passed, (key, record, keyspace_id) in enumerate(scanned, 1):
             is_wanted = record[0] & HAS_EXPIRY and keyspace_id_of(key) == keyspace_id
             if is_wanted:
-                index = state.field_index if has_expiring_fields(record) else state.expiry_index
-                index.add(expiry_of(record) or 0, keyspace_id, user_key_of(key))
+                user_key = user_key_of(key)
+                if has_expiring_fields(record):
+                    state.field_index.add(expiry_of(record) or 0, keyspace_id, user_key)
+                if expire_at_ms := key_expiry_of(record):
+                    state.expiry_index.add(expire_at_ms, keyspace_id, user_key)
             if passed >= SLICE_RECORDS:
                 start = after_prefix(key)
                 break

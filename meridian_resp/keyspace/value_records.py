@@ -38,6 +38,7 @@ from storage.records import (
     TYPE_MASK,
     RecordType,
     decode_record,
+    expiry_of,
 )
 
 #: First byte of the payload of a collection.
@@ -179,6 +180,13 @@ def has_expiring_fields(record: bytes) -> bool:
     """Returns whether a metadata record with an expiry in its header has expiring fields."""
     is_hash = record[0] & TYPE_MASK == _HASH
     return is_hash and decode_record(record).payload[:1] == _EXPIRING_FIELDS
+
+
+def key_expiry_of(record: bytes) -> int:
+    """Returns the expiry of the key itself from its metadata record; 0 for none."""
+    if has_expiring_fields(record):
+        return int.from_bytes(decode_record(record).payload[1:9])
+    return expiry_of(record) or 0
 
 
 def _summary_of(encoded: bytes, kind: int) -> Summary:

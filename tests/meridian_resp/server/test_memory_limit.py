@@ -11,7 +11,7 @@ from meridian_resp.keyspace import memory_limit
 from meridian_resp.keyspace.values import live_bytes
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.memory_io import MemoryClient
-from tests.harness.simulated_server import SimulatedServer, request
+from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
 
 OOM = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"
 LIMIT = 200_000
@@ -224,3 +224,19 @@ def test_volatile_keys_are_found_among_hashes_with_expiring_fields() -> None:
     assert (
         server.ask(client, request("EXISTS", *[f"hash:{n}" for n in range(2000)])) == b":2000\r\n"
     )
+
+
+async def test_the_sweep_finds_a_volatile_hash_with_expiring_fields(
+    autojump_clock: object,
+) -> None:
+    files = CrashableFileSystem()
+    async with serving(files=files) as server:
+        await LiveClient(server.io.connect()).ask("HSETEX h EX 100 FIELDS 1 f v", "EXPIRE h 200")
+    async with serving(files=files) as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("HLEN h")
+        await trio.sleep(1)
+        limit = server.node.keyspace.state.cache_bytes
+        await client.ask(f"CONFIG SET maxmemory-policy volatile-ttl maxmemory {limit}")
+        await trio.sleep(1)
+        assert server.node.keyspace.counters.deleted_keys == 1
