@@ -132,7 +132,10 @@ def watched_version(database: Database, key: bytes) -> int:
     """
     state = database.state
     if version := key_version(database, key):
-        return ~version if _is_due(database, key) else version
+        if _is_expired(database, key):
+            return ~version
+        # Until the expired fields are removed, more of them may expire under the same version.
+        return ~(version + state.now_ms) if _is_due(database, key) else version
     missing = database.missing_since
     if hash(key) not in missing:
         tables = [one.missing_since for one in state.all_databases]

@@ -81,6 +81,20 @@ async def test_watch_notices_an_expired_field(
     assert await client.ask(f"WATCH {A}", "MULTI", f"HSET {A} g x", "EXEC") == [0]
 
 
+async def test_watch_notices_a_further_expired_field_of_a_hash_on_disk(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers[1].node.set_active_expiry(False)
+    client = servers.connect(4)
+    await client.ask(filling(A, 100, "EX", "1"), f"HSETEX {A} EX 3 FIELDS 1 f v", f"HSET {A} g w")
+    await trio.sleep(2)
+    for database in servers[1].node.keyspace.state.all_databases:
+        database.drop_cache()
+    await client.ask(f"WATCH {A}")
+    await trio.sleep(2)
+    assert await client.ask("MULTI", f"SET {{{A}}}other 1", "EXEC") is None
+
+
 async def test_no_field_gets_an_expiry_before_all_nodes_can_read_it(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
