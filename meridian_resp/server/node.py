@@ -386,6 +386,7 @@ class Node:
             keyspace.state.is_paused
             or keyspace.must_trim
             or keyspace.expiry_index.has_due(soon_ms)
+            or keyspace.state.field_index.has_due(soon_ms)
             or self.dispatcher.blocked.has_due(soon_ms)
         )
 

@@ -228,6 +228,16 @@ async def test_fields_on_disk_are_removed_without_access(autojump_clock: object)
         assert not keyspace.jobs.by_name
 
 
+async def test_an_idle_server_removes_fields_on_time(autojump_clock: object) -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask(*[f"HSETEX h PX {n}500 FIELDS 1 f{n} v" for n in (1, 2, 3)])
+        await trio.sleep(1.8)
+        for count in (1, 2, 3):
+            assert server.node.keyspace.counters.expired_fields == count
+            await trio.sleep(1)
+
+
 def test_maxmemory_counts_expiries_and_does_not_take_the_key_for_volatile() -> None:
     client = Client()
     client.ask(filling("h", 1000))
