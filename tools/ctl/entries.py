@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 
+from meridian_resp.keyspace.value_records import has_expiring_fields
 from storage.errors import CorruptionError
 from storage.keys import SYSTEM_SLOT, parse_key
 from storage.records import RecordType, decode_record
@@ -61,7 +62,10 @@ def describe_record(record: bytes) -> tuple[str, dict[str, Value]]:
     if parsed.generation:
         words.append(f"generation {parsed.generation}")
         data["record_generation"] = parsed.generation
-    if parsed.expiry_ms is not None:
+    if parsed.expiry_ms is not None and has_expiring_fields(record):
+        words.append(f"first expiry of a field or the key {time_text(parsed.expiry_ms)}")
+        data["first_expiry_ms"] = parsed.expiry_ms
+    elif parsed.expiry_ms is not None:
         words.append(f"expires {time_text(parsed.expiry_ms)}")
         data["expiry_ms"] = parsed.expiry_ms
     if parsed.vector:

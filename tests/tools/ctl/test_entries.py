@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from storage.keys import metadata_key
 from storage.records import Record, VectorEntry, encode_record, encode_string
+from tests.harness.documents import hex_example
 from tools.ctl.entries import describe_put, describe_record, time_text, version_text
 
 VERSION = (1704164645678 << 16) | 9
@@ -26,6 +27,12 @@ def test_vectors_are_counted_and_listed() -> None:
     text, data = describe_record(encode_record(record))
     assert "vector of 2" in text
     assert data["vector"] == [[1, 2, 3], [4, 5, 6]]
+
+
+def test_the_expiry_of_a_field_is_not_shown_as_that_of_its_hash() -> None:
+    text, data = describe_record(hex_example("keys-and-records.md", "expiring-hash"))
+    assert text.endswith("first expiry of a field or the key 2023-11-14T22:13:21.000Z")
+    assert (data["first_expiry_ms"], data.get("expiry_ms")) == (1700000001000, None)
 
 
 def test_damaged_entries_are_shown_raw() -> None:
