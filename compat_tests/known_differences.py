@@ -477,6 +477,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "The name of the key is part of the storage key of each element.",
     ),
     KnownDifference(
+        "order-of-new",
+        "the keyspace event `new` of RENAME, RENAMENX and MOVE",
+        "comes before `rename_from` or `move_from`",
+        "comes after it, and before `rename_to` or `move_to`",
+        "Events are published key by key. The events of each key have the same order.",
+    ),
+    KnownDifference(
         "cluster-forwarding",
         "every command with keys, on a node of a cluster",
         "answers MOVED for keys of other nodes",
