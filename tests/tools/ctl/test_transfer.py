@@ -260,7 +260,11 @@ def following(old: redis.Redis, new: redis.Redis, *options: str) -> Iterator[sub
 
 
 def wait_following(process: subprocess.Popen) -> None:
-    assert any(json.loads(line)["event"] == "following" for line in process.stdout)
+    assert "following" in events_of(process)
+
+
+def events_of(process: subprocess.Popen) -> Iterator[str]:
+    return (json.loads(line)["event"] for line in process.stdout)
 
 
 def write_some(client: redis.Redis, rng: random.Random, databases: tuple[int, ...]) -> None:
@@ -333,6 +337,16 @@ def test_a_lost_source_ends_following(old: redis.Redis, single: redis.Redis) -> 
         assert process.wait(30) == 1
         assert "any later writes are missing" in process.stderr.read()
     assert single.pexpiretime("key") == FUTURE_MS
+
+
+def test_programs_may_start_only_after_the_expiry_is_restored(
+    old: redis.Redis, single: redis.Redis
+) -> None:
+    """Otherwise a program could write to a key that has expired, and lose the write with it."""
+    with following(old, single) as process:
+        wait_following(process)
+        process.send_signal(signal.SIGINT)
+        assert list(events_of(process))[-2:] == ["released", "complete"]
 
 
 def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:

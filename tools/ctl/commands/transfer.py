@@ -133,9 +133,6 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
                 yield Line(text, {"event": "following"})
                 yield from following.run(must_stop)
         source.close()
-        if not following.interruption:
-            text = "the server has all writes of Redis. Programs can use it now"
-            yield Line(text, {"event": "complete"})
         with _explained("Some keys do not expire. Run `meridian-ctl import --restore-expiry`"):
             yield from release(server)
     if following.interruption:
@@ -143,6 +140,8 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
             f"{following.interruption}. The server has the data of Redis as of offset"
             f" {backlog.applied}; any later writes are missing"
         )
+    text = "the server has all writes of Redis. Programs can use it now"
+    yield Line(text, {"event": "complete"})
 
 
 def run_export(options: argparse.Namespace) -> Iterator[Line]:

@@ -93,7 +93,7 @@ def with_held_expiry(command: list[bytes], now_ms: int) -> list[bytes]:
 
 
 def release(server: Server) -> Iterator[Line]:
-    """Gives all keys their real expiry. May be repeated, and may run while clients write."""
+    """Gives all keys their real expiry, which deletes those that are due. May be repeated."""
     ticker, read, count, before = Ticker(server.pace), 0, 0, -1
     while count > before:  # a scan can miss a key that a client renames
         before = count
