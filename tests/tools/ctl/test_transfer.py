@@ -349,6 +349,32 @@ def test_programs_may_start_only_after_the_expiry_is_restored(
         assert list(events_of(process))[-2:] == ["released", "complete"]
 
 
+@contextmanager
+def in_last_step(old: redis.Redis, single: redis.Redis) -> Iterator[subprocess.Popen]:
+    """Yields an import that has stopped following, and waits to restore an expiry."""
+    old.set("session", 1, pxat=FUTURE_MS)
+    with following(old, single) as process:
+        wait_following(process)
+        single.client_pause(30_000, all=False)
+        try:
+            process.send_signal(signal.SIGINT)
+            assert "stopped" in events_of(process)
+            yield process
+        finally:
+            single.client_unpause()
+
+
+@pytest.mark.parametrize(("command", "code"), [("INCR late", 1), ("DEL session", 0)])
+def test_a_program_that_still_writes_to_redis_is_reported(
+    old: redis.Redis, single: redis.Redis, command: str, code: int
+) -> None:
+    with in_last_step(old, single) as process:
+        old.execute_command(*command.split())
+        single.client_unpause()
+        assert process.wait(30) == code
+        assert ('such as INCR "late"' in process.stderr.read()) == bool(code)
+
+
 def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "f").open("w+b") as file:
         source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"))

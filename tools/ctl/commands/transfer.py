@@ -8,7 +8,7 @@ import signal
 import stat
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, BinaryIO
 
 from tools.connection import ConnectionLost, ErrorReply
@@ -111,35 +111,36 @@ def _import_from_redis(options: argparse.Namespace) -> Iterator[Line]:
 
 
 def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> Iterator[Line]:
-    with _target(options) as server:
-        with ExitStack() as stack:
-            file = stack.enter_context(tempfile.TemporaryFile())
-            backlog = stack.enter_context(Backlog(source, file, options.backlog_max << 20))
-            work = Import(server, snapshot, holds_expiry=True)
-            with _explained("Nothing was imported"):
-                yield from work.check()
-            with _explained(
-                "The server has no complete copy, and its keys do not expire. Empty it with"
-                " FLUSHALL before you start again"
-            ):
-                yield from work.run()
-                _require_all(work)
-                snapshot.truncate(0)
-                following = Following(server, source, backlog, work.stream_database)
-                must_stop = stack.enter_context(_stop_request())
+    with (
+        _target(options) as server,
+        tempfile.TemporaryFile() as file,
+        Backlog(source, file, options.backlog_max << 20) as backlog,
+    ):
+        work = Import(server, snapshot, holds_expiry=True)
+        with _explained("Nothing was imported"):
+            yield from work.check()
+        with _explained(
+            "The server has no complete copy, and its keys do not expire. Empty it with"
+            " FLUSHALL before you start again"
+        ):
+            yield from work.run()
+            _require_all(work)
+            snapshot.truncate(0)
+            following = Following(server, source, backlog, work.stream_database)
+            with _stop_request() as must_stop:
                 text = (
                     "following Redis. To switch, stop the programs that write, then press Ctrl-C"
                 )
                 yield Line(text, {"event": "following"})
                 yield from following.run(must_stop)
-        source.close()
         with _explained("Some keys do not expire. Run `meridian-ctl import --restore-expiry`"):
             yield from release(server)
-    if following.interruption:
-        raise Failure(
-            f"{following.interruption}. The server has the data of Redis as of offset"
-            f" {backlog.applied}; any later writes are missing"
-        )
+        if following.interruption:
+            raise Failure(
+                f"{following.interruption}. The server has the data of Redis as of offset"
+                f" {backlog.applied}; any later writes are missing"
+            )
+        following.require_no_later_write()
     text = "the server has all writes of Redis. Programs can use it now"
     yield Line(text, {"event": "complete"})
 

@@ -7,6 +7,7 @@ to repeat, so any error ends the import, even one that an election has caused.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final
 
 import hiredis
@@ -24,6 +25,10 @@ _BATCH_BYTES: Final = 64 << 10
 #: Limit of a command or transaction that has not arrived completely.
 _INCOMPLETE_BYTES_MAX: Final = 1 << 30
 _WAIT_S: Final = 0.1
+#: Redis sends these even if no program writes. It deletes expired keys with DEL or UNLINK.
+_WITHOUT_WRITERS: Final = frozenset(
+    b"PING REPLCONF SELECT MULTI EXEC DEL UNLINK PUBLISH SPUBLISH PFCOUNT".split()
+)
 
 
 class Following:
@@ -71,6 +76,28 @@ class Following:
             f"applied {plural(self._count, 'command')}, up to offset {backlog.applied}",
             {"event": "stopped", "commands": self._count, "offset": backlog.applied},
         )
+
+    def require_no_later_write(self) -> None:
+        """Raises Failure if Redis has run a write that `run` has not applied."""
+        for command in self._later_commands():
+            if command[0].upper() not in _WITHOUT_WRITERS:
+                raise Failure(
+                    "a program still writes to Redis. The server lacks the writes after offset"
+                    f" {self._backlog.applied}, such as {_shown(command)}. Empty it with FLUSHALL"
+                    " before you start again"
+                )
+
+    def _later_commands(self) -> Iterator[list[bytes]]:
+        yield from self._transaction or ()
+        end = self._backlog.received
+        # Redis may be stopped by now. That loses no write from before the request to stop.
+        with suppress(ConnectionLost):
+            end = self._source.latest_offset()
+        with suppress(ConnectionLost):
+            while self._fed < end:
+                self._reader.feed(data := self._backlog.take(_WAIT_S))
+                self._fed += len(data)
+                yield from iter(self._next_command, None)
 
     def _progress(self) -> Line:
         offset = self._backlog.applied
