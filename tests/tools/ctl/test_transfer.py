@@ -375,6 +375,24 @@ def test_a_program_that_still_writes_to_redis_is_reported(
         assert ('such as INCR "late"' in process.stderr.read()) == bool(code)
 
 
+def test_a_replica_without_its_master_may_lack_writes(
+    old: redis.Redis, single: redis.Redis, tmp_path: Path
+) -> None:
+    (directory := tmp_path / "replica").mkdir()
+    with started_redis(directory) as server, client_of(server.address.port) as replica:
+        replica.replicaof("127.0.0.1", port_of(old))
+        wait_until(lambda: b"link_status:up" in replica.info("replication"), 20, "it is in sync")
+        with following(replica, single) as process:
+            wait_following(process)
+            old.config_set("requirepass", "secret")
+            old.client_kill_filter(_type="replica")
+            old.set("missing", 1)
+            wait_until(lambda: b"status:down" in replica.info("replication"), 20, "it is cut off")
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == 1
+            assert "has lost its master" in process.stderr.read()
+
+
 def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "f").open("w+b") as file:
         source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"))

@@ -169,6 +169,8 @@ class Source:
         offset = fields.get("master_repl_offset", "")
         if fields.get("master_replid", self._history) != self._history or not offset.isdigit():
             raise ConnectionLost(f"{self._name} has restarted or changed its role")
+        if fields.get("master_link_status", "up") != "up":
+            raise ConnectionLost(f"{self._name} is a replica that has lost its master")
         return int(offset)
 
     @contextmanager
