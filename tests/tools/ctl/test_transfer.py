@@ -393,6 +393,16 @@ def test_a_replica_without_its_master_may_lack_writes(
             assert "has lost its master" in process.stderr.read()
 
 
+def test_sigterm_in_the_last_step_is_explained(old: redis.Redis, single: redis.Redis) -> None:
+    with in_last_step(old, single) as process:
+        wait_until(
+            lambda: b"blocked_clients:1" in single.info("clients"), 20, "the step has begun"
+        )
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(30) == 130
+        assert "--restore-expiry" in process.stderr.read()
+
+
 def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "f").open("w+b") as file:
         source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"))

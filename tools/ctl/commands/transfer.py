@@ -197,13 +197,16 @@ def _require_all(work: Import) -> None:
 
 @contextmanager
 def _explained(consequence: str) -> Iterator[None]:
-    """Adds to the message of any failure what it means for the data."""
+    """Adds to the message of any failure what it means for the data. SIGTERM acts as Ctrl-C."""
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield
     except (Failure, ConnectionLost, ErrorReply, OSError) as error:
         raise Failure(f"{str(error).rstrip('.')}. {consequence}") from error
     except KeyboardInterrupt:
         raise Failure(f"interrupted. {consequence}", 130) from None
+    finally:
+        signal.signal(signal.SIGTERM, previous)
 
 
 @contextmanager
