@@ -403,6 +403,15 @@ def test_sigterm_in_the_last_step_is_explained(old: redis.Redis, single: redis.R
         assert "--restore-expiry" in process.stderr.read()
 
 
+def test_following_needs_info_from_the_start(old: redis.Redis, single: redis.Redis) -> None:
+    old.set("key", 1)
+    old.execute_command("ACL SETUSER default -info")
+    with following(old, single) as process:
+        assert "following" not in events_of(process)
+        assert "refused INFO" in process.stderr.read()
+    assert single.dbsize() == 0
+
+
 def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "f").open("w+b") as file:
         source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"))

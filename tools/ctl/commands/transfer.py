@@ -118,6 +118,7 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
     ):
         work = Import(server, snapshot, holds_expiry=True)
         with _explained("Nothing was imported"):
+            source.latest_offset()  # a missing permission must not show only at the switch
             yield from work.check()
         with _explained(
             "The server has no complete copy, and its keys do not expire. Empty it with"
