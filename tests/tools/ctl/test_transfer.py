@@ -219,6 +219,19 @@ def test_fields_keep_their_expiry(
     assert single.hpexpiretime("hash", "a", "b") == [FUTURE_MS, -1]
 
 
+def test_evictions_fail_the_import(
+    old: redis.Redis, single: redis.Redis, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    old.mset({f"key{n}": bytes(100_000) for n in range(60)})
+    old.save()
+    single.config_set("maxmemory", "2mb", "maxmemory-policy", "allkeys-lru")
+    try:
+        assert ctl(single, "import", tmp_path / "dump.rdb") == 1
+    finally:
+        single.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
+    assert "the server has evicted" in capsys.readouterr().err
+
+
 def test_a_node_that_redirects_is_refused(nodes: list[ClusterProcess], tmp_path: Path) -> None:
     with client_of(nodes[1].port) as node:
         node.config_set("cluster-redirects", "yes")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from tools.connection import ConnectionLost, ErrorReply
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
-from tools.ctl.output import Failure, Line
+from tools.ctl.output import Failure, Line, plural
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.following import Following
 from tools.ctl.transfer.held_expiry import release
@@ -88,11 +88,16 @@ def run_import(options: argparse.Namespace) -> Iterator[Line]:
 
 def _import_file(options: argparse.Namespace, file: BinaryIO) -> Iterator[Line]:
     with _target(options) as server:
-        work = Import(server, file)
+        work, before = Import(server, file), server.evicted_keys()
         with _explained("Nothing was imported"):
             yield from work.check()
         with _explained("The import is incomplete. Run it again with --replace"):
             yield from work.run()
+        if (evicted := server.evicted_keys() - before) > 0:
+            raise Failure(
+                f"the server has evicted {plural(evicted, 'key')} during the import. To keep all"
+                " keys, raise maxmemory and import again with --replace"
+            )
     _require_all(work)
 
 

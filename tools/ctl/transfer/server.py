@@ -78,6 +78,10 @@ class Server:
         """Like `repeat`, for one request. Raises ErrorReply for any error."""
         return checked(self.repeat([request])[0])
 
+    def evicted_keys(self) -> int:
+        """Returns the number of evictions. In a cluster, it counts only those of this node."""
+        return int(self.connection.info("stats")["evicted_keys"])
+
     def used_databases(self) -> list[int]:
         """Returns the numbers of the databases that have keys."""
         if self.is_cluster:
