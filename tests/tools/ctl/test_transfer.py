@@ -19,6 +19,8 @@ import redis
 from compat_tests.servers import Server, redis_program, redis_server
 from tests.harness.cluster_processes import ClusterProcess, cluster_of, form, wait_until
 from tests.harness.server_process import Wire, running
+from tests.meridian_resp.transfer.test_payloads import NEWER_STREAM, PRODUCERS
+from tests.tools.ctl.test_rdb_files import file_of
 from tools.connection import ConnectionLost, encode_request
 from tools.ctl.__main__ import main
 from tools.ctl.output import Failure
@@ -230,6 +232,15 @@ def test_evictions_fail_the_import(
     finally:
         single.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
     assert "the server has evicted" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("producers", [PRODUCERS, bytes(5)], ids=["used", "unused"])
+def test_lost_ids_of_idempotent_producers_are_noted(
+    single: redis.Redis, tmp_path: Path, capsys: pytest.CaptureFixture[str], producers: bytes
+) -> None:
+    (tmp_path / "dump.rdb").write_bytes(file_of(b"\x1a\x01k" + NEWER_STREAM + producers))
+    assert ctl(single, "import", tmp_path / "dump.rdb") == 0
+    assert ("XADD IDMP" in capsys.readouterr().out) == (producers is PRODUCERS)
 
 
 def test_a_node_that_redirects_is_refused(nodes: list[ClusterProcess], tmp_path: Path) -> None:

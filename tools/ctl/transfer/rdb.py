@@ -111,6 +111,7 @@ class RdbReader:
 
     Attributes:
         has_checksum: known at the end. Redis before 2.6 and `rdbchecksum no` write none.
+        has_producers: known at the end. A stream has state of `XADD IDMP`, which RESTORE drops.
         stream_database: in a snapshot of a replica, the database of the commands that follow.
     """
 
@@ -119,7 +120,7 @@ class RdbReader:
         file.seek(0)
         self._file = file
         self._payload_bytes_max = payload_bytes_max
-        self.has_checksum = False
+        self.has_checksum = self.has_producers = False
         self.stream_database = 0
         self._version = 0
         #: The bytes from offset `_start` on. `_checksum` covers those before them.
@@ -251,6 +252,7 @@ class RdbReader:
         if revision >= 4:
             self._skip_parts("nn")
             for _ in range(self._length()):
+                self.has_producers = True
                 self._skip_parts("s")
                 self._skip_each("snn")
             self._skip_parts("nn")

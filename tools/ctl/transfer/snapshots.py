@@ -50,6 +50,11 @@ class Import:
             notes.add(
                 "the file has no checksum, so damage in its keys and values may go unnoticed"
             )
+        if reader.has_producers:
+            notes.add(
+                "the import leaves out the ids by which XADD IDMP finds duplicates in streams;"
+                " Meridian does not have this option"
+            )
         if self._server.may_evict:
             notes.add("the server evicts keys above maxmemory, also imported ones")
         self.stream_database = reader.stream_database
