@@ -581,7 +581,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "acl-files",
         "aclfile, user, requirepass",
         "ignores requirepass if there is an aclfile; refuses two equal `user` lines",
-        "uses requirepass if the file has no user default; counts equal lines once",
+        "uses requirepass if the file has no user default; counts equal lines once; refuses a "
+        "CONFIG REWRITE whose new requirepass the file would replace",
         "A password in the configuration must not be dropped silently. CONFIG REWRITE copies "
         "users from the command line to the file.",
     ),

@@ -25,6 +25,7 @@ from meridian_resp.config.parameter import Parameter
 from meridian_resp.config.parameters import PARAMETERS, Parameters, find
 from meridian_resp.config.settings import Settings
 from meridian_resp.config.sources import (
+    Origin,
     parse_redis_conf,
     parse_toml,
     quote,
@@ -32,7 +33,8 @@ from meridian_resp.config.sources import (
     with_includes,
     words_of_line,
 )
-from meridian_resp.config.user_files import DUPLICATE, NO_USERS
+from meridian_resp.config.user_files import DUPLICATE, NO_USERS, read_acl_file
+from meridian_resp.config.users import DEFAULT_USER
 from meridian_resp.config.values import TomlValue
 from storage.os_files import OsFileSystem
 
@@ -51,6 +53,7 @@ def rewrite(settings: Settings) -> None:
         raise RewriteError("The server is running without a config file")
     if problems := broken_relations(settings):
         raise RewriteError(f"Rewriting config file: the server would not start: {problems[0]}")
+    _require_saved_password(settings)
     try:
         old = read_text(path)
         new = rewritten(old, path, settings)
@@ -60,6 +63,23 @@ def rewrite(settings: Settings) -> None:
         raise RewriteError(f"Rewriting config file: {error.problems[0]}") from None
     except OSError as error:
         raise RewriteError(f"Rewriting config file: {error.strerror}") from None
+
+
+def _require_saved_password(settings: Settings) -> None:
+    """Raises RewriteError if a restart would undo `CONFIG SET requirepass` by the ACL file."""
+    is_changed = settings.origin("requirepass").origin is Origin.RUN_TIME
+    if not (settings.aclfile and settings.requirepass and is_changed):
+        return
+    try:
+        users = read_acl_file(settings.located(settings.aclfile), settings.rule_parser)
+    except ValueRefusedError as error:
+        raise RewriteError(f"Rewriting config file: {error.reason}") from None
+    saved = users.get(DEFAULT_USER)
+    if saved is not None and saved.password_hashes != settings.default_user.password_hashes:
+        raise RewriteError(
+            "Rewriting config file: the user default in the ACL file would replace the new "
+            "requirepass. Run ACL SAVE first"
+        )
 
 
 def rewritten(text: str, path: Path, current: Parameters) -> str:

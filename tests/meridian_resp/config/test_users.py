@@ -88,6 +88,20 @@ def test_an_acl_file_leaves_requirepass_in_force_and_is_not_rewritten(tmp_path: 
     assert (tmp_path / "redis.conf").read_text() == text
 
 
+@pytest.mark.parametrize("saved", [">old", "nopass"])
+def test_config_rewrite_refuses_a_password_that_the_acl_file_would_replace(
+    tmp_path: Path, saved: str
+) -> None:
+    (tmp_path / "users.acl").write_text(f"user default on {saved}\n")
+    settings = loaded(tmp_path, f"dir {tmp_path}\naclfile users.acl\n")
+    settings.change([(b"requirepass", b"new")])
+    with pytest.raises(RewriteError, match="ACL SAVE"):
+        rewrite(settings)
+    (tmp_path / "users.acl").write_text("user default on >new\n")
+    rewrite(settings)
+    assert load([str(tmp_path / "redis.conf")]).default_user == settings.default_user
+
+
 @pytest.mark.parametrize(
     ("text", "acl", "problem"),
     [
