@@ -582,7 +582,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "aclfile, user, requirepass",
         "ignores requirepass if there is an aclfile; refuses two equal `user` lines",
         "uses requirepass if the file has no user default; counts equal lines once; refuses a "
-        "CONFIG REWRITE whose new requirepass the file would replace",
+        "CONFIG REWRITE whose new requirepass the file would replace, and ACL LOAD or SAVE of a "
+        "default with nopass while requirepass is set",
         "A password in the configuration must not be dropped silently. CONFIG REWRITE copies "
         "users from the command line to the file.",
     ),

@@ -203,6 +203,7 @@ def acl_load(context: Context, arguments: list[bytes]) -> Reply:
         users = read_acl_file(_acl_file(context), _parser(context))
     except ValueRefusedError as error:
         raise CommandError(f"ERR {error.reason}") from None
+    _require_startable(context, users)
     _change_users(context, users)
     for session in context.server.sessions():
         if session.user != DEFAULT_USER:
@@ -217,17 +218,23 @@ def acl_load(context: Context, arguments: list[bytes]) -> Reply:
 def acl_save(context: Context, arguments: list[bytes]) -> Reply:
     """ACL SAVE; the file is replaced atomically and fsynced."""
     path, settings = _acl_file(context), context.settings
-    if settings.requirepass and not settings.default_user.needs_password:
-        raise CommandError(
-            "ERR The server would not start with this file, because requirepass is set and the "
-            "user default has nopass. Clear requirepass first"
-        )
+    _require_startable(context, settings.user)
     try:
         replace_file(Path(path), b"\n".join([*acl_lines(settings.all_users), b""]))
     except OSError as error:
         logger.warning("ACL SAVE cannot write %s: %s", path, error.strerror)
         raise CommandError(_NOT_SAVED) from None
     return OK
+
+
+def _require_startable(context: Context, users: Users) -> None:
+    """Refuses an ACL file that would cancel `requirepass`, as the start does."""
+    default = users.get(DEFAULT_USER)
+    if context.settings.requirepass and default is not None and not default.needs_password:
+        raise CommandError(
+            "ERR The server would not start with this file, because requirepass is set and the "
+            "user default has nopass. Clear requirepass first"
+        )
 
 
 def _parser(context: Context) -> RuleParser:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from itertools import product
+from pathlib import Path
 
 import pytest
 
 from meridian_resp.commands.access_checks import find_denial
 from meridian_resp.commands.server import access
 from tests.harness.memory_io import MemoryClient
-from tests.harness.simulated_server import SimulatedServer
+from tests.harness.simulated_server import SimulatedServer, request
 
 OK = b"+OK\r\n"
 
@@ -128,3 +129,13 @@ def test_users_and_entries_of_the_log_are_limited(monkeypatch: pytest.MonkeyPatc
     server.pass_s(61)
     server.ask(client, "GET " + "k" * 5000)
     assert [len(entry.subject) for entry in server.node.access_log.entries] == [1024, 1024]
+
+
+def test_acl_load_does_not_cancel_requirepass(tmp_path: Path) -> None:
+    path = tmp_path / "users.acl"
+    server = SimulatedServer(aclfile=str(path), requirepass=b"a").open()
+    path.write_text("user default on nopass ~* +@all\n")
+    admin = server.connect()
+    assert b"Clear requirepass" in server.ask(admin, "AUTH a", "ACL LOAD")
+    assert server.ask(server.connect(), "GET a").startswith(b"-NOAUTH")
+    assert server.ask(admin, request("CONFIG", "SET", "requirepass", ""), "ACL LOAD") == OK * 2
