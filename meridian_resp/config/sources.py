@@ -32,6 +32,8 @@ _WIDE_ENCODINGS = {
     codecs.BOM_UTF16_LE: "UTF-16",
     codecs.BOM_UTF16_BE: "UTF-16",
 }
+#: A word that begins with one of these is a rule of a user, not a name.
+_RULE_SIGNS = tuple("+-~%&<>#!(")
 
 
 class Origin(enum.Enum):
@@ -314,7 +316,8 @@ def words_of_value(value: object) -> tuple[str, ...] | None:
 def _lines_of_users(value: object) -> list[tuple[str, ...]] | None:
     """Returns the words of each text in a list of users; None if the list is one user's words."""
     lines = [words_of_value([item]) or () for item in value] if isinstance(value, list) else []
-    return lines if all(len(line) > 1 for line in lines) else None
+    are_users = all(len(line) > 1 and not line[0].startswith(_RULE_SIGNS) for line in lines)
+    return lines if are_users else None
 
 
 def _word_of_scalar(value: object) -> str | None:

@@ -62,6 +62,13 @@ def test_users_survive_config_rewrite(tmp_path: Path, name: str, text: str) -> N
         assert load([str(tmp_path / name)]).user == users
 
 
+def test_rules_in_a_further_text_of_a_toml_list_are_not_a_user(tmp_path: Path) -> None:
+    settings = loaded(tmp_path, 'user = ["alice on +@all", "-flushall -keys"]', "a.toml")
+    assert settings.user == {"alice": user("on +@all -flushall -keys")}
+    with pytest.raises(StartError):
+        loaded(tmp_path, 'user = ["alice on +@all", "-flushall -keys", "bob on"]', "a.toml")
+
+
 def test_config_rewrite_refuses_to_define_an_included_user_again(tmp_path: Path) -> None:
     (tmp_path / "more.conf").write_text("user bob on\n")
     settings = loaded(tmp_path, f"user alice on\ninclude {tmp_path}/more.conf\n")
