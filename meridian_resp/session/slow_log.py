@@ -114,7 +114,9 @@ _SECRET_PARAMETERS: Final = frozenset(
 
 def redacted(arguments: list[bytes]) -> list[bytes]:
     """Returns the arguments without user names and passwords; the same list if there are none."""
-    word = arguments[0].upper() if len(arguments[0]) <= len(b"MIGRATE") else b""
+    word = arguments[0].upper() if len(arguments[0]) <= len(b"CONSISTENCY") else b""
+    if word == b"CONSISTENCY" and len(arguments) > 3:  # dispatch has removed a valid prefix
+        return arguments[:3] + [REDACTED] * (len(arguments) - 3)
     if word == b"MIGRATE":
         options = migrate_options(arguments)
         secret = {at + n for name, at in options for n in range(CREDENTIALS.get(name, 0))}

@@ -89,6 +89,8 @@ def test_an_entry_is_always_small(arguments: list[bytes]) -> None:
         ("config set primaryauth x", "config set primaryauth (redacted)"),
         ("config get requirepass", "config get requirepass"),
         ("config set cluster-secret x", "config set cluster-secret (redacted)"),
+        ("consistency quorom auth a b", "consistency quorom auth (redacted) (redacted)"),
+        ("consistency set one", "consistency set one"),
         ("config set requirepass", "config set requirepass"),
         ("configuration set requirepass x", "configuration set requirepass x"),
     ],
