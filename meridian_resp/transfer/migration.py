@@ -63,12 +63,13 @@ class _Copy:
 
 
 def _single_key(arguments: list[bytes]) -> list[int]:
-    return [] if any(name == b"KEYS" for name, _ in migrate_options(arguments)) else [3]
+    has_list = any(name == b"KEYS" for name, _ in migrate_options(arguments))
+    return [] if has_list or len(arguments) < 4 else [3]
 
 
 def _listed_keys(arguments: list[bytes]) -> list[int]:
     first = dict(migrate_options(arguments)).get(b"KEYS", len(arguments))
-    return [] if arguments[3] else list(range(first, len(arguments)))
+    return [] if any(arguments[3:4]) else list(range(first, len(arguments)))
 
 
 @command(

@@ -139,3 +139,28 @@ def test_acl_load_does_not_cancel_requirepass(tmp_path: Path) -> None:
     assert b"Clear requirepass" in server.ask(admin, "AUTH a", "ACL LOAD")
     assert server.ask(server.connect(), "GET a").startswith(b"-NOAUTH")
     assert server.ask(admin, request("CONFIG", "SET", "requirepass", ""), "ACL LOAD") == OK * 2
+
+
+def test_scripts_can_ask_about_calls_that_lack_arguments() -> None:
+    server = SimulatedServer().open()
+    client = log_in(server, "+@all ~a")
+    for name, count in product(server.table.by_name, range(4)):
+        call = request("EVAL", "return redis.acl_check_cmd(unpack(ARGV))", 0, name, *"1" * count)
+        assert b"internal error" not in server.ask(client, call), name
+
+
+@pytest.mark.parametrize(
+    ("rest", "is_allowed"),
+    [
+        ("a 0 1 AUTH2 KEYS b", True),
+        ("b 0 1 COPY", False),
+        ("b 0 1 AUTH KEYS", False),
+        (" 0 1 AUTH2 KEYS b KEYS a", True),
+        (" 0 1 KEYS b KEYS a", False),
+    ],
+)
+def test_migrate_needs_the_keys_that_it_sends(rest: str, is_allowed: bool) -> None:
+    """Where `rest` begins with a blank, the key argument is empty."""
+    server = SimulatedServer().open()
+    reply = server.ask(log_in(server, "+migrate ~a ~KEYS %R~b"), f"MIGRATE host 1 {rest}")
+    assert reply.startswith(b"+NOKEY" if is_allowed else b"-NOPERM")
