@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
 #: Commands of Redis 7.0 that Meridian may lack. Rules may name them, as files of Redis often do.
 _ABSENT_COMMANDS: Final = """
-bgrewriteaof failover migrate module module|help module|list module|load module|loadex
-module|unload pfdebug pfselftest psync replconf replicaof restore-asking slaveof sync
+bgrewriteaof failover module module|help module|list module|load module|loadex
+module|unload pfdebug pfselftest psync replconf replicaof slaveof sync
 """
 #: The arguments that are channels. Unsubscribing is always allowed.
 _CHANNELS: Final = {
