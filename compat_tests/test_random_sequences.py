@@ -38,6 +38,7 @@ def seeds() -> Iterator[int]:
 def test_the_grammar_has_every_command_that_uses_keys() -> None:
     elsewhere = {"auth", "hello", "quit", *SERVER, *SCRIPTING, *BLOCKING, *PUBSUB, *CLUSTER}
     elsewhere |= {"dump", "restore"}  # the servers encode the same value differently
+    elsewhere |= {"migrate", "restore-asking"}  # they need a second server
     assert set(COMMANDS) - elsewhere <= {word.lower() for word in TEXT.split() if word.isupper()}
 
 
