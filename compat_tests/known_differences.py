@@ -72,9 +72,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "encoding",
-        "OBJECT ENCODING, DEBUG OBJECT",
-        "int, embstr, raw, depending on the key's history",
-        "int, embstr, raw, by the value alone",
+        "OBJECT ENCODING, OBJECT REFCOUNT, DEBUG OBJECT",
+        "int, embstr or raw, and shared or not, depending on the key's history",
+        "the same, by the value alone",
         "The history of a value is not stored on disk.",
     ),
     KnownDifference(
@@ -401,8 +401,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "newer-commands",
-        "WAITAOF, CLIENT KILL MAXAGE, ZRANK and ZREVRANK WITHSCORE, XREAD with the id +, XDELEX, "
-        "XACKDEL, SET IFEQ, IFNE, IFDEQ and IFDNE, DELEX, DIGEST, MSETEX, DELIFEQ",
+        "WAITAOF, CLIENT KILL MAXAGE, ZRANK and ZREVRANK WITHSCORE, the id + in XREAD and "
+        "XREADGROUP, XDELEX, XACKDEL, "
+        "SET IFEQ, IFNE, IFDEQ and IFDNE, DELEX, DIGEST, MSETEX, DELIFEQ",
         "unknown in 7.0",
         "as in Redis 8.8, and DELIFEQ as in Valkey 9.1. A blocked XREAD with + gets all entries "
         "that wake it. SET refuses NX or XX beside a comparison in any order. WAITAOF returns 0 "

@@ -41,6 +41,9 @@ def agree(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
     if name in ("SORT", "SORT_RO") and redis == NOT_SORTED:
         reason_for("sort-after-range-error")
         return True
+    if name == "OBJECT" and (redis, meridian) == (b":1\r\n", b":2147483647\r\n"):
+        reason_for("encoding")  # Redis does not share an integer that it has stored as raw bytes
+        return True
     if redis[:1] != meridian[:1] or redis.startswith(b"-"):
         return False
     one, other = parse(redis), parse(meridian)
