@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 import itertools
+import math
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
@@ -90,6 +91,8 @@ class MixedClients:
         self._shared: dict[str, int] = {}
         #: The keys that fill the memory, and whether each was found missing.
         self._cached: dict[str, bool] = {}
+        #: Hashes with the expiry of each field, and the number of flushes before they were filled.
+        self._expiring: dict[str, tuple[dict[str, float], int]] = {}
         #: The client port that the last MOVED has named for each slot.
         self._ports: dict[int, int] = {}
 
@@ -104,6 +107,7 @@ class MixedClients:
             for kind in "HSZ":
                 nursery.start_soon(repeat, self._scan_elements, kind)
             nursery.start_soon(repeat, self._share)
+            nursery.start_soon(repeat, self._expire_fields)
             # With redirects, SCAN and FLUSHALL may miss a partition whose leader changes.
             if self._mode is not Mode.REDIRECTING:
                 nursery.start_soon(repeat, self._scan)
@@ -121,6 +125,8 @@ class MixedClients:
             assert await self._request(slot, model.READ_ALL)
         for tag in self._shared:
             assert await self._check_shared(tag)
+        for key in self._expiring:
+            assert await self._check_fields(key)
         if self._cached:
             await self._check_cached(list(self._cached))
 
@@ -260,6 +266,46 @@ class MixedClients:
             wrong = found.difference(passing) ^ lasting
             assert not wrong, f"wrong elements in {kind}SCAN: {sorted(wrong)}"
             self.counts["element scans"] += 1
+
+    # --- hashes whose fields expire ---
+
+    async def _expire_fields(self, stop: trio.Event) -> None:
+        """Also writes a hash that no client reads, so that only the expiry cycle deletes it."""
+        random, key, flushes = self._random, next(self._tags), self._flushes.ended
+        names, now_ms = self._names[: random.choice((3, 30))], await self._now_ms(0)
+        fields = ("FIELDS", len(names), *_adding("H", key, names)[2:])
+        writes = [("HSETEX", one, "PX", 1500, *fields) for one in (key, f"{key}brief")]
+        expiries: dict[str, float] = {}
+        for some in (names[::3], names[1::3]):
+            at_ms = int(now_ms) + random.choice((1000, 3000, 10_000))
+            writes.append(("HPEXPIREAT", key, at_ms, "FIELDS", len(some), *some))
+            expiries |= dict.fromkeys(some, at_ms)
+        writes.append(("HPERSIST", key, "FIELDS", len(names[2::3]), *names[2::3]))
+        if not _has_failed((await self._ask(("MULTI",), *writes, ("EXEC",)))[-1]):
+            self._expiring[key] = dict.fromkeys(names, math.inf) | expiries, flushes
+        for older in list(self._expiring)[-5:]:
+            await self._check_fields(older)
+
+    async def _check_fields(self, key: str) -> bool:
+        """A field exists until its expiry, and no longer. Returns False if there was no reply."""
+        expiries, flushes = self._expiring[key]
+        before_ms = await self._now_ms(0)
+        (found,) = await self._ask(("HKEYS", key))
+        after_ms = await self._now_ms(math.inf)
+        if _has_failed(found):
+            return False
+        if found or flushes == self._flushes.begun:
+            needed = {name for name, at_ms in expiries.items() if at_ms > after_ms}
+            allowed = {name for name, at_ms in expiries.items() if at_ms > before_ms}
+            assert needed <= {*found} <= allowed, f"wrong fields: {before_ms} {found} {expiries}"
+            self.counts["hashes with expired fields"] += len(found) < len(expiries)
+        return True
+
+    async def _now_ms(self, fallback: float) -> float:
+        """Returns the time on the clock that all servers share."""
+        async with self._connect(0) as connection:
+            (reply,) = await ask(connection, ("TIME",))
+        return fallback if _has_failed(reply) else int(reply[0]) * 1000 + int(reply[1]) // 1000
 
     # --- keys in many slots ---
 

@@ -11,7 +11,7 @@ from trio.abc import Clock
 
 from cluster.repairs import Repairs
 from meridian_resp.errors import CommandError
-from meridian_resp.keyspace.database import SHARD_MASK
+from meridian_resp.keyspace.database import SHARD_MASK, Database
 from meridian_resp.keyspace.element_access import ElementAccess
 from meridian_resp.keyspace.memory_limit import MemoryLimit
 from meridian_resp.keyspace.values import ABSENT
@@ -22,6 +22,7 @@ from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.routing.routing import Routing
 from meridian_resp.server.value_loading import ValueLoading
 from meridian_resp.session.tracking import Tracking
+from meridian_resp.types.hashes.expiries import Expiries
 from tests.harness.effort import effort
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.sim.server_simulation import run_seed
@@ -41,6 +42,7 @@ def test_random_histories_are_linearizable(seed: int) -> None:
 def test_all_data_types_survive_moves_splits_and_kills(seed: int) -> None:
     counts = run_seed(seed, is_mixed=True)
     assert counts["replies"] > 100 and counts["cached values"]
+    assert counts["hashes with expired fields"]
 
 
 def repeat_unanswered_writes(patch: pytest.MonkeyPatch) -> None:
@@ -170,6 +172,15 @@ def fill_caches_from_followers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Tracking, "needs_leader", lambda *_: False)
 
 
+def remove_later_fields_too(patch: pytest.MonkeyPatch) -> None:
+    expired = Expiries.expired
+    patch.setattr(Expiries, "expired", lambda self, now_ms, n: expired(self, now_ms + 5000, n))
+
+
+def keep_expired_fields(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Database, "expire_fields", lambda *_: False)
+
+
 @pytest.mark.skipif(effort(True, False), reason="takes minutes; make test-long runs it")
 @pytest.mark.slow
 @pytest.mark.timeout(600)
@@ -185,6 +196,8 @@ def fill_caches_from_followers(patch: pytest.MonkeyPatch) -> None:
         (redirect_to_the_first_leader, 2, "endless redirects"),
         (keep_caches_when_a_route_is_lost, 0, "is stale"),
         (fill_caches_from_followers, 0, "is stale"),
+        (remove_later_fields_too, 0, "wrong fields"),
+        (keep_expired_fields, 0, "wrong fields"),
     ],
 )
 def test_mixed_clients_find_a_planted_bug(
