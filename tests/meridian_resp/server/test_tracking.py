@@ -152,3 +152,29 @@ def test_long_keys_do_not_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> No
     cache = tracking(server)
     received = b"".join([server.ask(cache, f"GET {number:01000}") for number in range(20)])
     assert (server.node.tracking.table.key_count, received.count(INVALIDATE)) == (5, 15)
+
+
+@pytest.mark.parametrize("count", [2, 400])
+@pytest.mark.parametrize("options", ["", "NOLOOP", "NOLOOP BCAST"])
+def test_a_field_that_expires_in_an_own_command_is_no_own_write(count: int, options: str) -> None:
+    server = SimulatedServer().open()
+    fill = request("HSET", "k", *range(2 * count))
+    server.ask(server.connect(), fill, "HPEXPIRE k 500 FIELDS 1 0")
+    cache = tracking(server, options)
+    assert server.ask(cache, "HGET k 0") == b"$1\r\n1\r\n"
+    server.pass_s(1)
+    assert server.ask(cache, "HSET k 2 new") == b":0\r\n" + KEY
+
+
+def test_a_redirect_breaks_when_the_user_of_its_receiver_is_deleted() -> None:
+    server = SimulatedServer().open()
+    admin, receiver = server.connect(), tracking(server)
+    server.ask(admin, "ACL SETUSER other on >secret")
+    assert server.ask(receiver, "AUTH other secret") == b"+OK\r\n"
+    cache = tracking(server, f"REDIRECT {server.session(receiver).identifier}")
+    server.ask(cache, "GET k", "SET k 1")
+    assert receiver.take() == KEY
+    server.ask(cache, "GET k")
+    server.ask(admin, "ACL DELUSER other", "SET k 2")
+    assert b"tracking-redir-broken" in cache.take()
+    assert len(server.node.tracking.clients) == 1
