@@ -68,7 +68,7 @@ class Settings(Parameters):
         return value
 
     def located(self, path: str) -> str:
-        """Resolves the path of `logfile`, `unixsocket` or `aclfile`.
+        """Resolves the path of `logfile`, `unixsocket`, `aclfile` or a `tls-*` option.
 
         With the defaults of Redis and an explicit `dir`, the path is relative to `dir`.
         """

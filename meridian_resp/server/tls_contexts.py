@@ -10,7 +10,6 @@ from typing import Final
 from meridian_resp.config.choices import ClientCertificates
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.settings import Settings
-from meridian_resp.config.tls_parameters import TlsParameters
 
 logger = logging.getLogger(__name__)
 
@@ -62,7 +61,7 @@ class TlsContextSource:
             ) from None
 
 
-def load_context(settings: TlsParameters) -> ssl.SSLContext:
+def load_context(settings: Settings) -> ssl.SSLContext:
     """Reads the certificates and the key.
 
     Raises:
@@ -89,8 +88,8 @@ def _version_range(text: str) -> tuple[ssl.TLSVersion, ssl.TLSVersion]:
     return min(versions), max(versions)
 
 
-def _load_certificate(context: ssl.SSLContext, settings: TlsParameters) -> None:
-    certificate, key = settings.tls_cert_file, settings.tls_key_file
+def _load_certificate(context: ssl.SSLContext, settings: Settings) -> None:
+    certificate, key = map(settings.located, (settings.tls_cert_file, settings.tls_key_file))
     if not certificate or not key:
         raise OSError("tls-port needs tls-cert-file and tls-key-file")
     try:
@@ -107,8 +106,8 @@ def _load_certificate(context: ssl.SSLContext, settings: TlsParameters) -> None:
         ) from None
 
 
-def _load_authorities(context: ssl.SSLContext, settings: TlsParameters) -> None:
-    file, directory = settings.tls_ca_cert_file, settings.tls_ca_cert_dir
+def _load_authorities(context: ssl.SSLContext, settings: Settings) -> None:
+    file, directory = map(settings.located, (settings.tls_ca_cert_file, settings.tls_ca_cert_dir))
     context.verify_mode = _VERIFY_MODES[settings.tls_auth_clients]
     if not file and not directory:
         if settings.tls_auth_clients is not ClientCertificates.NO:

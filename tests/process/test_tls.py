@@ -238,3 +238,26 @@ def test_a_cluster_gives_each_client_ports_of_its_kind(tmp_path: Path, ours: Cre
         with redis.RedisCluster(port=ports[0], **library_options(ours)) as cluster:
             assert sorted(node.port for node in cluster.get_nodes()) == sorted(ports)
             assert cluster.get("foo") == b"forwarded"
+
+
+def test_a_redis_conf_with_users_is_rewritten_and_its_keys_are_copied(
+    tmp_path: Path, ours: Credentials
+) -> None:
+    """As in Redis, relative paths begin at `dir`."""
+    data, conf, number = tmp_path / "data", tmp_path / "redis.conf", free_port()
+    data.mkdir()
+    lines = [f"dir {data}", f"tls-port {number}", "user admin on >secret ~* +@all"]
+    for name, path in zip(options_of(ours)[::2], options_of(ours)[1::2], strict=True):
+        (data / name[2:]).write_bytes(Path(path).read_bytes())
+        lines.append(f"{name[2:]} {name[2:]}")
+    conf.write_text("\n".join(lines))
+    tool = ["--server", f":{number}", *tool_options(ours), "--password", "secret", "--user"]
+    with running(data, str(conf)), connect(number, ours.client_context()) as wire:
+        assert wire.ask("ACL SETUSER copier on >secret ~* +@all -@admin +config|get") == b"+OK"
+        assert wire.ask("HSETEX hash EXAT 4000000000 FIELDS 1 a 1") == b":1"
+        assert wire.ask("CONFIG REWRITE") == b"+OK"
+    with running(data, str(conf)), connect(number, ours.client_context()) as wire:
+        assert ctl([*tool, "copier", "export", str(tmp_path / "dump.rdb")]) == 0
+        assert wire.ask("FLUSHALL") == b"+OK"
+        assert ctl([*tool, "copier", "import", str(tmp_path / "dump.rdb")]) == 0
+        assert (wire.ask("HEXPIRETIME hash FIELDS 1 a"), wire.reply()) == (b"*1", b":4000000000")
