@@ -559,3 +559,13 @@ def test_cluster_import_of_redis_cli(old: redis.Redis, nodes: list[ClusterProces
     with emptied(nodes[2].port) as new:
         subprocess.run([*command, f"127.0.0.1:{port_of(old)}"], check=True, timeout=60)
         assert (contents(new), old.dbsize()) == (expected, 0)
+
+
+def test_an_export_names_a_missing_permission(
+    tmp_path: Path, single: redis.Redis, capsys: pytest.CaptureFixture[str]
+) -> None:
+    single.set("secret", 1)
+    single.execute_command("ACL SETUSER backup on >word ~public* +@all")
+    assert ctl(single, "--user", "backup", "--password", "word", "export", tmp_path / "f") == 1
+    assert "NOPERM" in capsys.readouterr().err
+    assert not any(tmp_path.iterdir())

@@ -209,7 +209,8 @@ def _dump(server: Server, database: int, names: list[bytes]) -> Iterator[Key]:
             yield _key(database, name, payload, after)
     for name in again:
         transaction = [("MULTI",), ("DUMP", name), ("PEXPIRETIME", name), ("EXEC",)]
-        payload, after = as_list(checked(server.repeat(transaction)[-1]))
+        *_, results = map(checked, server.repeat(transaction))  # EXECABORT names no cause
+        payload, after = as_list(results)
         if payload is not None:
             yield _key(database, name, payload, after)
 
