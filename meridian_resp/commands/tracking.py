@@ -76,9 +76,7 @@ def client_tracking(context: Context, arguments: list[bytes]) -> Reply:
     if switch_argument(arguments[2], b"ON", b"OFF"):
         _check_modes(options, prefixes, session.tracking)
         _check_prefixes(prefixes, session.tracking)
-        current = None if server.cluster is None else server.cluster.map()
-        if current is not None and current.protocol < PROTOCOL:
-            raise CommandError(OLD_NODES)
+        context.require_protocol(PROTOCOL, OLD_NODES)
         server.tracking.start(session, options, prefixes or [b""] * options.is_broadcast)
     elif session.tracking is not None:
         server.tracking.stop(session)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from cluster.overview import Event
+from meridian_resp.errors import CommandError
 
 if TYPE_CHECKING:
     from cluster.replication.messages import Comparison
@@ -202,6 +203,13 @@ class Context:
         then closed.
         """
         self.session.changed_in_tick = self.ticks
+
+    def require_protocol(self, version: int, refusal: str) -> None:
+        """Raises CommandError if the cluster uses an older protocol between nodes."""
+        cluster = self.server.cluster
+        current = None if cluster is None else cluster.map()
+        if current is not None and current.protocol < version:
+            raise CommandError(refusal)
 
     def find_writer(self) -> Origin:
         """Returns the client of the running command. Its id is negated while its script runs."""

@@ -89,10 +89,7 @@ TIME_OPTIONS: Final = (
 
 def check_protocol(context: Context) -> None:
     """Raises CommandError if the cluster has nodes that could not read an expiring field."""
-    cluster = context.server.cluster
-    current = None if cluster is None else cluster.map()
-    if current is not None and current.protocol < PROTOCOL:
-        raise CommandError(OLD_NODES)
+    context.require_protocol(PROTOCOL, OLD_NODES)
 
 
 def field_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:

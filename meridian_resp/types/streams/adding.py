@@ -66,10 +66,7 @@ def edit(context: Context, key: bytes, change: Edit) -> None:
 
 def check_creation(context: Context) -> None:
     """Raises CommandError if the cluster has nodes that could not read a new stream."""
-    cluster = context.server.cluster
-    current = None if cluster is None else cluster.map()
-    if current is not None and current.protocol < PROTOCOL:
-        raise CommandError(OLD_NODES)
+    context.require_protocol(PROTOCOL, OLD_NODES)
 
 
 @attrs.define
