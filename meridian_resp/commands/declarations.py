@@ -39,3 +39,18 @@ def integer(name: str, token: str | None = None, *, optional: bool = False) -> A
 def word(name: str, *, optional: bool = False, since: str | None = None) -> Argument:
     """A keyword argument: its name in upper case."""
     return Argument(name, "pure-token", name.upper(), optional=optional, since=since)
+
+
+EXPIRY_TIMES: Final = (
+    integer("seconds", "EX"),
+    integer("milliseconds", "PX"),
+    Argument("unix-time-seconds", "unix-time", "EXAT"),
+    Argument("unix-time-milliseconds", "unix-time", "PXAT"),
+)
+#: Expiry options: milliseconds per unit, and whether the time is relative.
+EXPIRY_UNITS: Final = {
+    b"EX": (1000, True),
+    b"PX": (1, True),
+    b"EXAT": (1000, False),
+    b"PXAT": (1, False),
+}

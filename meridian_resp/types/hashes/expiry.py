@@ -16,6 +16,8 @@ from meridian_resp.commands.arguments import (
     shown,
 )
 from meridian_resp.commands.declarations import (
+    EXPIRY_TIMES,
+    EXPIRY_UNITS,
     KEY,
     READ,
     READ_AND_DELETE,
@@ -51,13 +53,6 @@ TWO_EXPIRIES: Final = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments c
 _AT_MS_MAX: Final = (1 << 46) - 1
 #: The replies for one field.
 _NO_FIELD, _NO_EXPIRY, _NOT_MET, _CHANGED, _DELETED = -2, -1, 0, 1, 2
-#: The unit of each option in milliseconds, and whether its time counts from now.
-_TIMES: Final = {
-    b"EX": (1000, True),
-    b"PX": (1, True),
-    b"EXAT": (1000, False),
-    b"PXAT": (1, False),
-}
 _OPTION_OF: Final = {
     b"HEXPIRE": b"EX",
     b"HPEXPIRE": b"PX",
@@ -78,12 +73,6 @@ COUNTED_FIELDS: Final = Argument(
 )
 CONDITION: Final = Argument(
     "condition", "oneof", optional=True, arguments=(word("nx"), word("xx"), word("gt"), word("lt"))
-)
-TIME_OPTIONS: Final = (
-    integer("seconds", "EX"),
-    integer("milliseconds", "PX"),
-    Argument("unix-time-seconds", "unix-time", "EXAT"),
-    Argument("unix-time-milliseconds", "unix-time", "PXAT"),
 )
 
 
@@ -188,7 +177,7 @@ def _is_met(condition: bytes, old_ms: int, new_ms: int) -> bool:
 def httl(context: Context, arguments: list[bytes]) -> Reply:
     """HTTL key FIELDS count field [field ...]: seconds are rounded up."""
     current = read_hash(context, arguments[1]) or Hash()
-    unit_ms, is_relative = _TIMES[_OPTION_OF[arguments[0].upper()]]
+    unit_ms, is_relative = EXPIRY_UNITS[_OPTION_OF[arguments[0].upper()]]
     base_ms = context.now_ms if is_relative else 0
     results = []
     for field in _fields(arguments, 2):
@@ -225,7 +214,7 @@ def hpersist(context: Context, arguments: list[bytes]) -> Reply:
     complexity=COMPLEXITY, keys=[READ_AND_UPDATE], categories=["@hash"], event=field_events,
     arguments=[
         KEY,
-        Argument("expiration", "oneof", optional=True, arguments=(*TIME_OPTIONS, word("persist"))),
+        Argument("expiration", "oneof", optional=True, arguments=(*EXPIRY_TIMES, word("persist"))),
         COUNTED_FIELDS,
     ],
 )  # fmt: skip
@@ -233,7 +222,7 @@ def hgetex(context: Context, arguments: list[bytes]) -> Reply:
     """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field [field ...]."""
     key, option = arguments[1], arguments[2].upper()
     current = context.database.get_collection(key, Hash) or Hash()
-    if option in _TIMES:
+    if option in EXPIRY_UNITS:
         at_ms = _time(context, arguments, option, arguments[3])
         fields = _fields(arguments, 4)
         _expire(context, key, [field for field in fields if field in current.fields], at_ms)
@@ -271,7 +260,7 @@ def _values(current: Hash, fields: list[bytes], *, are_deleted: bool) -> Reply:
     arguments=[
         KEY,
         Argument("condition", "oneof", optional=True, arguments=(word("fnx"), word("fxx"))),
-        Argument("expiration", "oneof", optional=True, arguments=(*TIME_OPTIONS, word("keepttl"))),
+        Argument("expiration", "oneof", optional=True, arguments=(*EXPIRY_TIMES, word("keepttl"))),
         Argument(
             "fields", "block", "FIELDS",
             arguments=(
@@ -293,7 +282,7 @@ def hsetex(context: Context, arguments: list[bytes]) -> Reply:
         present = 0 if current is None else sum([field in current.fields for field in values])
         if present != (len(values) if condition == b"FXX" else 0):
             return ZERO
-    if option in _TIMES and at_ms <= context.now_ms:
+    if option in EXPIRY_UNITS and at_ms <= context.now_ms:
         _update(context, key, values, {})
         _delete(context, key, list(values))
     else:
@@ -311,13 +300,13 @@ def _hsetex_options(context: Context, arguments: list[bytes]) -> tuple[bytes, by
             if condition:
                 raise CommandError("ERR Only one of FXX or FNX arguments can be specified")
             condition = name
-        elif name not in _TIMES and name != b"KEEPTTL":
+        elif name not in EXPIRY_UNITS and name != b"KEEPTTL":
             raise CommandError(f"ERR unknown argument: {shown(arguments[index])}")
         elif option:
             raise CommandError(TWO_EXPIRIES)
         else:
             option = name
-            if name in _TIMES:
+            if name in EXPIRY_UNITS:
                 index += 1
                 at_ms = _time(context, arguments, name, arguments[index])
         index += 1
@@ -345,7 +334,7 @@ def _fields(arguments: list[bytes], start: int, bad_count: str = BAD_COUNT) -> l
 
 def _time(context: Context, arguments: list[bytes], option: bytes, text: bytes) -> int:
     """Parses the time of an option such as EX; returns Unix milliseconds."""
-    unit_ms, is_relative = _TIMES[option]
+    unit_ms, is_relative = EXPIRY_UNITS[option]
     amount = integer_argument(text)
     if amount < 0:
         raise CommandError("ERR invalid expire time, must be >= 0")

@@ -12,6 +12,8 @@ import attrs
 
 from meridian_resp.commands.arguments import bounded_integer_argument, check_value, expiry_argument
 from meridian_resp.commands.declarations import (
+    EXPIRY_TIMES,
+    EXPIRY_UNITS,
     INSERT,
     KEY,
     KEY_VALUE_PAIRS,
@@ -75,12 +77,6 @@ SET_ARGUMENTS: Final = (
         ),
     ),
 )  # fmt: skip
-EXPIRY_TIMES: Final = (
-    integer("seconds", "EX"),
-    integer("milliseconds", "PX"),
-    Argument("unix-time-seconds", "unix-time", "EXAT"),
-    Argument("unix-time-milliseconds", "unix-time", "PXAT"),
-)
 GETEX_EXPIRATION: Final = Argument(
     "expiration", "oneof", optional=True, arguments=(*EXPIRY_TIMES, word("persist"))
 )
@@ -379,15 +375,6 @@ def _put_pairs(context: Context, arguments: list[bytes], name: str) -> None:
         if len(value) > length_max:
             raise CommandError(value_too_long(len(value), length_max))
         append((database, arguments[index], value))
-
-
-#: Expiry options: milliseconds per unit, and whether the time is relative.
-EXPIRY_UNITS: Final = {
-    b"EX": (1000, True),
-    b"PX": (1, True),
-    b"EXAT": (1000, False),
-    b"PXAT": (1, False),
-}
 
 
 @attrs.define(eq=False)
