@@ -27,8 +27,8 @@ from meridian_resp.session.registry import CATEGORY_ORDER, Flag, Group
 if TYPE_CHECKING:
     from meridian_resp.session.registry import CommandSpec, CommandTable
 
-#: Commands of Redis 7.0 that Meridian may lack. Rules may name them, as files of Redis often do.
-_ABSENT_COMMANDS: Final = """
+#: Commands of Redis 7.0 that Meridian lacks. Rules and `rename-command` may name them.
+ABSENT_COMMANDS: Final = """
 bgrewriteaof failover module module|help module|list module|load module|loadex
 module|unload pfdebug pfselftest psync replconf replicaof slaveof sync
 """
@@ -213,7 +213,7 @@ def parse_permissions(line: bytes) -> Permissions:
 
 def rule_names(table: CommandTable[CommandSpec]) -> dict[str, bool]:
     """Returns the names that rules may contain; see `RuleParser.names`."""
-    names = {name: name == "module" for name in (*_ABSENT_COMMANDS.split(), *CATEGORY_ORDER)}
+    names = {name: name == "module" for name in (*ABSENT_COMMANDS.split(), *CATEGORY_ORDER)}
     for spec in table.originals.values():
         names.update({one.full_name: bool(one.subcommands) for one in (spec, *spec.subcommands)})
     return names
