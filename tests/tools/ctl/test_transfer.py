@@ -357,7 +357,7 @@ def test_a_lost_source_ends_following(old: redis.Redis, single: redis.Redis) -> 
         wait_following(process)
         old.set("key", 1, pxat=FUTURE_MS)
         assert old.wait(1, 20_000) == 1
-        old.client_kill_filter(_type="replica")
+        old.client_kill_filter(_type="slave")
         assert process.wait(30) == 1
         assert "any later writes are missing" in process.stderr.read()
     assert single.pexpiretime("key") == FUTURE_MS
@@ -409,7 +409,7 @@ def test_a_replica_without_its_master_may_lack_writes(
         with following(replica, single) as process:
             wait_following(process)
             old.config_set("requirepass", "secret")
-            old.client_kill_filter(_type="replica")
+            old.client_kill_filter(_type="slave")
             old.set("missing", 1)
             wait_until(lambda: b"status:down" in replica.info("replication"), 20, "it is cut off")
             process.send_signal(signal.SIGINT)
