@@ -51,7 +51,9 @@ class Location:
 
 def parse_url(text: str) -> Location:
     """Parses `redis://[user:password@]host[:port]`. Raises Failure, without the password."""
-    usage = Failure("the address of Redis must be redis://[user:password@]host[:port]", 2)
+    usage = Failure(
+        "the address of Redis must be redis://[user:password@]host[:port], without TLS", 2
+    )
     try:
         url = urlsplit(text)
         port = url.port or 6379
