@@ -151,9 +151,9 @@ def redirect_a_forwarded_request(patch: pytest.MonkeyPatch) -> None:
 def redirect_to_the_first_leader(patch: pytest.MonkeyPatch) -> None:
     redirect, first = Routing.redirect, {}
 
-    def redirect_again(self: Routing, slot: int) -> None:
+    def redirect_again(self: Routing, slot: int, *, is_tls: bool) -> None:
         try:
-            redirect(self, slot)
+            redirect(self, slot, is_tls=is_tls)
         except CommandError as error:
             raise CommandError(first.setdefault(slot, str(error))) from None
 
@@ -190,7 +190,7 @@ def keep_expired_fields(patch: pytest.MonkeyPatch) -> None:
         (scan_in_an_order_of_the_node, 0, "wrong elements in .SCAN"),
         (compare_at_any_index, 0, "the copies differ"),
         (evict_keys_without_expiry, 1, "wrong (reply|elements)"),
-        (evict_without_logging, 1, "is back|wrong number of keys"),
+        (evict_without_logging, 1, "is back|wrong number of keys|is stale"),
         (load_nothing_after_a_takeover, 1, "exceeds maxmemory"),
         (redirect_a_forwarded_request, 2, "wrong reply"),
         (redirect_to_the_first_leader, 2, "endless redirects"),
