@@ -1,0 +1,114 @@
+"""MIGRATE whose partition changes while the target has not answered yet."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import pytest
+import trio
+from trio.abc import Clock, Stream
+from trio.testing import memory_stream_pair
+
+from tests.harness.fake_cluster import node_id
+from tests.harness.joined_servers import Client, JoinedServers
+from tests.meridian_resp.routing.test_disk_space import TAG, follow
+from tests.sim.replication.maps import Maps
+
+Change = Callable[[JoinedServers, Maps], Awaitable[None]]
+
+
+class Target:
+    """Stands for a server that answers SELECT at once, and RESTORE only after `resume`."""
+
+    def __init__(self) -> None:
+        self.streams: list[Stream] = []
+        self._is_paused = True
+
+    async def connect(self, host: str, port: int) -> Stream:
+        client, own = memory_stream_pair()
+        client.setsockopt = lambda *_: None
+        self.streams.append(own)
+        await own.send_all(b"+OK\r\n" * (1 if self._is_paused else 2))
+        return client
+
+    async def resume(self) -> None:
+        self._is_paused = False
+        for stream in self.streams:
+            with suppress(trio.BrokenResourceError):
+                await stream.send_all(b"+OK\r\n")
+
+    async def last_requests(self) -> bytes:
+        return await self.streams[-1].receive_some()
+
+
+@pytest.fixture
+def target(monkeypatch: pytest.MonkeyPatch) -> Target:
+    fake = Target()
+    monkeypatch.setattr(trio, "open_tcp_stream", fake.connect)
+    return fake
+
+
+async def start_migrate(servers: JoinedServers, target: Target, number: int) -> Client:
+    await servers.ask(1, f"SET {TAG} sent")
+    client = servers.connect(number)
+    client.send(f"MIGRATE elsewhere 6379 {TAG} 0 60000")
+    await trio.sleep(0.2)
+    assert target.streams
+    return client
+
+
+async def lead(servers: JoinedServers, maps: Maps, *numbers: int) -> None:
+    maps.move(1, map(node_id, numbers))
+    await follow(servers, maps)
+    await servers.settle()
+
+
+async def hand_over(servers: JoinedServers, maps: Maps) -> None:
+    await lead(servers, maps, 2, 1, 3)
+
+
+async def hand_over_and_back(servers: JoinedServers, maps: Maps) -> None:
+    await lead(servers, maps, 2, 1, 3)
+    await lead(servers, maps, 1, 2, 3)
+
+
+async def move(servers: JoinedServers, maps: Maps) -> None:
+    await lead(servers, maps, 4, 2, 3)
+
+
+async def split(servers: JoinedServers, maps: Maps) -> None:
+    maps.split(1)
+    await follow(servers, maps)
+    await servers.settle()
+
+
+@pytest.mark.parametrize("number", [1, 3], ids=["at the leader", "forwarded"])
+@pytest.mark.parametrize("change", [hand_over, hand_over_and_back, move, split])
+async def test_only_the_value_that_the_target_has_is_deleted(
+    servers: JoinedServers, target: Target, autojump_clock: Clock, change: Change, number: int
+) -> None:
+    client = await start_migrate(servers, target, number)
+    await change(servers, Maps.starting_with(servers.map))
+    assert await servers.ask(2, f"SET {TAG} newer") == "OK"
+    await target.resume()
+    (reply,) = await client.replies(1)
+    if reply == "OK":
+        assert b"newer" in await target.last_requests()
+        assert await servers.ask(2, f"GET {TAG}") is None
+    else:
+        assert reply.startswith("TRYAGAIN")
+        assert await servers.ask(2, f"GET {TAG}") == "newer"
+
+
+@pytest.mark.parametrize("number", [1, 3], ids=["at the leader", "forwarded"])
+async def test_ok_needs_a_quorum_for_the_deletion(
+    servers: JoinedServers, target: Target, autojump_clock: Clock, number: int
+) -> None:
+    client = await start_migrate(servers, target, number)
+    servers.isolate(1)
+    await target.resume()
+    (reply,) = await client.replies(1)
+    assert reply.startswith(("NOQUORUM", "UNKNOWN"))
+    await trio.sleep(3)
+    assert await servers.ask(2, f"GET {TAG}") == "sent"
