@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 import pytest
 
+from compat_tests.both import Both, Pair
 from compat_tests.command_names import BLOCKING, CLUSTER, COMMANDS, PUBSUB, SCRIPTING, SERVER
 from compat_tests.grammar import GROUPS, TEXT, Generator
+from compat_tests.on_disk import on_disk_server
 from compat_tests.sequences import check_sequence
+from compat_tests.servers import redis_server
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from compat_tests.both import Both
 
 FUZZ_S = float(os.environ.get("FUZZ_SECONDS", "0"))
 
@@ -47,3 +49,28 @@ def test_replies_and_contents_are_equal(both: Both, group: str) -> None:
     for seed in seeds():
         sequence = Generator(f"{seed} {group} {both.protocol}").sequence(group)
         check_sequence(both, sequence, seed)
+
+
+@pytest.fixture(scope="module")
+def on_disk(pair: Pair, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    """Depends on `pair` only to be skipped with it."""
+    # ZSCAN writes some scores differently for a listpack, which a sorted set on disk never is.
+    options = "--zset-max-listpack-entries", "0"
+    servers = (
+        redis_server(tmp_path_factory.mktemp("redis"), *options),
+        on_disk_server(tmp_path_factory.mktemp("meridian"), *options),
+    )
+    try:
+        for server in servers:
+            server.start()
+        yield Pair(*servers)
+    finally:
+        for server in servers:
+            server.kill()
+
+
+@pytest.mark.parametrize("group", ["hashes", "lists", "sets", "sorted_sets", "streams", "keys"])
+def test_collections_on_disk_are_equal(on_disk: Pair, group: str) -> None:
+    with closing(Both(on_disk, 2)) as both:
+        for seed in seeds():
+            check_sequence(both, Generator(f"{seed} {group} on disk").sequence(group), seed)

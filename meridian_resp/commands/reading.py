@@ -57,6 +57,22 @@ def read_collection(context: Context, key: bytes, collection: type[C]) -> C | No
     return found
 
 
+def read_elements(context: Context, key: bytes, collection: type[C]) -> C | None:
+    """Like `read_collection`, for a command that can use a part (keyspace/on_disk.py)."""
+    counters = context.keyspace.counters
+    try:
+        found = context.database.open_collection(key, collection)
+    except CommandError:
+        counters.hits += 1
+        raise
+    if found is None:
+        counters.misses += 1
+        context.server.notifications.missed(context.database, key)
+    else:
+        counters.hits += 1
+    return found
+
+
 def length_reply(context: Context, key: bytes, kind: Kind) -> bytes:
     """Like `read`, but replies with only the length. Raises CommandError WRONGTYPE."""
     live = read(context, key)

@@ -19,6 +19,7 @@ from meridian_resp.errors import (
     WATCH_IN_MULTI,
     CommandError,
 )
+from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
@@ -33,6 +34,16 @@ _ELEMENT_GROUPS: Final = (
     Group.HASH, Group.LIST, Group.SET, Group.SORTED_SET, Group.GEO, Group.STREAM, Group.SCRIPTING,
 )  # fmt: skip
 _ELEMENT_COMMANDS: Final = frozenset({"copy", "move", "rename", "renamenx", "sort", "sort_ro"})
+#: Commands that do not load a large collection, besides those of streams (keyspace/on_disk.py).
+_OPENING_COMMANDS: Final = frozenset({
+    "hdel", "hexists", "hget", "hincrby", "hincrbyfloat", "hlen", "hmget", "hmset", "hscan",
+    "hset", "hsetnx", "hstrlen", "sadd", "scard", "sismember", "smismember", "smove", "srem",
+    "sscan", "zadd", "zcard", "zincrby", "zmscore", "zrem", "zscan", "zscore", "blmove", "blmpop",
+    "blpop", "brpop", "brpoplpush", "llen", "lmove", "lmpop", "lpop", "lpush", "lpushx",
+    "ltrim", "rpop", "rpoplpush", "rpush", "rpushx",
+})  # fmt: skip
+#: Commands that load a collection only if their range is long or far from its ends.
+_RANGE_COMMANDS: Final = frozenset({"lindex", "lrange", "xrange", "xread", "xrevrange"})
 
 
 @command(
@@ -89,7 +100,16 @@ def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
             for key in keys_of(spec, split_level(given)[1]):
                 database = context.keyspace.state.find_database(context.database.index, key)
                 if database is not None:
-                    database.prepare(key, is_written=Flag.READONLY not in spec.flags)
+                    database.prepare(
+                        key, need_of(spec), is_written=Flag.READONLY not in spec.flags
+                    )
+
+
+def need_of(spec: CommandSpec) -> Need:
+    if spec.group is Group.SCRIPTING or spec.name in _RANGE_COMMANDS:
+        return Need.UNKNOWN
+    is_opening = spec.group is Group.STREAM or spec.name in _OPENING_COMMANDS
+    return Need.FEW_ELEMENTS if is_opening else Need.WHOLE
 
 
 @command(

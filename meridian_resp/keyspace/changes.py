@@ -70,7 +70,7 @@ def value_after(
             value.apply(change.change)
             return Entry(change.kind, value) if len(value) else None
         assert isinstance(old, Entry) and old.kind == change.kind, "handlers check the type"
-        assert not isinstance(old.value, (bytes, Unloaded)), "handlers load the value"
+        assert not isinstance(old.value, bytes)
         assert isinstance(change, LongRemoval), "the keyspace applies other changes in place"
         return _without_ranges(old, old.value, change.change)
     if not exists:
@@ -83,9 +83,14 @@ def value_after(
     return Entry(entry.kind, entry.value, change.expire_at_ms, entry.generation)
 
 
-def _without_ranges(old: Entry, value: Collection, ranges: list[tuple[int, int]]) -> Entry:
+def _without_ranges(
+    old: Entry, value: Collection | Unloaded, ranges: list[tuple[int, int]]
+) -> Entry:
     if sum([count for _, count in ranges]) == len(value):
         return ABSENT
+    if isinstance(value, Unloaded):
+        value.follow_part(ranges)
+        return old
     if not old.generation:
         for index, count in ranges:
             value.remove_range(index, count)

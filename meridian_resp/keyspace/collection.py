@@ -10,7 +10,9 @@ import msgspec
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.jobs import Steps
     from meridian_resp.keyspace.kinds import Kind
+    from meridian_resp.keyspace.stored_elements import StoredElements
 
 #: Each type defines its changes. The keyspace only passes them on.
 OwnChange: TypeAlias = Any
@@ -43,9 +45,10 @@ class Collection(abc.ABC):
         changes: elements whose records are not written yet; None while the value is packed, that
             is, stored as a single record.
         expiring: number of elements that have an expiry. Only the fields of a hash can have one.
+        is_needed_whole: set by commands that need all elements; see on_disk.py.
     """
 
-    __slots__ = ("changes", "content_bytes", "count")
+    __slots__ = ("changes", "content_bytes", "count", "is_needed_whole")
 
     kind: ClassVar[Kind]
     #: Estimated memory of an empty value, and of an element besides its text.
@@ -57,6 +60,7 @@ class Collection(abc.ABC):
     content_bytes: int
     changes: dict[Any, Any] | None
     expiring: int = 0
+    is_needed_whole: bool
 
     def __len__(self) -> int:
         return self.count
@@ -148,6 +152,25 @@ class Collection(abc.ABC):
         """Returns a start and an exclusive end for the keys of all `records`."""
         return ALL_ELEMENTS
 
+    # --- as a part, whose elements stay on disk (on_disk.py) ---
+
+    @classmethod
+    @abc.abstractmethod
+    def open(cls, stored: StoredElements, summary: Summary) -> Steps[Collection]:
+        """Returns a part that tracks its changes. Raises StorageError."""
+
+    def prepare_removal(self, index: int, count: int) -> None:
+        """Reads a short range at an end of a part, so that removing it cannot fail."""
+        return
+
+    def resident_bytes(self) -> int:
+        """Returns the estimated memory of the elements that a part keeps between ticks."""
+        return 0
+
+    def shrink(self) -> None:
+        """Drops elements that a part has read or got in this tick."""
+        return
+
 
 class Summary(msgspec.Struct, array_like=True):
     """The metadata of a collection that has one record per element.
@@ -180,40 +203,86 @@ class Summary(msgspec.Struct, array_like=True):
 
 
 class Unloaded:
-    """A placeholder in the cache for a collection that commands cannot use yet.
+    """A placeholder in the cache for a collection that is not in memory as a whole.
 
-    Its elements are still on disk, or a long range of them is being removed. Its memory estimate
-    is that of the whole collection, so `maxmemory` does not depend on what was loaded.
+    Its elements are on disk, or a long range of them is being removed. With `maxmemory`, its
+    memory estimate is that of the whole collection, so the limit does not depend on what was
+    loaded. If it has a part (on_disk.py), the keyspace changes it like a `Collection`.
 
     Attributes:
         value: the elements that `summary` counts; None until all of them are read.
         expiring, first_expiry_ms, empty_at_ms: see `Collection`.
+        stored, part: None unless the collection is open. `stored` is set first.
+        written: the summary in the newest record, while the collection is open.
+        uses: the number of commands that have used the part.
+        is_applied: storage is known to have all elements.
     """
 
     __slots__ = (
-        "_memory_bytes",
-        "collection",
-        "empty_at_ms",
-        "expiring",
-        "first_expiry_ms",
-        "summary",
-        "value",
-    )
+        "_memory_bytes", "collection", "empty_at_ms", "expiring", "first_expiry_ms", "is_applied",
+        "part", "stored", "summary", "uses", "value", "written",
+    )  # fmt: skip
+
+    # Changes of a part take no memory in the cache, and it is never packed.
+    element_bytes: Final = 0
+    copies: Final = 0
+    changes: Final = ()
 
     def __init__(
         self, collection: type[Collection], summary: Summary, value: Collection | None = None
     ) -> None:
         self.collection = collection
-        self.summary = summary
+        self.summary = self.written = summary
         self.value = value
         self.expiring, self.first_expiry_ms, self.empty_at_ms = summary.expiries or (0, 0, 0)
-        left = len(self)
-        self._memory_bytes = expiry_bytes(self.expiring) + collection.estimate(
-            left, summary.content_bytes * left // summary.count
-        )
+        self.stored: StoredElements | None = None
+        self.part: Collection | None = None
+        self.uses = 0
+        self.is_applied = False
+        self._memory_bytes = self.whole_bytes()
 
     def __len__(self) -> int:
         return self.summary.count - sum([count for _, count in self.summary.removals])
 
+    @property
+    def count(self) -> int:
+        return self.summary.count
+
+    @property
+    def content_bytes(self) -> int:
+        return self.summary.content_bytes
+
+    def whole_bytes(self) -> int:
+        """Returns the estimated memory of the loaded collection."""
+        left = len(self)
+        content_bytes = self.content_bytes * left // self.count
+        return expiry_bytes(self.expiring) + self.collection.estimate(left, content_bytes)
+
     def memory_bytes(self) -> int:
         return self._memory_bytes
+
+    def weigh(self, memory_bytes: int) -> int:
+        """Sets `memory_bytes`; returns the growth."""
+        growth, self._memory_bytes = memory_bytes - self._memory_bytes, memory_bytes
+        return growth
+
+    def apply(self, change: OwnChange) -> None:
+        assert self.part is not None, "the handler has opened the collection"
+        self.part.apply(change)
+        self.follow_part(())
+
+    def follow_part(self, removals: Sequence[tuple[int, int]]) -> None:
+        """Must be called after each change of the part."""
+        assert self.part is not None and self.stored is not None
+        self.stored.record(self.part.take_changes())
+        self.summary = Summary.of(self.part, removals)
+
+    def take_changes(self) -> list[ChangedElement]:
+        """Returns the elements to write together with `summary`."""
+        self.written = self.summary
+        changed = self.value if self.stored is None else self.stored
+        return [] if changed is None else changed.take_changes()
+
+    def close(self) -> None:
+        """Drops the part. Slices of a removal that could not be written must be done again."""
+        self.summary, self.stored, self.part, self.uses = self.written, None, None, 0

@@ -28,6 +28,8 @@ from meridian_resp.keyspace.collection import Collection, Unloaded
 from meridian_resp.keyspace.counters import KeyspaceCounters
 from meridian_resp.keyspace.expiry_index import BUCKET_MS, ExpiryIndex
 from meridian_resp.keyspace.jobs import Jobs, NotInMemory, Steps
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.on_disk import Need, OnDisk
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.value_records import live_of, plain_header, write_entry
 from meridian_resp.keyspace.values import (
@@ -42,7 +44,7 @@ from meridian_resp.keyspace.values import (
 )
 from storage import StorageError
 from storage.entry_format import EntryKind, decode_effects
-from storage.keys import element_prefix, metadata_key, slot_of
+from storage.keys import metadata_key, slot_of
 from storage.records import WriteBatch, encode_tombstone
 
 if TYPE_CHECKING:
@@ -171,6 +173,7 @@ class Database:
                 return None
         if live.__class__ is Entry:
             if live.value.__class__ is collection and not live.fields_due_ms:
+                live.value.is_needed_whole = True
                 return live.value
             if live.fields_due_ms and self.get(key) is None:
                 return None
@@ -178,15 +181,35 @@ class Database:
                 return cast(C, self.value_of(key, live))
         raise CommandError(WRONG_TYPE)
 
-    def value_of(self, key: bytes, live: Live) -> bytes | Collection:
-        """Returns the value that `get` has just found, with all elements that have not expired.
+    def open_collection(self, key: bytes, collection: type[C]) -> C | None:
+        """Like `get_collection`, for a command that can use a part (on_disk.py)."""
+        live = self.hot[hash(key) & SHARD_MASK].get(key)
+        if live.__class__ is not Entry or live.expire_at_ms or live is ABSENT:
+            live = self.get(key)
+            if live is None:
+                return None
+        if live.__class__ is Entry:
+            if live.value.__class__ is collection and not live.fields_due_ms:
+                return live.value
+            if live.fields_due_ms and self.get(key) is None:
+                return None
+            if live.kind == collection.kind:
+                return cast(C, self.value_of(key, live, Need.FEW_ELEMENTS))
+        raise CommandError(WRONG_TYPE)
+
+    def value_of(self, key: bytes, live: Live, need: Need = Need.WHOLE) -> bytes | Collection:
+        """Returns the value that `get` has just found, without the elements that have expired.
 
         Raises:
             NotInMemory: the elements must be loaded first, or many of them have expired.
         """
         if isinstance(live, bytes):
             return live
-        value = self._load_elements(key, live) if isinstance(live.value, Unloaded) else live.value
+        value = live.value
+        if isinstance(value, Unloaded):
+            value = self.state.on_disk.value_of(self, key, live, need)
+        if need is Need.WHOLE and not isinstance(value, bytes):
+            value.is_needed_whole = True
         if 0 < live.fields_due_ms <= self.state.now_ms and self.expire_fields(key):
             raise NotInMemory(self._expiring_fields(key))
         return value
@@ -228,7 +251,7 @@ class Database:
         if after and (not before or after // BUCKET_MS != before // BUCKET_MS):
             self.state.field_index.add(after, self.keyspace_id, key)
 
-    def prepare(self, key: bytes, *, is_written: bool) -> None:
+    def prepare(self, key: bytes, need: Need, *, is_written: bool) -> None:
         """Raises NotInMemory if commands on a key would have to wait.
 
         Transactions and scripts call it before their first command, because they cannot wait
@@ -241,11 +264,14 @@ class Database:
             live = self.peek(key)
             if isinstance(live, bytes) or isinstance(live.value, bytes):
                 return
-            value = self.value_of(key, live) if is_living(live, self.state.now_ms) else b""
+            if need is Need.UNKNOWN and live.kind == Kind.SORTED_SET:
+                need = Need.WHOLE  # most of their commands need the order
+            value = self.value_of(key, live, need) if is_living(live, self.state.now_ms) else b""
         except StorageError:
             return
         if not isinstance(value, bytes):
-            value.prepare()
+            if need is not Need.FEW_ELEMENTS:
+                value.prepare()
             if is_written and self.state.jobs.by_place:
                 self.state.jobs.wait_for_locks(self, key)
 
@@ -268,10 +294,18 @@ class Database:
         live = self.peek(key)
         return not isinstance(live, bytes) and live.kind == NO_KIND
 
+    def find_cached(self, key: bytes) -> Live | None:
+        """Returns a cached value. This does not count as a use."""
+        shard = hash(key) & SHARD_MASK
+        return self.hot[shard].get(key, self.cold[shard].get(key))
+
     def cache(self, key: bytes) -> None:
         """Loads a key that is only in storage. It counts as one that was not used recently."""
         shard = hash(key) & SHARD_MASK
-        if key not in self.hot[shard] and key not in self.cold[shard]:
+        live = self.find_cached(key)
+        if isinstance(live, Entry) and isinstance(live.value, Unloaded):
+            self.cache_bytes += live.value.weigh(live.value.whole_bytes())
+        elif live is None:
             live = self.load(key)
             if live is not NEVER:
                 self.cold[shard][key] = self.hot[shard].pop(key)
@@ -295,43 +329,11 @@ class Database:
                 # Do not cache the tombstone: with `maxmemory`, it could cause the eviction of live
                 # keys.
                 return NEVER
+            if live.__class__ is Entry and live.generation:
+                self.state.on_disk.note_read(live)
             self.cache_bytes += live_bytes(key, live)
         self.hot[shard][key] = live
         return live
-
-    def _load_elements(self, key: bytes, entry: Entry) -> Collection:
-        """Returns the collection of a cached entry whose value is `Unloaded`.
-
-        Raises:
-            NotInMemory: this takes more than one slice.
-            StorageError: the elements cannot be read, or some are missing.
-        """
-        unloaded = entry.value
-        assert isinstance(unloaded, Unloaded)
-        steps = self._loading(key, entry.generation, unloaded)
-        target, log = (self, self.log) if unloaded.summary.removals else (None, None)
-        return self.state.jobs.result(unloaded, [(self, key)], steps, target=target, log=log)
-
-    def _loading(self, key: bytes, generation: int, unloaded: Unloaded) -> Steps[Collection]:
-        if unloaded.value is None:
-            store, prefix = self.state.store, element_prefix(self.storage_key(key), generation)
-            unloaded.value = yield from slices.read_elements(
-                store, self.unapplied, prefix, unloaded
-            )
-        value = unloaded.value
-        while unloaded.summary.removals:
-            unloaded.summary = yield from slices.remove_slice(value, unloaded.summary)
-            # If the key cannot be written now, storage keeps the removed elements until the next
-            # change of the key deletes them.
-            if self.may_write(key):
-                self.peek(key)
-                self.state.note_change(self, key)
-            yield
-        entry = self.peek(key)
-        assert isinstance(entry, Entry) and entry.value is unloaded, "the job would be stale"
-        entry.value = value
-        self.cache_bytes += value.memory_bytes() - unloaded.memory_bytes()
-        return value
 
     def may_write(self, key: bytes) -> bool:
         """Returns whether the log accepts appends, and this database still serves the key."""
@@ -439,6 +441,8 @@ class KeyspaceState:
         #: The effects of the running command.
         self.pending: list[tuple[Database, bytes, Change]] = []
         self.has_memory_limit = False
+        self.cache_bytes_max = 0
+        self.on_disk = OnDisk(self)
         #: None if there are no observers, so that the write path has a single check.
         self.observers: tuple[Observer, ...] | None = None
         self.now_ms = 0
@@ -548,6 +552,8 @@ class KeyspaceState:
             before = len(batch)
             write_entry(batch, storage_key, live, self.version, self.list_threshold_bytes)
             self.new_elements += len(batch) - before - 1
+            if live.generation:
+                self.on_disk.check_size(database, key, live)
 
     def forget_changes(self, database: Database) -> None:
         """Drops a database's changes of this tick. The caller must also drop its cached values."""

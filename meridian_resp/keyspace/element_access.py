@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Final
 
 from meridian_resp.keyspace.jobs import NotInMemory
+from meridian_resp.keyspace.stored_elements import StoredDict
 
 #: Up to this size, iterating to a random position is faster than keeping a list.
 WALK_MAX: Final = 1000
@@ -100,6 +101,8 @@ class ElementAccess:
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Returns the next cursor, 0 at the end, and about `count` keys."""
+        if isinstance(self.keys, StoredDict):
+            return self.keys.scan(cursor, count)
         buckets = self._buckets
         if buckets is None or buckets.is_crowded(len(self.keys)):
             buckets = self._buckets = ScanBuckets(self.keys)

@@ -5,9 +5,9 @@ shards: it evicts the keys in `cold`, then `hot` becomes `cold`. The number of k
 evicts grows with the excess, up to a maximum. Without that maximum, a tick took 62 ms after the
 limit was lowered. Evicting a whole shard at once took 7 ms with two million keys (2026-11).
 
-A collection is in memory as a whole. If a collection too large for the cache were evicted, each
-command would load it again. So a few oversized collections (above a quarter of the limit) are
-exempt while they are in use.
+Some commands need a collection as a whole. If one too large for the cache were evicted, each of
+them would load it again. So a few oversized collections (above a quarter of the limit) are exempt
+while they are in use. on_disk.py drops those that no such command uses.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ _EVICTIONS_MIN: Final = 1000
 _EVICTIONS_MAX: Final = 4000
 _EXCESS_BYTES_PER_EVICTION: Final = 1024
 _OVERSIZED_MAX: Final = 4
+#: Up to this size, the part of a collection on disk is quick to read again.
+_PART_BYTES_MAX: Final = 1 << 20
 
 
 class Eviction:
@@ -141,6 +143,9 @@ class Eviction:
 def _is_oversized(live: Live, bytes_max: int) -> bool:
     if isinstance(live, bytes) or isinstance(live.value, bytes):
         return False
+    if isinstance(live.value, Unloaded) and live.value.part is not None:
+        # A stream with many pending entries.
+        return live.value.memory_bytes() > max(bytes_max // 4, _PART_BYTES_MAX)
     value = live.value.value if isinstance(live.value, Unloaded) else live.value
     if value is None or 4 * value.memory_bytes() <= bytes_max:
         return False

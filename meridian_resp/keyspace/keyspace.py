@@ -318,7 +318,7 @@ class Keyspace:
         """
         if change.__class__ is Elements and old.__class__ is Entry and old.kind == change.kind:
             # A collection changes in place.
-            value: Collection = old.value  # type: ignore[assignment] # the handler has loaded it
+            value: Collection = old.value  # type: ignore[assignment] # or Unloaded with a part
             count, content_bytes = value.count, value.content_bytes
             expiring = old.fields_due_ms and value.expiring
             value.apply(change.change)
@@ -529,6 +529,14 @@ class Keyspace:
     # --- bounded memory ---
 
     @property
+    def cache_bytes_max(self) -> int:
+        return self.state.cache_bytes_max
+
+    @cache_bytes_max.setter
+    def cache_bytes_max(self, value: int) -> None:
+        self.state.cache_bytes_max = value
+
+    @property
     def must_trim(self) -> bool:
         """Returns whether `trim` has something to do."""
         return bool(self.state.garbage) or self.state.cache_bytes > self._trimmed_bytes_max
@@ -536,7 +544,7 @@ class Keyspace:
     @property
     def _trimmed_bytes_max(self) -> int:
         limit = self.memory_limit
-        return limit.cache_bytes_max if limit.bytes_max else self.cache_bytes_max
+        return limit.cache_bytes_max if limit.bytes_max else self.state.cache_bytes_max
 
     def trim_if_idle(self) -> None:
         """Calls `trim` if necessary while there are no ticks."""
@@ -557,13 +565,15 @@ class Keyspace:
                 self.large.discard(live)
         if self.jobs.by_name:
             self.jobs.remove_unneeded()
+        if self.state.on_disk.watched:
+            self.state.on_disk.end_tick(self.large.discard)
         if self.large.discarded:
             self.large.free_slice()
         if self.memory_limit.bytes_max:
             self.memory_limit.forget_deleted()
         elif (
             0 <= self.state.now_ms - self._trimmed_at_ms < _TRIM_PERIOD_MS
-            and self.cache_bytes_max - self._eviction.trimmed_bytes > _AMPLE_ROOM_BYTES
+            and self.state.cache_bytes_max - self._eviction.trimmed_bytes > _AMPLE_ROOM_BYTES
         ):
             return
         self._trimmed_at_ms = self.state.now_ms

@@ -8,7 +8,7 @@ deleted afterwards. If a crash prevents that, compaction reports the marker like
 **Removals.** A command that removes a long range only notes the range in the record of the key.
 The elements are then deleted in slices, and each slice updates the record of the key. Commands
 that need the elements wait for this. After a crash, the removal continues when the collection is
-next loaded.
+next used.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Collection, Unloaded
 from meridian_resp.keyspace.jobs import NotInMemory
+from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.keyspace.slices import slice_length
 from meridian_resp.keyspace.value_records import element_records
 from meridian_resp.keyspace.values import OVERHEAD_BYTES, Entry, Live
@@ -125,9 +126,11 @@ class LargeCollections:
             entry = database.peek(key)
             if isinstance(entry, bytes) or not isinstance(entry.value, Unloaded):
                 return False
+            unloaded = entry.value
+            is_open = unloaded.part is not None and unloaded.summary.removals
             try:
-                if entry.value.value is not None:
-                    database.value_of(key, entry)
+                if unloaded.value is not None or is_open:
+                    database.value_of(key, entry, Need.FEW_ELEMENTS)
             except NotInMemory as missing:
                 next(missing.load, None)
                 return True

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.database import SHARDS, Database, KeyspaceState
+from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.keyspace.values import NEVER, Live
 from storage import WriteBatch
 from storage.entry_format import KeyCounts
@@ -102,15 +103,15 @@ class NodeDatabase(Database):
         part = self._partitions.here[slot_of(key)]
         return None if part is None else part.get(key)
 
-    def prepare(self, key: bytes, *, is_written: bool) -> None:
+    def prepare(self, key: bytes, need: Need, *, is_written: bool) -> None:
         part = self._partitions.here[slot_of(key)]
         if part is not None:
-            part.prepare(key, is_written=is_written)
+            part.prepare(key, need, is_written=is_written)
 
-    def value_of(self, key: bytes, live: Live) -> bytes | Collection:
+    def value_of(self, key: bytes, live: Live, need: Need = Need.WHOLE) -> bytes | Collection:
         part = self._partitions.here[slot_of(key)]
         assert part is not None, "the key was found there"
-        return part.value_of(key, live)
+        return part.value_of(key, live, need)
 
     def parts(self, start: bytes, end: bytes) -> Iterator[tuple[Database, bytes, bytes]]:
         here = self._partitions.here

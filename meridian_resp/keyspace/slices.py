@@ -70,5 +70,7 @@ def remove_slice(value: Collection, summary: Summary) -> Steps[Summary]:
     left = max(count - SLICE_ELEMENTS, 0)
     # Remove the end of the range first, unless the range starts at index 0. A list is then usually
     # shortened at its head or tail, which is fast.
-    value.remove_range(index + left if index else 0, count - left)
+    start = index + left if index else 0
+    value.prepare_removal(start, count - left)
+    value.remove_range(start, count - left)
     return Summary.of(value, [(index, left), *others] if left else others)

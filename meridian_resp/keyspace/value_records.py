@@ -55,6 +55,7 @@ _PACKED_EXPIRY_BYTES: Final = 32
 _NAME: Final = 1
 LIST_ELEMENT: Final = 2
 _LONG_NAME: Final = 7
+NAME_KINDS: Final = (_NAME, _LONG_NAME)
 #: Longer fields and members are replaced by their SHA-256 in storage keys, because table indexes
 #: keep storage keys in memory.
 _NAME_BYTES_MAX: Final = 256
@@ -119,8 +120,7 @@ def _write_elements(
 ) -> Summary:
     elements: Iterable[ChangedElement]
     if isinstance(value, Unloaded):
-        summary = value.summary
-        elements = () if value.value is None else value.value.take_changes()
+        summary, elements = value.summary, value.take_changes()
     elif entry.generation:
         summary, elements = Summary.of(value), value.take_changes()
     else:

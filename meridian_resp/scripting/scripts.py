@@ -20,6 +20,7 @@ import attrs
 
 from meridian_resp.commands.arguments import integer_argument, shown
 from meridian_resp.errors import BUSY, BUSY_FUNCTION, OUT_OF_MEMORY, CommandError, writes_refused
+from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.protocol.inline import split_inline
 from meridian_resp.scripting.interpreter import LOAD_TIMEOUT, CompileError, Failure, Interpreter
 
@@ -306,7 +307,7 @@ class Scripts:
         if script.flags is not None:
             is_read_only = self._check_flags(script.flags, is_read_only=is_read_only)
         for key in command[3 : 3 + key_count]:
-            self._context.database.prepare(key, is_written=not is_read_only)
+            self._context.database.prepare(key, Need.UNKNOWN, is_written=not is_read_only)
         threshold_ms = self._settings.busy_reply_threshold_ms
         now_s = self._monotonic()
         busy_at_s = now_s + threshold_ms / 1000 if threshold_ms else math.inf

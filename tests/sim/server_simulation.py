@@ -32,6 +32,7 @@ import trio.testing
 from cluster.metadata.commands import ReportVoters
 from cluster.slots import slot_of
 from cluster.transfers import RECLAIM_AFTER_S
+from compat_tests.on_disk import keep_on_disk
 from meridian_resp.config.choices import AppendFsync, EvictionPolicy
 from meridian_resp.server.reactor import Reactor
 from storage.group_state import key_ranges, other_slots
@@ -455,6 +456,8 @@ def run_seed(
             monkeypatch.setattr("meridian_resp.keyspace.element_access.BUCKET_KEYS", 2)
             monkeypatch.setattr("meridian_resp.keyspace.element_access.FILLED_AT_ONCE", 40)
             _slow_down_slices(monkeypatch)
+        if seed % 2:
+            keep_on_disk(monkeypatch)
         try:
             return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
         except ExceptionGroup as group:

@@ -9,7 +9,8 @@ from meridian_resp.commands.arguments import bounded_integer_argument
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.commands.server.information import process_figures
 from meridian_resp.errors import SYNTAX, CommandError
-from meridian_resp.keyspace.values import live_bytes
+from meridian_resp.keyspace.collection import Unloaded
+from meridian_resp.keyspace.values import Entry, live_bytes
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     OK,
@@ -76,7 +77,12 @@ def memory_usage(context: Context, arguments: list[bytes]) -> Reply:
         if bounded_integer_argument(options[1], -INT64_MAX, INT64_MAX) < 0:
             raise CommandError(SYNTAX)
     live = context.database.get(arguments[2])
-    return None if live is None else integer(live_bytes(arguments[2], live))
+    if live is None:
+        return None
+    size = live_bytes(arguments[2], live)
+    if isinstance(live, Entry) and isinstance(live.value, Unloaded):
+        size += live.value.whole_bytes() - live.value.memory_bytes()
+    return integer(size)
 
 
 @command(

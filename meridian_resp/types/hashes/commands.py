@@ -21,7 +21,7 @@ from meridian_resp.commands.declarations import (
 from meridian_resp.commands.keyspace import scan_cursor, scan_options
 from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.commands.random_elements import SLICE_ELEMENTS, random_count, random_elements
-from meridian_resp.commands.reading import length_reply, read_collection
+from meridian_resp.commands.reading import length_reply, read_collection, read_elements
 from meridian_resp.errors import NOT_FLOAT, OVERFLOW, SYNTAX, CommandError, wrong_arguments
 from meridian_resp.keyspace.changes import Elements
 from meridian_resp.keyspace.glob import matcher
@@ -79,7 +79,7 @@ def hset(context: Context, arguments: list[bytes]) -> Reply:
         return integer_reply(_put_fields(context, arguments, "hset"))
     _, key, field, value = arguments
     check_value(context, value)
-    current = context.database.get_collection(key, Hash)
+    current = context.database.open_collection(key, Hash)
     context.effects.pending.append((context.database, key, Elements(Hash.kind, {field: value})))
     return ZERO if current is not None and field in current.fields else ONE
 
@@ -107,7 +107,7 @@ def _put_fields(context: Context, arguments: list[bytes], name: str) -> int:
     for index in range(2, len(arguments), 2):
         check_value(context, arguments[index + 1])
         changes[arguments[index]] = arguments[index + 1]
-    current = context.database.get_collection(arguments[1], Hash)
+    current = context.database.open_collection(arguments[1], Hash)
     context.effects.change(context.database, arguments[1], Kind.HASH, changes)
     if current is None:
         return len(changes)
@@ -126,7 +126,7 @@ def hsetnx(context: Context, arguments: list[bytes]) -> Reply:
     """HSETNX key field value."""
     _, key, field, value = arguments
     check_value(context, value)
-    current = context.database.get_collection(key, Hash)
+    current = context.database.open_collection(key, Hash)
     if current is not None and field in current.fields:
         return ZERO
     context.effects.change(context.database, key, Kind.HASH, {field: value})
@@ -140,7 +140,7 @@ def hsetnx(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def hget(context: Context, arguments: list[bytes]) -> Reply:
     """HGET key field."""
-    current = read_hash(context, arguments[1])
+    current = read_elements(context, arguments[1], Hash)
     value = None if current is None else current.fields.get(arguments[2])
     return None if value is None else bulk(value)
 
@@ -153,7 +153,7 @@ def hget(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def hmget(context: Context, arguments: list[bytes]) -> Reply:
     """HMGET key field [field ...]: null for each that does not exist."""
-    current = read_hash(context, arguments[1])
+    current = read_elements(context, arguments[1], Hash)
     fields = {} if current is None else current.fields
     values = [fields.get(field) for field in arguments[2:]]
     return Array([None if value is None else bulk(value) for value in values])
@@ -168,7 +168,7 @@ def hmget(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def hdel(context: Context, arguments: list[bytes]) -> Reply:
     """HDEL key field [field ...]: how many existed."""
-    current = context.database.get_collection(arguments[1], Hash)
+    current = context.database.open_collection(arguments[1], Hash)
     if current is None:
         return ZERO
     fields = current.fields
@@ -187,7 +187,7 @@ def hdel(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def hexists(context: Context, arguments: list[bytes]) -> Reply:
     """HEXISTS key field."""
-    current = read_hash(context, arguments[1])
+    current = read_elements(context, arguments[1], Hash)
     return ONE if current is not None and arguments[2] in current.fields else ZERO
 
 
@@ -208,7 +208,7 @@ def hlen(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def hstrlen(context: Context, arguments: list[bytes]) -> Reply:
     """HSTRLEN key field."""
-    current = read_hash(context, arguments[1])
+    current = read_elements(context, arguments[1], Hash)
     return ZERO if current is None else integer_reply(len(current.fields.get(arguments[2], b"")))
 
 
@@ -271,7 +271,7 @@ def hincrby(context: Context, arguments: list[bytes]) -> Reply:
     """HINCRBY key field increment."""
     _, key, field, increment = arguments
     total = integer_argument(increment)
-    current = context.database.get_collection(key, Hash)
+    current = context.database.open_collection(key, Hash)
     text = None if current is None else current.fields.get(field)
     if text is not None:
         value = parse_int64(text)
@@ -300,7 +300,7 @@ def hincrbyfloat(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError(NOT_FLOAT)
     if amount.is_infinite:
         raise CommandError("ERR value is NaN or Infinity")
-    current = context.database.get_collection(key, Hash)
+    current = context.database.open_collection(key, Hash)
     text = None if current is None else current.fields.get(field)
     value = LongDouble.parse(b"0" if text is None else text)
     if value is None:
@@ -378,7 +378,7 @@ def hrandfield(context: Context, arguments: list[bytes]) -> Outcome:
 def hscan(context: Context, arguments: list[bytes]) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]: a small hash comes whole."""
     cursor = scan_cursor(arguments[2])
-    current = read_hash(context, arguments[1])
+    current = read_elements(context, arguments[1], Hash)
     if current is None:
         return array([bulk(b"0"), EMPTY_ARRAY])
     options, has_values = _without_novalues(arguments[3:])

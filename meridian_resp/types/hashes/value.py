@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import chain, starmap
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, cast
 
 import attrs
 import msgspec
@@ -16,6 +16,7 @@ from meridian_resp.keyspace.digests import EMPTY, joined, mixed
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items, plain
+from meridian_resp.keyspace.stored_elements import PART_COUNT_PEAK, StoredDict
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.types.hashes.expiries import (
     EXPIRY_KIND,
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.collection import Summary
+    from meridian_resp.keyspace.jobs import Steps
+    from meridian_resp.keyspace.stored_elements import StoredElements
 
     _Values = Mapping[bytes, bytes | None]
 
@@ -217,6 +221,16 @@ class Hash(Collection):
             for field, value in changes.items()
         ]
         return elements if self._expiries is None else elements + self._expiries.take_changes()
+
+    @classmethod
+    def open(cls, stored: StoredElements, summary: Summary) -> Steps[Hash]:
+        yield from ()
+        made = cls()
+        made.fields = cast("AnyDict[bytes]", StoredDict(stored, summary.count, bytes))
+        made.count, made.content_bytes = summary.count, summary.content_bytes
+        made._count_peak = PART_COUNT_PEAK
+        made.track()
+        return made
 
     def free(self, count: int) -> bool:
         if self._access is not None and self._access.free(count):

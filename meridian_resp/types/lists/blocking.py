@@ -63,7 +63,7 @@ def _pop(context: Context, arguments: list[bytes], *, is_left: bool) -> Outcome:
     until_ms = timeout_argument(context, arguments[-1])
     keys = arguments[1:-1]
     for key in keys:
-        current = context.database.get_collection(key, List)
+        current = context.database.open_collection(key, List)
         if current is not None:
             return bulks([key, *take(context, key, current, 1, is_left)])
     return WaitForKeys(Kind.LIST, keys, until_ms)

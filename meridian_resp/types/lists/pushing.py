@@ -52,7 +52,7 @@ _POPS: Final = [Elements(Kind.LIST, AtEnd(None, is_left)) for is_left in (False,
 )  # fmt: skip
 def lpush(context: Context, arguments: list[bytes]) -> Reply:
     """LPUSH key element [element ...]: the new length. The last element becomes the first."""
-    current = context.database.get_collection(arguments[1], List)
+    current = context.database.open_collection(arguments[1], List)
     return _push(context, arguments[1], current, arguments[:1:-1], is_left=True)
 
 
@@ -64,7 +64,7 @@ def lpush(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def rpush(context: Context, arguments: list[bytes]) -> Reply:
     """RPUSH key element [element ...]: the new length."""
-    current = context.database.get_collection(arguments[1], List)
+    current = context.database.open_collection(arguments[1], List)
     return _push(context, arguments[1], current, arguments[2:], is_left=False)
 
 
@@ -77,7 +77,7 @@ def rpush(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def lpushx(context: Context, arguments: list[bytes]) -> Reply:
     """LPUSHX key element [element ...]: the new length, 0 if there is no list."""
-    current = context.database.get_collection(arguments[1], List)
+    current = context.database.open_collection(arguments[1], List)
     if current is None:
         return ZERO
     return _push(context, arguments[1], current, arguments[:1:-1], is_left=True)
@@ -92,7 +92,7 @@ def lpushx(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def rpushx(context: Context, arguments: list[bytes]) -> Reply:
     """RPUSHX key element [element ...]: the new length, 0 if there is no list."""
-    current = context.database.get_collection(arguments[1], List)
+    current = context.database.open_collection(arguments[1], List)
     if current is None:
         return ZERO
     return _push(context, arguments[1], current, arguments[2:], is_left=False)
@@ -140,7 +140,7 @@ def rpop(context: Context, arguments: list[bytes]) -> Reply:
 def _pop(context: Context, arguments: list[bytes], name: str, *, is_left: bool) -> Reply:
     key = arguments[1]
     if len(arguments) == 2:
-        current = context.database.get_collection(key, List)
+        current = context.database.open_collection(key, List)
         if current is None:
             return None
         context.effects.pending.append((context.database, key, _POPS[is_left]))
@@ -149,7 +149,7 @@ def _pop(context: Context, arguments: list[bytes], name: str, *, is_left: bool) 
         raise CommandError(wrong_arguments(name))
     refusal = "ERR value is out of range, must be positive"
     count = bounded_integer_argument(arguments[2], 0, INT64_MAX, refusal)
-    current = context.database.get_collection(key, List)
+    current = context.database.open_collection(key, List)
     if current is None:
         return NULL_ARRAY
     return bulks(take(context, key, current, count, is_left)) if count else EMPTY_ARRAY
@@ -227,7 +227,7 @@ def _move(
     context: Context, source: bytes, destination: bytes, *, from_left: bool, to_left: bool
 ) -> Reply:
     database = context.database
-    origin = database.get_collection(source, List)
+    origin = database.open_collection(source, List)
     if origin is None:
         return None
     length = len(origin)
@@ -238,7 +238,7 @@ def _move(
         rotation = (Splice(index, 1), Splice(0 if to_left else length - 1, 0, (element,)))
         context.effects.change(database, source, Kind.LIST, rotation)
         return bulk(element)
-    target = database.get_collection(destination, List)
+    target = database.open_collection(destination, List)
     _push(context, destination, target, (element,), is_left=to_left)
     context.effects.pending.append((database, source, _POPS[from_left]))
     return bulk(element)
@@ -274,7 +274,7 @@ def pop_from_first(
 ) -> bytes | None:
     """Removes elements of the first list that exists; returns key and elements, or None."""
     for key in keys:
-        current = context.database.get_collection(key, List)
+        current = context.database.open_collection(key, List)
         if current is not None:
             return array([bulk(key), bulks(take(context, key, current, count, is_left))])
     return None

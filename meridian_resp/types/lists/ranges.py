@@ -13,7 +13,7 @@ from meridian_resp.commands.arguments import (
 )
 from meridian_resp.commands.declarations import EXTEND, KEY, LOOK, READ, UPDATE, integer, word
 from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
-from meridian_resp.commands.reading import length_reply, read_collection
+from meridian_resp.commands.reading import length_reply, read_collection, read_elements
 from meridian_resp.errors import NO_SUCH_KEY, SYNTAX, CommandError
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.slices import is_long
@@ -66,7 +66,7 @@ def llen(context: Context, arguments: list[bytes]) -> Reply:
 def lrange(context: Context, arguments: list[bytes]) -> Outcome:
     """LRANGE key start stop."""
     first, last = integer_argument(arguments[2]), integer_argument(arguments[3])
-    current = read_collection(context, arguments[1], List)
+    current = read_elements(context, arguments[1], List)
     if current is None:
         return EMPTY_ARRAY
     start, stop = index_range(first, last, len(current))
@@ -85,7 +85,7 @@ def lrange(context: Context, arguments: list[bytes]) -> Outcome:
 )  # fmt: skip
 def lindex(context: Context, arguments: list[bytes]) -> Reply:
     """LINDEX key index: null if the list is shorter."""
-    current = read_collection(context, arguments[1], List)
+    current = read_elements(context, arguments[1], List)
     if current is None:
         return None
     index = _index_argument(arguments[2], len(current))
@@ -184,7 +184,7 @@ def lrem(context: Context, arguments: list[bytes]) -> Reply:
 def ltrim(context: Context, arguments: list[bytes]) -> Reply:
     """LTRIM key start stop."""
     first, last = integer_argument(arguments[2]), integer_argument(arguments[3])
-    current = context.database.get_collection(arguments[1], List)
+    current = context.database.open_collection(arguments[1], List)
     if current is not None:
         length = len(current)
         start, stop = index_range(first, last, length)
@@ -194,6 +194,8 @@ def ltrim(context: Context, arguments: list[bytes]) -> Reply:
         if is_long(length - stop + start):
             context.effects.remove_ranges(context.database, arguments[1], Kind.LIST, ranges)
         else:
+            for index, count in ranges:
+                current.prepare_removal(index, count)
             # Without a splice the key still counts as changed for WATCH, as in Redis.
             splices = [Splice(*one) for one in ranges]
             context.effects.change(context.database, arguments[1], Kind.LIST, splices)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, repeat
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 import attrs
 import msgspec
@@ -24,10 +24,14 @@ from meridian_resp.types.lists.positions import (
     replace,
 )
 from meridian_resp.types.lists.quicklist import Quicklist
+from meridian_resp.types.lists.stored_ends import StoredEnds
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.collection import Summary
+    from meridian_resp.keyspace.jobs import Steps
+    from meridian_resp.keyspace.stored_elements import StoredElements
 
 #: Above this many removals, rebuilding the positions is faster than deleting them one by one.
 _SINGLE_REMOVALS_MAX: Final = 16
@@ -208,6 +212,11 @@ class List(Collection):
     def _stored_positions(self) -> Sequence[int]:
         return initial_positions(len(self.elements)) if self.changes is None else self._positions
 
+    @classmethod
+    def open(cls, stored: StoredElements, summary: Summary) -> Steps[List]:
+        yield from ()
+        return _ListPart(stored, summary)
+
     def free(self, count: int) -> bool:
         count = min(count, len(self.elements))
         self.elements.splice(len(self.elements) - count, count, ())
@@ -230,3 +239,55 @@ class List(Collection):
         made.elements = self.elements.copy()
         made.count, made.content_bytes = self.count, self.content_bytes
         return made
+
+
+class _ListPart(List):
+    """A list that stays on disk. It changes only at its ends."""
+
+    __slots__ = ("_ends", "_read_ahead")
+
+    changes: dict[int, bytes | None]
+
+    def __init__(self, stored: StoredElements, summary: Summary) -> None:
+        self._ends = StoredEnds(stored, summary)
+        self._read_ahead = stored.read_ahead
+        self.elements = cast(Quicklist, self._ends)
+        self.count, self.content_bytes = summary.count, summary.content_bytes
+        self.changes = {}
+
+    def apply(self, change: AtEnd | Sequence[Splice | Removal]) -> None:
+        if isinstance(change, AtEnd):
+            self._change_end(change.element, change.is_left)
+            return
+        for one in change:
+            assert isinstance(one, Splice), "LREM loads the list"
+            is_left = not one.index
+            assert is_left or one.index + one.removed == self.count, "so do LSET and LINSERT"
+            for _ in range(one.removed):
+                self._change_end(None, is_left)
+            for element in reversed(one.added) if is_left else one.added:
+                self._change_end(element, is_left)
+
+    def _change_end(self, element: bytes | None, is_left: bool) -> None:
+        if element is None:
+            position, popped = self._ends.pop(is_left)
+            self.count -= 1
+            self.content_bytes -= len(popped)
+        else:
+            position = self._ends.push(element, is_left)
+            self.count += 1
+            self.content_bytes += len(element)
+        self.changes[position] = element
+
+    def prepare_removal(self, index: int, count: int) -> None:
+        self._ends.reach(not index, count + 1)
+
+    def bounds(self) -> tuple[bytes, bytes]:
+        first, last = self._ends.outermost_position(True), self._ends.outermost_position(False)
+        return first.to_bytes(POSITION_BYTES), (last + 1).to_bytes(POSITION_BYTES)
+
+    def resident_bytes(self) -> int:
+        return 2 * self._read_ahead * (2 * self.element_bytes + self.content_bytes // self.count)
+
+    def shrink(self) -> None:
+        self._ends.shrink()

@@ -16,7 +16,7 @@ from meridian_resp.commands.declarations import (
 from meridian_resp.commands.keyspace import scan_cursor, scan_options
 from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.commands.random_elements import random_count, random_elements
-from meridian_resp.commands.reading import length_reply, read_collection
+from meridian_resp.commands.reading import length_reply, read_collection, read_elements
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.kinds import Kind
@@ -67,7 +67,7 @@ def sadd(context: Context, arguments: list[bytes]) -> Reply:
     """SADD key member [member ...]: the number of new members."""
     key, given = arguments[1], arguments[2:]
     check_value(context, max(given, key=len))
-    current = context.database.get_collection(key, Set)
+    current = context.database.open_collection(key, Set)
     if current is None:
         added = dict.fromkeys(given, True)
     else:
@@ -87,7 +87,7 @@ def sadd(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def srem(context: Context, arguments: list[bytes]) -> Reply:
     """SREM key member [member ...]: how many were members."""
-    current = context.database.get_collection(arguments[1], Set)
+    current = context.database.open_collection(arguments[1], Set)
     if current is None:
         return ZERO
     members = current.members
@@ -104,7 +104,7 @@ def srem(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def sismember(context: Context, arguments: list[bytes]) -> Reply:
     """SISMEMBER key member."""
-    current = read_set(context, arguments[1])
+    current = read_elements(context, arguments[1], Set)
     return ONE if current is not None and arguments[2] in current.members else ZERO
 
 
@@ -116,7 +116,7 @@ def sismember(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def smismember(context: Context, arguments: list[bytes]) -> Reply:
     """SMISMEMBER key member [member ...]: 1 or 0 for each."""
-    current = read_set(context, arguments[1])
+    current = read_elements(context, arguments[1], Set)
     members = {} if current is None else current.members
     return array([ONE if member in members else ZERO for member in arguments[2:]])
 
@@ -223,10 +223,10 @@ def move_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str
 def smove(context: Context, arguments: list[bytes]) -> Reply:
     """SMOVE source destination member: 0 if the source does not have it."""
     _, source_key, destination_key, member = arguments
-    source = context.database.get_collection(source_key, Set)
+    source = context.database.open_collection(source_key, Set)
     if source is None:
         return ZERO
-    destination = context.database.get_collection(destination_key, Set)
+    destination = context.database.open_collection(destination_key, Set)
     if member not in source.members:
         return ZERO
     if source is destination:
@@ -253,7 +253,7 @@ def smove(context: Context, arguments: list[bytes]) -> Reply:
 def sscan(context: Context, arguments: list[bytes]) -> Reply:
     """SSCAN key cursor [MATCH pattern] [COUNT count]: an intset is returned whole."""
     cursor = scan_cursor(arguments[2])
-    current = read_set(context, arguments[1])
+    current = read_elements(context, arguments[1], Set)
     if current is None:
         return array([bulk(b"0"), EMPTY_ARRAY])
     pattern, count, _ = scan_options(arguments[3:])

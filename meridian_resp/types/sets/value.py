@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import repeat
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, cast
 
 import msgspec
 
@@ -18,6 +18,7 @@ from meridian_resp.keyspace.digests import joined
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items
+from meridian_resp.keyspace.stored_elements import PART_COUNT_PEAK, StoredDict
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.protocol.numbers import parse_int64
 from storage.errors import CorruptionError
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.collection import Summary
+    from meridian_resp.keyspace.jobs import Steps
+    from meridian_resp.keyspace.stored_elements import StoredElements
 
 
 class PackedSet(msgspec.Struct, array_like=True):
@@ -117,6 +121,16 @@ class Set(Collection):
             named_element(member, b"") if is_added else removed_element(member)
             for member, is_added in changes.items()
         ]
+
+    @classmethod
+    def open(cls, stored: StoredElements, summary: Summary) -> Steps[Set]:
+        yield from ()
+        made = cls()
+        made.members = cast("AnyDict[None]", StoredDict(stored, summary.count, lambda _: None))
+        made.count, made.content_bytes = summary.count, summary.content_bytes
+        made._count_peak = PART_COUNT_PEAK
+        made.track()
+        return made
 
     def free(self, count: int) -> bool:
         if self._access is not None and self._access.free(count):

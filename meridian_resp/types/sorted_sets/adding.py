@@ -78,7 +78,7 @@ def zadd(context: Context, arguments: list[bytes]) -> Reply:
 
 def _add_one(context: Context, key: bytes, member: bytes, score: float) -> Reply:
     """Does what `_add` does for one member without options, in half of the time."""
-    current = context.database.get_collection(key, SortedSet)
+    current = context.database.open_collection(key, SortedSet)
     old = None if current is None else current.scores.get(member)
     if old is None:
         check_value(context, member)
@@ -112,7 +112,7 @@ def zincrby(context: Context, arguments: list[bytes]) -> Reply:
 def _add(context: Context, key: bytes, given: list[bytes], options: AbstractSet[bytes]) -> Reply:
     """Adds alternating scores and members with the options of ZADD."""
     pairs = [(score_argument(given[index]), given[index + 1]) for index in range(0, len(given), 2)]
-    current = context.database.get_collection(key, SortedSet)
+    current = context.database.open_collection(key, SortedSet)
     scores = {} if current is None else current.scores
     changes: dict[bytes, float | None] = {}
     added, changed, score = 0, 0, None

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.declarations import KEY, LOOK, READ, integer, word
 from meridian_resp.commands.keyspace import scan_cursor, scan_options
 from meridian_resp.commands.random_elements import SLICE_ELEMENTS, random_count, random_elements
-from meridian_resp.commands.reading import length_reply, read_collection
+from meridian_resp.commands.reading import length_reply, read_collection, read_elements
 from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.kinds import Kind
@@ -60,7 +60,7 @@ def zcard(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def zscore(context: Context, arguments: list[bytes]) -> Reply:
     """ZSCORE key member."""
-    current = read_sorted_set(context, arguments[1])
+    current = read_elements(context, arguments[1], SortedSet)
     score = None if current is None else current.scores.get(arguments[2])
     return None if score is None else Double(score)
 
@@ -73,7 +73,7 @@ def zscore(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def zmscore(context: Context, arguments: list[bytes]) -> Reply:
     """ZMSCORE key member [member ...]: null for each that does not exist."""
-    current = read_sorted_set(context, arguments[1])
+    current = read_elements(context, arguments[1], SortedSet)
     scores = {} if current is None else current.scores
     found = [scores.get(member) for member in arguments[2:]]
     return Array([None if score is None else Double(score) for score in found])
@@ -182,7 +182,7 @@ def zrandmember(context: Context, arguments: list[bytes]) -> Outcome:
 def zscan(context: Context, arguments: list[bytes]) -> Reply:
     """ZSCAN key cursor [MATCH pattern] [COUNT count]: a small sorted set is returned whole."""
     cursor = scan_cursor(arguments[2])
-    current = read_sorted_set(context, arguments[1])
+    current = read_elements(context, arguments[1], SortedSet)
     if current is None:
         return array([bulk(b"0"), EMPTY_ARRAY])
     pattern, count, _ = scan_options(arguments[3:])

@@ -50,7 +50,7 @@ Scored = list[tuple[bytes, float]]
 )  # fmt: skip
 def zrem(context: Context, arguments: list[bytes]) -> Reply:
     """ZREM key member [member ...]: how many were members."""
-    current = context.database.get_collection(arguments[1], SortedSet)
+    current = context.database.open_collection(arguments[1], SortedSet)
     if current is None:
         return ZERO
     scores = current.scores

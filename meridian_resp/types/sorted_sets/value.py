@@ -23,6 +23,7 @@ from meridian_resp.keyspace.element_access import ElementAccess, has_holes
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items, plain
+from meridian_resp.keyspace.stored_elements import PART_COUNT_PEAK, StoredDict
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.protocol.numbers import format_double
 from meridian_resp.types.sorted_sets.ordering import OrderDraft
@@ -33,6 +34,9 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
 
     from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.collection import Summary
+    from meridian_resp.keyspace.jobs import Steps
+    from meridian_resp.keyspace.stored_elements import StoredElements
 
 #: Up to this size, the order is dropped at each change.
 _UNORDERED_MAX: Final = 32
@@ -176,6 +180,7 @@ class SortedSet(Collection):
     def _build_order(self) -> Generator[None, None, None]:
         """Builds the order in slices. Several commands may do so at the same time."""
         while self._order is None and len(self.scores) > _ORDERED_AT_ONCE_MAX:
+            self.is_needed_whole = True
             if self._draft is None:
                 self._draft = OrderDraft(self.scores)
             self._order = self._draft.advance(self.scores)
@@ -232,6 +237,16 @@ class SortedSet(Collection):
             for member, score in changes.items()
         ]
 
+    @classmethod
+    def open(cls, stored: StoredElements, summary: Summary) -> Steps[SortedSet]:
+        yield from ()
+        made = cls()
+        made.scores = cast("AnyDict[float]", StoredDict(stored, summary.count, _score_of))
+        made.count, made.content_bytes = summary.count, summary.content_bytes
+        made._count_peak = PART_COUNT_PEAK
+        made.track()
+        return made
+
     def free(self, count: int) -> bool:
         if self._access is not None and self._access.free(count):
             return True
@@ -259,3 +274,11 @@ class SortedSet(Collection):
         made._slots = self._slots
         made._count_peak, made._length_peak = self._count_peak, self._length_peak
         return made
+
+
+def _score_of(payload: bytes) -> float:
+    """Raises CorruptionError."""
+    score: float = _SCORE.unpack(payload)[0] if len(payload) == _SCORE.size else math.nan
+    if math.isnan(score):
+        raise CorruptionError("", None, "a score is not a number")
+    return score

@@ -97,12 +97,12 @@ class _Options:
 
     def excess(self, stream: Stream, added_id: int | None = None) -> int:
         """Returns how many entries to remove, after an entry with `added_id` was added."""
+        limit = TRIM_LIMIT if self.is_approximate and self.limit is None else self.limit
         if self.strategy == b"MAXLEN":
             count = max(len(stream.entries) + (added_id is not None) - self.threshold, 0)
         else:
-            count = stream.entries.count_below(self.threshold)
+            count = stream.entries.count_below(self.threshold, limit or 0)
             count += added_id is not None and added_id < self.threshold
-        limit = TRIM_LIMIT if self.is_approximate and self.limit is None else self.limit
         return min(count, limit or count)
 
 
@@ -146,6 +146,7 @@ def _trim(context: Context, key: bytes, stream: Stream, count: int) -> None:
     if is_long(count, count * stream.content_bytes // (len(stream) or 1)):
         context.effects.remove_ranges(context.database, key, Kind.STREAM, [(0, count)])
     elif count:
+        stream.prepare_removal(0, count)
         edit(context, key, Edit("xtrim", (), count))
 
 
@@ -185,7 +186,7 @@ def xadd(context: Context, arguments: list[bytes]) -> Reply:
     size, size_max = sum(map(len, words)), context.settings.value_size_max_bytes
     if size > size_max:
         raise CommandError(value_too_long(size, size_max))
-    stream = context.database.get_collection(key, Stream)
+    stream = context.database.open_collection(key, Stream)
     if stream is None:
         if not options.may_create:
             return None
@@ -233,7 +234,7 @@ def xtrim(context: Context, arguments: list[bytes]) -> Reply:
     if not options.strategy:
         raise _syntax("XTRIM must be called with a trimming strategy")
     options.check_limit()
-    stream = context.database.get_collection(arguments[1], Stream)
+    stream = context.database.open_collection(arguments[1], Stream)
     if stream is None:
         return ZERO
     count = options.excess(stream)
@@ -249,11 +250,12 @@ def xtrim(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def xdel(context: Context, arguments: list[bytes]) -> Reply:
     """XDEL key id [id ...]: the number of removed entries."""
-    stream = context.database.get_collection(arguments[1], Stream)
+    stream = context.database.open_collection(arguments[1], Stream)
     if stream is None:
         return ZERO
     found = [one for one in {*map(id_argument, arguments[2:])} if stream.entries.get(one)]
     if found:
+        stream.prepare_removal(0, 1)  # so that the bounds of a part follow its first entry
         deleted_id = max(stream.deleted_id, *found)
         counters = counters_record(stream.last_id, deleted_id, stream.entries_added)
         edit(context, arguments[1], Edit("xdel", [*map(entry_removal, found), counters]))
@@ -287,7 +289,7 @@ def xsetid(context: Context, arguments: list[bytes]) -> Reply:
                 raise CommandError("ERR entries_added must be positive")
         elif (deleted_id := id_argument(text)) > last_id:
             raise CommandError(too_small + "provided max_deleted_entry_id")
-    stream = context.database.get_collection(arguments[1], Stream)
+    stream = context.database.open_collection(arguments[1], Stream)
     if stream is None:
         raise CommandError(NO_SUCH_KEY)
     if last_id < stream.entries.last_id:

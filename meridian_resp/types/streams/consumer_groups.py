@@ -75,7 +75,7 @@ def named_group(stream: Stream, arguments: list[bytes]) -> ConsumerGroup:
 
 
 def _existing_stream(context: Context, arguments: list[bytes]) -> Stream:
-    stream = context.database.get_collection(arguments[2], Stream)
+    stream = context.database.open_collection(arguments[2], Stream)
     if stream is None:
         raise CommandError(NO_STREAM)
     return stream

@@ -83,6 +83,7 @@ class _Deletion:
     def record(self, context: Context, key: bytes) -> None:
         stream, records = self.stream, [*self.acknowledged, *map(entry_removal, self.deleted)]
         if self.deleted:
+            stream.prepare_removal(0, 1)  # as in XDEL
             deleted_id = max(stream.deleted_id, *self.deleted)
             records.append(counters_record(stream.last_id, deleted_id, stream.entries_added))
         if records:
@@ -120,7 +121,7 @@ def _parse_options(words: list[bytes]) -> tuple[bytes, list[bytes]]:
 )  # fmt: skip
 def xdelex(context: Context, arguments: list[bytes]) -> Reply:
     """XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]."""
-    stream = context.database.get_collection(arguments[1], Stream)
+    stream = context.database.open_collection(arguments[1], Stream)
     mode, ids = _parse_options(arguments[2:])
     if stream is None:
         return array([_NOT_FOUND] * len(ids))
@@ -138,7 +139,7 @@ def xdelex(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def xackdel(context: Context, arguments: list[bytes]) -> Reply:
     """XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]."""
-    stream = context.database.get_collection(arguments[1], Stream)
+    stream = context.database.open_collection(arguments[1], Stream)
     mode, ids = _parse_options(arguments[3:])
     group = None if stream is None else stream.find_group(arguments[2])
     if stream is None or group is None:

@@ -105,6 +105,9 @@ class Timeline:
         """0 if there are no items."""
         return id_of(self._items[0]) if self._items else 0
 
+    #: A lower bound of the ids. It differs for entries on disk.
+    lowest_id = first_id
+
     @property
     def last_id(self) -> int:
         """0 if there are no items."""
@@ -115,7 +118,8 @@ class Timeline:
         item = next(self._items.irange(prefix), b"")
         return item if item.startswith(prefix) else None
 
-    def count_below(self, entry_id: int) -> int:
+    def count_below(self, entry_id: int, limit: int = 0) -> int:
+        """Counting may stop at a positive `limit`, which saves time for entries on disk."""
         if entry_id > ID_MAX:
             return len(self._items)
         return int(self._items.bisect_left(entry_id.to_bytes(ID_BYTES)))

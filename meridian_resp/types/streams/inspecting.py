@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import KEY
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
-from meridian_resp.commands.reading import read_collection
+from meridian_resp.commands.reading import read_elements
 from meridian_resp.errors import NO_SUCH_KEY, CommandError
 from meridian_resp.protocol.replies import ZERO, Array, Map, Reply, array, bulk, integer, text
 from meridian_resp.session.handlers import command
@@ -45,7 +45,7 @@ _LISTED_DEFAULT: Final = 10
 
 
 def _stream(context: Context, arguments: list[bytes]) -> Stream:
-    stream = read_collection(context, arguments[2], Stream)
+    stream = read_elements(context, arguments[2], Stream)
     if stream is None:
         raise CommandError(NO_SUCH_KEY)
     return stream
@@ -158,7 +158,7 @@ def xinfo_stream(context: Context, arguments: list[bytes]) -> Reply:
             fields[name] = None if item is None else entry_reply(item)
         return _map(fields)
     limit = _listed_count(arguments)
-    fields["entries"] = array(map(entry_reply, islice(entries, limit)))
+    fields["entries"] = array(map(entry_reply, entries.between(0, limit=limit or 0)[1]))
     fields["groups"] = Array([_whole_group(stream, one, limit) for one in _by_name(stream.groups)])
     return _map(fields)
 

@@ -10,7 +10,7 @@ import attrs
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument, shown
 from meridian_resp.commands.declarations import KEY, READ, UPDATE, word
 from meridian_resp.commands.declarations import integer as integer_declaration
-from meridian_resp.commands.reading import read_collection
+from meridian_resp.commands.reading import read_elements
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
@@ -71,7 +71,7 @@ def _group_in(stream: Stream | None, arguments: list[bytes]) -> tuple[Stream, Co
 )  # fmt: skip
 def xack(context: Context, arguments: list[bytes]) -> Reply:
     """XACK key group id [id ...]: how many of the entries were pending."""
-    stream = read_collection(context, arguments[1], Stream)
+    stream = read_elements(context, arguments[1], Stream)
     group = None if stream is None else stream.find_group(arguments[2])
     if group is None:
         return ZERO
@@ -103,7 +103,7 @@ def xpending(context: Context, arguments: list[bytes]) -> Reply:
     """XPENDING key group [[IDLE milliseconds] start end count [consumer]]."""
     filters, idle_ms = arguments[3:], 0
     if not filters:
-        return _summary(_group_in(read_collection(context, arguments[1], Stream), arguments)[1])
+        return _summary(_group_in(read_elements(context, arguments[1], Stream), arguments)[1])
     if not 3 <= len(filters) <= 6:
         raise CommandError(SYNTAX)
     if filters[0].upper() == b"IDLE":
@@ -112,7 +112,7 @@ def xpending(context: Context, arguments: list[bytes]) -> Reply:
             raise CommandError(SYNTAX)
     limit = max(integer_argument(filters[2]), 0)
     start, end = start_argument(filters[0]), end_argument(filters[1])
-    _, group = _group_in(read_collection(context, arguments[1], Stream), arguments)
+    _, group = _group_in(read_elements(context, arguments[1], Stream), arguments)
     owner = group.consumers.get(tag_of(filters[3])) if filters[3:] else group
     if owner is None:
         return EMPTY_ARRAY
@@ -212,7 +212,7 @@ class _Claim:
 )  # fmt: skip
 def xclaim(context: Context, arguments: list[bytes]) -> Reply:
     """XCLAIM key group consumer min-idle-time id [id ...] [options]: the claimed entries."""
-    stream, group = _group_in(read_collection(context, arguments[1], Stream), arguments)
+    stream, group = _group_in(read_elements(context, arguments[1], Stream), arguments)
     idle_ms = integer_argument(arguments[4], "ERR Invalid min-idle-time argument for XCLAIM")
     claim = _Claim(stream, group, arguments[3], idle_ms, context.now_ms, context.now_ms)
     ids = []
@@ -278,7 +278,7 @@ def xautoclaim(context: Context, arguments: list[bytes]) -> Reply:
             limit = bounded_integer_argument(text, 1, _AUTOCLAIM_MAX, "ERR COUNT must be > 0")
         else:
             raise CommandError(SYNTAX)
-    stream, group = _group_in(read_collection(context, arguments[1], Stream), arguments)
+    stream, group = _group_in(read_elements(context, arguments[1], Stream), arguments)
     now_ms = context.now_ms
     claim = _Claim(stream, group, arguments[3], idle_ms, now_ms, now_ms, has_only_ids=has_only_ids)
     ids = map(id_of, group.pending.between(start)[1])

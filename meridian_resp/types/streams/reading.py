@@ -12,7 +12,7 @@ from meridian_resp.commands.declarations import KEY, KEYS, LOOK, READ, word
 from meridian_resp.commands.declarations import integer as integer_declaration
 from meridian_resp.commands.key_extraction import stream_keys
 from meridian_resp.commands.long_work import SLICE_ITEMS, compute, in_parts, long_reply
-from meridian_resp.commands.reading import read_collection
+from meridian_resp.commands.reading import read_elements
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import INT64_MAX
@@ -93,7 +93,7 @@ def _joined_entries(items: Iterable[bytes]) -> bytes:
 )  # fmt: skip
 def xlen(context: Context, arguments: list[bytes]) -> Reply:
     """XLEN key."""
-    stream = read_collection(context, arguments[1], Stream)
+    stream = read_elements(context, arguments[1], Stream)
     return integer(0 if stream is None else len(stream.entries))
 
 
@@ -129,7 +129,7 @@ def _range(
         if text is None or name.upper() != b"COUNT":
             raise CommandError(SYNTAX)
         limit = integer_argument(text)
-    stream = read_collection(context, arguments[1], Stream)
+    stream = read_elements(context, arguments[1], Stream)
     if stream is None:
         return EMPTY_ARRAY
     if limit <= 0:
@@ -223,7 +223,7 @@ def xread(context: Context, arguments: list[bytes]) -> Outcome:
     read = _parse_read(context, arguments, has_group=False)
     keys, ranges, ids = [], [], []
     for key, text in zip(read.keys, read.ids, strict=True):
-        stream = read_collection(context, key, Stream)
+        stream = read_elements(context, key, Stream)
         if text == b">":
             raise CommandError(NEW_WITHOUT_GROUP)
         ids.append(_start_of(stream, text))
@@ -311,7 +311,7 @@ def _group_to_read(
     is_blocked = context.session.is_blocked
     if is_blocked and getattr(context.database.get(key), "kind", None) != Kind.STREAM:
         raise CommandError(KEY_GONE)
-    stream = read_collection(context, key, Stream)
+    stream = read_elements(context, key, Stream)
     group = None if stream is None else stream.groups.get(tag)
     if stream is not None and group is not None:
         return stream, group

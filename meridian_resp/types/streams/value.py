@@ -14,7 +14,7 @@ import hashlib
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 import attrs
 import msgspec
@@ -24,10 +24,14 @@ from meridian_resp.keyspace.digests import mixed
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.types.streams.ids import ID_BYTES, Timeline, format_id, id_of
+from meridian_resp.types.streams.stored_entries import StoredEntries
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.collection import Summary
+    from meridian_resp.keyspace.jobs import Steps
+    from meridian_resp.keyspace.stored_elements import StoredElements
 
 #: In place of the number of entries that a group has read.
 UNKNOWN: Final = -1
@@ -38,6 +42,8 @@ _TAG_BYTES: Final = 16
 #: Lengths of key suffixes.
 _GROUP_KEY_BYTES: Final = 1 + _TAG_BYTES
 _CONSUMER_KEY_BYTES: Final = 1 + 2 * _TAG_BYTES
+#: Estimated memory of a pending entry.
+_PENDING_BYTES: Final = 115
 _COUNTERS: Final = struct.Struct(">16s16sq")
 _GROUP: Final = struct.Struct(">16sq")
 _CONSUMER: Final = struct.Struct(">q")
@@ -310,8 +316,23 @@ class Stream(Collection):
 
     def bounds(self) -> tuple[bytes, bytes]:
         """Starts at the first entry, so loading skips the tombstones of trimmed entries."""
-        first_id = self.entries.first_id
+        first_id = self.entries.lowest_id
         return _ENTRY + first_id.to_bytes(ID_BYTES) if first_id else _STATE, ALL_ELEMENTS[1]
+
+    @classmethod
+    def open(cls, stored: StoredElements, summary: Summary) -> Steps[Stream]:
+        """Loads all records except the entries."""
+        yield from stored.sorting()
+        made, start = _StreamPart(), _STATE
+        while True:
+            part = list(islice(stored.scan(start, ALL_ELEMENTS[1]), stored.slice_length))
+            made.load(part)
+            if len(part) < stored.slice_length:
+                break
+            start = part[-1][0] + b"\0"
+            yield
+        made.attach(stored, summary)
+        return made
 
     def free(self, count: int) -> bool:
         return len(list(islice(self._freeing(), count))) == count
@@ -347,6 +368,33 @@ class Stream(Collection):
         made = Stream()
         made.apply(Edit("", list(self.records())))
         return made
+
+
+class _StreamPart(Stream):
+    """A stream whose entries stay on disk. Its groups and pending entries are in memory."""
+
+    __slots__ = ("_read_ahead", "_stored_entries")
+
+    def attach(self, stored: StoredElements, summary: Summary) -> None:
+        """Adds the entries, after all other records were loaded."""
+        count, start = summary.count - self.count, summary.bounds[0]
+        if count < 0 or _STATE not in self._states or (count > 0) != start.startswith(_ENTRY):
+            raise CorruptionError("", None, "a stream does not match its summary")
+        entries = StoredEntries(stored, count, id_of(start[1:]), self.last_id, _has_pairs)
+        self._stored_entries, self.entries = entries, cast(Timeline, entries)
+        self._read_ahead = stored.read_ahead
+        self.count, self.content_bytes = summary.count, summary.content_bytes
+        self.track()
+
+    def prepare_removal(self, index: int, count: int) -> None:
+        self._stored_entries.read_first(count)
+
+    def resident_bytes(self) -> int:
+        entry_bytes = self.element_bytes + self.content_bytes // self.count
+        return self._read_ahead * entry_bytes + (self.count - len(self.entries)) * _PENDING_BYTES
+
+    def shrink(self) -> None:
+        self._stored_entries.shrink()
 
 
 def tag_of(name: bytes) -> bytes:

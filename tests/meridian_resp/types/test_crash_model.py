@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import trio
 
+from compat_tests.on_disk import keep_on_disk
 from meridian_resp.keyspace.values import live_bytes
 from tests.harness.collection_model import (
     KINDS,
@@ -122,9 +123,14 @@ class History:
             self.keyspace.state.garbage += self.keyspace.databases[0].drop_cache()
 
 
+@pytest.mark.parametrize("is_on_disk", [False, True])
 @pytest.mark.parametrize("seed", range(effort(1, 100)))
-def test_crashes_leave_the_acknowledged_state(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crashes_leave_the_acknowledged_state(
+    seed: int, is_on_disk: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     use_small_limits(monkeypatch)
+    if is_on_disk:
+        keep_on_disk(monkeypatch)
     rng = Random(seed)
     history, crashes = History(rng, CrashableFileSystem(), [{}]), 0
     for _ in range(ROUNDS):

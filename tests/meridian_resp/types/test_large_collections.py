@@ -120,8 +120,8 @@ def test_lengths_and_commands_for_keys_need_no_elements(server: Server) -> None:
 @pytest.mark.parametrize(
     "commands",
     [
-        ["HGET h e007"], ["MULTI", "INCR n", "LPOP l", "ZPOPMIN z", "EXEC"], ["BLPOP l 0"],
-        ["EVAL return{redis.call('incr','n'),redis.call('lpop',KEYS[1])} 1 l"],
+        ["LPOS l e007"], ["MULTI", "INCR n", "LPOP l", "ZPOPMIN z", "EXEC"], ["BZPOPMIN z 0"],
+        ["EVAL return{redis.call('incr','n'),redis.call('zpopmin',KEYS[1])} 1 z"],
         ["ZINTERSTORE r 2 s z"], ["SORT s ALPHA STORE r"], ["MOVE z 1"], ["COPY l l DB 1"],
     ],
 )  # fmt: skip
@@ -138,7 +138,7 @@ def test_others_are_served_while_a_command_loads(server: Server, commands: list[
 
 def test_a_watched_key_that_changes_during_the_load_fails_exec(server: Server) -> None:
     cold = server.restarted()
-    cold.begin(cold.slow, "WATCH n", "MULTI", "LPOP l", "EXEC")
+    cold.begin(cold.slow, "WATCH n", "MULTI", "LREM l 1 x", "EXEC")
     cold.reply("SET n 1")
     assert cold.finish(cold.slow) == [None]
 
@@ -219,7 +219,8 @@ def test_a_missing_element_is_an_error_until_the_key_is_deleted(server: Server) 
         batch.put(key, encode_tombstone(server.keyspace.state.version))
     server.engine.store.commit(batch)
     cold = server.restarted()
-    assert "99 elements" in str(cold.reply("LPOP l"))
+    assert "99 elements" in str(cold.reply("LREM l 1 x"))
+    assert "missing" in str(cold.reply("LPOP l 100"))
     failure, count = cold.reply("MULTI", "HGETALL h", "INCR n", "EXEC")
     assert "99 elements" in str(failure) and count == 1
     assert cold.reply("DEL l", "RPUSH l x") == 1
@@ -228,9 +229,9 @@ def test_a_missing_element_is_an_error_until_the_key_is_deleted(server: Server) 
 def test_a_collection_larger_than_the_cache_is_loaded_once(server: Server) -> None:
     cold = server.restarted()
     cold.keyspace.cache_bytes_max = 4000
-    cold.reply("HGET h e000")
+    cold.reply("HRANDFIELD h")
     for name in NAMES:
-        assert cold.begin(cold.client, f"SET {name} v", f"HGET h {name}") == ["OK", "v"]
+        assert cold.begin(cold.client, f"SET {name} v", "HRANDFIELD h 0") == ["OK", []]
     for name in NAMES:
         cold.reply(f"GET {name}")
     assert cold.keyspace.state.cache_bytes <= 4000

@@ -1,0 +1,113 @@
+"""The elements of a list that stays on disk; see keyspace/on_disk.py.
+
+The list has three consecutive pieces: a head and a tail in memory, and the middle on disk. Reading
+moves elements from the middle to an end, and `shrink` gives them back. Each element has a record,
+wherever it is.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from meridian_resp.keyspace import stored_elements
+from meridian_resp.keyspace.value_records import LIST_ELEMENT
+from meridian_resp.types.lists.positions import POSITION_BYTES, STRIDE
+from storage.errors import CorruptionError
+
+if TYPE_CHECKING:
+    from meridian_resp.keyspace.collection import Summary
+    from meridian_resp.keyspace.stored_elements import Numbered, StoredElements
+
+
+class StoredEnds:
+    """Stands for the `Quicklist` of a list, near its ends. Reads raise StorageError."""
+
+    def __init__(self, stored: StoredElements, summary: Summary) -> None:
+        if any(len(one) != POSITION_BYTES or one[0] != LIST_ELEMENT for one in summary.bounds):
+            raise CorruptionError("", None, "a list has invalid bounds")
+        self._stored = stored
+        #: The tail and the head, so `is_left` is the index. The outermost element comes first.
+        self._ends: tuple[deque[Numbered], deque[Numbered]] = deque(), deque()
+        #: The number of elements in the middle, and inclusive bounds of their positions.
+        self._middle = summary.count
+        self._low = int.from_bytes(summary.bounds[0])
+        self._high = int.from_bytes(summary.bounds[1]) - 1
+
+    def __len__(self) -> int:
+        return len(self._ends[0]) + self._middle + len(self._ends[1])
+
+    def __getitem__(self, index: int) -> bytes:
+        return self.part(index, index + 1)[0]
+
+    def outermost(self, is_left: bool) -> bytes:
+        return self.reach(is_left, 2)[0][1]
+
+    def part(self, start: int, stop: int) -> list[bytes]:
+        """See `Quicklist.part`. Raises NotInMemory if the range is far from both ends."""
+        length = len(self)
+        stop = min(stop, length)
+        if start >= stop:
+            return []
+        is_left = stop <= length - start
+        near, far = (start, stop) if is_left else (length - stop, length - start)
+        if far > stored_elements.RANGE_ELEMENTS_MAX:
+            self._stored.load_whole()
+        # With one more element, the position of the end is known after the range is popped. A push
+        # then uses a position again, so no tombstones collect within the list.
+        found = [element for _, element in islice(self.reach(is_left, far + 1), near, far)]
+        return found if is_left else found[::-1]
+
+    def between(self, start: int, stop: int) -> Iterator[bytes]:
+        return iter(self.part(start, stop))
+
+    def reach(self, is_left: bool, count: int) -> deque[Numbered]:
+        """Returns an end after extending it to `count` elements, or to the whole list."""
+        end, other = self._ends[is_left], self._ends[not is_left]
+        if len(end) < count and self._middle:
+            stored, low, high = self._stored, self._low, self._high
+            wanted = min(max(count - len(end), stored.read_ahead), self._middle)
+            if is_left:
+                found = stored.read(low, high, POSITION_BYTES, wanted)
+            else:
+                found = stored.read_backwards(low, high, POSITION_BYTES, wanted, STRIDE)
+            if len(found) < wanted:
+                raise CorruptionError("", None, "elements of a list are missing")
+            end += found
+            self._middle -= wanted
+            self._low, self._high = (end[-1][0] + 1, high) if is_left else (low, end[-1][0] - 1)
+        while len(end) < count and other:
+            end.append(other.pop())
+        return end
+
+    def outermost_position(self, is_left: bool) -> int:
+        end, other = self._ends[is_left], self._ends[not is_left]
+        if end:
+            return end[0][0]
+        if other and not self._middle:
+            return other[-1][0]
+        return self._low if is_left else self._high
+
+    # --- changes, which read nothing ---
+
+    def push(self, element: bytes, is_left: bool) -> int:
+        """Returns the position of the element."""
+        position = self.outermost_position(is_left) + (-STRIDE if is_left else STRIDE)
+        self._ends[is_left].appendleft((position, element))
+        return position
+
+    def pop(self, is_left: bool) -> Numbered:
+        """The element must have been read by this command."""
+        return self.reach(is_left, 1).popleft()
+
+    def shrink(self) -> None:
+        for is_left, end in enumerate(self._ends):
+            while len(end) > self._stored.read_ahead + 1:
+                position, _ = end.pop()
+                if is_left or not self._middle:
+                    self._low = position
+                if not is_left or not self._middle:
+                    self._high = position
+                self._middle += 1
