@@ -52,6 +52,10 @@ _HEADER: Final = plain_header(_ELEMENT, 0)
 _TOMBSTONE: Final = encode_tombstone(0)
 #: A part has this peak size, which is above all settings for compact encodings.
 PART_COUNT_PEAK: Final = 1 << 64
+#: HSCAN and its relatives read at most this many records for each name that they may return.
+_PASSED_PER_NAME: Final = 10
+#: Where the key suffix of a name has its CRC.
+_CRC: Final = slice(1, 5)
 _CRC_MAX: Final = 0xFFFFFFFF
 
 
@@ -61,7 +65,7 @@ class StoredElements:
     Attributes:
         database: the database that has the key now. SWAPDB changes it.
         slice_length, read_ahead: numbers of elements, which are lower if the elements are long.
-        scanned: the number of elements that scans have returned.
+        scanned: the number of records that scans have read.
     """
 
     def __init__(self, database: Database, key: bytes, generation: int, summary: Summary) -> None:
@@ -135,7 +139,7 @@ class StoredElements:
     # --- reads ---
 
     def get(self, suffix: bytes) -> bytes | None:
-        changes = self._overlay.get(suffix)
+        changes: dict[bytes, bytes | None] | None = self._overlay.get(suffix)
         if changes is not None:
             return changes[suffix]
         if suffix not in self.seen:
@@ -143,8 +147,11 @@ class StoredElements:
             self.seen[suffix] = None if record is None else _payload_of(record)
         return self.seen[suffix]
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[Element]:
-        """Yields the elements in [start, end). Must not be kept across slices or commands."""
+    def scan(self, start: bytes, end: bytes) -> Iterator[ChangedElement]:
+        """Yields the records in [start, end), also those of removed elements.
+
+        Must not be kept across slices or commands.
+        """
         prefix, overlay, skipped = self._prefix, self._overlay, len(self._prefix)
         records = self._store.scan(prefix + start, prefix + end)
         if overlay:
@@ -152,9 +159,8 @@ class StoredElements:
             changed = ((prefix + one, _record_of(overlay[one][one])) for one in suffixes)
             records = merge_newest([changed, records])
         for key, record in records:
-            if record[0] == _ELEMENT:
-                self.scanned += 1
-                yield key[skipped:], record[HEADER_BYTES:]
+            self.scanned += 1
+            yield key[skipped:], _payload_of(record)
 
     def read(self, low: int, high: int, length: int, limit: int) -> list[Numbered]:
         """Returns the first `limit` elements from `low` to `high`, inclusive.
@@ -163,7 +169,8 @@ class StoredElements:
         """
         if low > high:
             return []
-        found = list(islice(self.scan(low.to_bytes(length), high.to_bytes(length) + b"\0"), limit))
+        records = self.scan(low.to_bytes(length), high.to_bytes(length) + b"\0")
+        found = list(islice(existing(records), limit))
         if any(len(suffix) != length for suffix, _ in found):
             raise CorruptionError("", None, "the key of an element has a wrong length")
         return [(int.from_bytes(suffix), payload) for suffix, payload in found]
@@ -224,6 +231,10 @@ class StoredElements:
         """Raises NotInMemory, so that the command runs again with the whole collection."""
         self.database.value_of(self._key, self.database.peek(self._key))
         raise NotInMemory(self.sorting())
+
+
+def existing(records: Iterable[ChangedElement]) -> Iterator[Element]:
+    return ((suffix, payload) for suffix, payload in records if payload is not None)
 
 
 def _payload_of(record: bytes) -> bytes | None:
@@ -287,15 +298,18 @@ class StoredDict(MutableMapping[bytes, V]):
             for kind in NAME_KINDS
         ]
         taken: list[Element] = []
-        following = 0
-        for element in heapq.merge(*scans, key=_crc_of):
-            if len(taken) >= count and _crc_of(element) != _crc_of(taken[-1]):
-                following = int.from_bytes(_crc_of(element))
+        following, previous = 0, b""
+        for passed, (suffix, payload) in enumerate(heapq.merge(*scans, key=_crc_of)):
+            crc = suffix[_CRC]
+            if crc != previous and (len(taken) >= count or passed >= _PASSED_PER_NAME * count):
+                following = int.from_bytes(crc)
                 break
-            taken.append(element)
+            previous = crc
+            if payload is not None:
+                taken.append((suffix, payload))
         stored.seen.update(taken)
         return following, list(payloads_by_name(taken))
 
 
-def _crc_of(element: Element) -> bytes:
-    return element[0][1:5]
+def _crc_of(element: ChangedElement) -> bytes:
+    return element[0][_CRC]

@@ -113,6 +113,9 @@ class Timeline:
         """0 if there are no items."""
         return id_of(self._items[-1]) if self._items else 0
 
+    def has_above(self, entry_id: int) -> bool:
+        return bool(self._items) and id_of(self._items[-1]) > entry_id
+
     def get(self, entry_id: int) -> bytes | None:
         prefix = entry_id.to_bytes(ID_BYTES)
         item = next(self._items.irange(prefix), b"")

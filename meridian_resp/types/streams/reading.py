@@ -227,7 +227,7 @@ def xread(context: Context, arguments: list[bytes]) -> Outcome:
         if text == b">":
             raise CommandError(NEW_WITHOUT_GROUP)
         ids.append(_start_of(stream, text))
-        if stream is not None and stream.entries.last_id > ids[-1]:
+        if stream is not None and stream.entries.has_above(ids[-1]):
             keys.append(key)
             ranges.append(stream.entries.between(ids[-1] + 1, limit=read.limit))
     if not keys:
@@ -291,7 +291,7 @@ def xreadgroup(context: Context, arguments: list[bytes]) -> Outcome:
     for (key, is_new), (stream, group, after) in sources.items():
         if not is_new:
             replies.append(_deliver_again(context, read, key, stream, group, after))
-        elif stream.entries.last_id > group.last_id:
+        elif stream.entries.has_above(group.last_id):
             replies.append(_deliver_new(context, read, key, stream, group))
         else:
             continue

@@ -70,6 +70,12 @@ class StoredEntries:
             self._highest_id, self._is_highest_exact = id_of(found[0]), True
         return self._highest_id
 
+    def has_above(self, entry_id: int) -> bool:
+        """Unlike `last_id`, this never passes the tombstones below the id."""
+        if self._is_highest_exact:
+            return self._count > 0 and self._highest_id > entry_id
+        return bool(self._read(entry_id + 1, ID_MAX, 1))
+
     def get(self, entry_id: int) -> bytes | None:
         payload = self._stored.get((_ENTRY + entry_id).to_bytes(_SUFFIX_BYTES))
         return None if payload is None else self._item(_ENTRY + entry_id, payload)

@@ -22,6 +22,7 @@ import msgspec
 from meridian_resp.keyspace.collection import ALL_ELEMENTS, ChangedElement, Collection, Element
 from meridian_resp.keyspace.digests import mixed
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.stored_elements import existing
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.types.streams.ids import ID_BYTES, Timeline, format_id, id_of
 from meridian_resp.types.streams.stored_entries import StoredEntries
@@ -326,7 +327,7 @@ class Stream(Collection):
         made, start = _StreamPart(), _STATE
         while True:
             part = list(islice(stored.scan(start, ALL_ELEMENTS[1]), stored.slice_length))
-            made.load(part)
+            made.load(existing(part))
             if len(part) < stored.slice_length:
                 break
             start = part[-1][0] + b"\0"
