@@ -422,7 +422,11 @@ def _options_of(mode: Mode, random: Random) -> dict[str, Any]:
 
 
 def run_seed(
-    seed: int, trace: Callable[[str], None] | None = None, *, is_mixed: bool = False
+    seed: int,
+    trace: Callable[[str], None] | None = None,
+    *,
+    is_mixed: bool = False,
+    is_on_disk: bool = False,
 ) -> Counter[str]:
     """Runs one history, and returns what has happened in it.
 
@@ -456,7 +460,7 @@ def run_seed(
             monkeypatch.setattr("meridian_resp.keyspace.element_access.BUCKET_KEYS", 2)
             monkeypatch.setattr("meridian_resp.keyspace.element_access.FILLED_AT_ONCE", 40)
             _slow_down_slices(monkeypatch)
-        if seed % 2:
+        if is_on_disk:
             keep_on_disk(monkeypatch)
         try:
             return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
@@ -464,7 +468,7 @@ def run_seed(
             error: Exception = group
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
-    options = f"--first {seed} --trace" + " --mixed" * is_mixed
+    options = f"--first {seed} --trace" + " --mixed" * is_mixed + " --on-disk" * is_on_disk
     error.add_note(f"replay with: python -m tests.sim.server_simulation {options}")
     raise error
 
@@ -475,13 +479,15 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=1, help="number of histories")
     parser.add_argument("--trace", action="store_true", help="print the faults and the logs")
     parser.add_argument("--mixed", action="store_true", help="all data types and FLUSHALL")
+    parser.add_argument("--on-disk", action="store_true", help="collections stay on disk")
     options = parser.parse_args()
     if not options.trace:
         logging.disable(logging.ERROR)
     counts: Counter[str] = Counter()
     started = time.monotonic()
     for seed in range(options.first, options.first + options.seeds):
-        counts += run_seed(seed, print if options.trace else None, is_mixed=options.mixed)
+        trace = print if options.trace else None
+        counts += run_seed(seed, trace, is_mixed=options.mixed, is_on_disk=options.on_disk)
     seconds = time.monotonic() - started
     print(f"{options.seeds} histories in {seconds:.1f} s without a violation: {dict(counts)}")
 

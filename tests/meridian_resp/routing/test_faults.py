@@ -45,6 +45,12 @@ def test_all_data_types_survive_moves_splits_and_kills(seed: int) -> None:
     assert counts["hashes with expired fields"]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", effort([4], range(30)))
+def test_collections_on_disk_survive_moves_splits_and_kills(seed: int) -> None:
+    assert run_seed(seed, is_mixed=True, is_on_disk=True)["replies"] > 100
+
+
 def repeat_unanswered_writes(patch: pytest.MonkeyPatch) -> None:
     lose = Forwarding._lose
 

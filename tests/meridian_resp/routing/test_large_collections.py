@@ -104,16 +104,16 @@ async def test_a_forwarded_command_may_take_longer_than_the_timeout(
 async def test_a_pop_of_a_client_that_leaves_during_the_load_takes_nothing(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}", f"COPY {OLD} {NEW}")
+    await servers.ask(1, f"ZADD {OLD} 0 {' 0 '.join(NAMES)}", f"COPY {OLD} {NEW}")
     servers.held.add((4, 1))
     client = servers.connect(4)
-    client.send(f"BLPOP {NEW} 0")
+    client.send(f"BZPOPMIN {NEW} 0")
     await client.take()
     client.socket.reset()
     await trio.sleep(0.01)
     servers.heal()
     await trio.sleep(0.1)
-    assert await servers.ask(1, f"LLEN {NEW}") == 100
+    assert await servers.ask(1, f"ZCARD {NEW}") == 100
 
 
 @pytest.mark.parametrize("seed", range(effort(1, 20)))

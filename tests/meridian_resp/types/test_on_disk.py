@@ -1,0 +1,317 @@
+"""Collections that stay on disk: their replies, their memory, and when they are loaded."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+import pytest
+import trio
+
+from compat_tests.on_disk import keep_on_disk
+from meridian_resp.config.choices import Permission
+from meridian_resp.keyspace import slices
+from meridian_resp.keyspace.collection import Collection, Unloaded
+from meridian_resp.keyspace.stored_elements import StoredElements
+from meridian_resp.keyspace.values import Entry, live_bytes
+from meridian_resp.server.value_loading import ValueLoading
+from meridian_resp.types.streams.stored_entries import StoredEntries
+from storage.errors import CorruptionError
+from tests.harness.collection_model import parsed, use_small_limits
+from tests.harness.effort import effort
+from tests.harness.failing_files import fail_at
+from tests.harness.point_commands import (
+    COMMANDS,
+    READING,
+    Reference,
+    filling,
+    random_commands,
+    spelled,
+)
+from tests.harness.simulated_server import request
+from tests.meridian_resp.types.test_large_collections import Server
+
+#: No collection of `filling` fits into a quarter of it, but all their parts fit into it.
+CACHE_BYTES = 14_000
+NAMES = [f"n{number}" for number in range(400)]
+
+
+@pytest.fixture
+def server(monkeypatch: pytest.MonkeyPatch) -> Server:
+    use_small_limits(monkeypatch)
+    made = Server()
+    made.reply(*filling())
+    return cold(made)
+
+
+@pytest.fixture
+def loads(monkeypatch: pytest.MonkeyPatch) -> list[type[Collection]]:
+    """The types of the collections that have been loaded."""
+    found: list[type[Collection]] = []
+    read = slices.read_elements
+
+    def note(*arguments: Any) -> Any:
+        found.append(arguments[-1].collection)
+        return read(*arguments)
+
+    monkeypatch.setattr(slices, "read_elements", note)
+    return found
+
+
+def cold(server: Server, cache_bytes: int = CACHE_BYTES) -> Server:
+    made = server.restarted()
+    made.keyspace.cache_bytes_max = cache_bytes
+    return made
+
+
+def is_whole(server: Server, key: str) -> bool:
+    live = server.keyspace.databases[0].find_cached(key.encode())
+    return isinstance(live, Entry) and not isinstance(live.value, Unloaded)
+
+
+def replies(server: Server, *commands: str) -> str:
+    return repr(parsed(server.ask(server.client, *commands)))
+
+
+def reference() -> Reference:
+    made = Reference(enable_debug_command=Permission.YES)
+    made.replies(*filling())
+    return made
+
+
+@pytest.mark.parametrize("form", ["alone", "transaction", "script"])
+def test_no_command_of_the_list_loads_its_collection(
+    server: Server, loads: list[type[Collection]], form: str
+) -> None:
+    expected, rng = reference(), Random(form)
+    for template in COMMANDS:
+        command = spelled(rng, template)
+        if form == "script" and command.startswith(("B", "Z", "OBJECT")):
+            continue
+        keys = [word[1:] for word in template.split() if word[0] == "@"]
+        call = f"EVAL return(redis.call(unpack(ARGV))) {len(keys)} {' '.join(keys)} {command}"
+        commands = {"alone": [command], "script": [call]}.get(form, ["MULTI", command, "EXEC"])
+        server.keyspace.cache_bytes_max = 0 if "MEMORY" in command else 6000
+        found = replies(server, *commands)
+        assert found == expected.replies(*commands) and "Error" not in found, command
+        assert not loads, command
+
+
+def compare_random_commands(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_small_limits(monkeypatch)
+    keep_on_disk(monkeypatch)
+    rng, server, expected = Random(seed), Server(), reference()
+    server.reply(*filling())
+    for _ in range(400):
+        commands, chance = random_commands(rng), rng.random()
+        if chance < 0.03:
+            commands = [spelled(rng, one) for one in READING]
+        elif chance < 0.05:
+            trio.run(server.compact)
+        elif chance < 0.07:
+            server = cold(server, rng.choice([0, 1 << 30]))
+        elif chance < 0.2:
+            server.reactor.begin_tick()
+            server.keyspace.large.clean_up()
+            server.reactor.end_tick()
+        assert replies(server, *commands) == expected.replies(*commands), commands
+        cached = server.keyspace.databases[0].cached()
+        assert server.keyspace.state.cache_bytes == sum([live_bytes(*one) for one in cached])
+    commands = [spelled(rng, one) for one in READING]
+    assert replies(server.restarted(), *commands) == expected.replies(*commands)
+
+
+@pytest.mark.parametrize("seed", range(effort(1, 100)))
+def test_replies_are_those_of_whole_values(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    compare_random_commands(seed, monkeypatch)
+
+
+def scan_without_overlay(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("meridian_resp.keyspace.stored_elements.merge_newest", lambda scans: scans[1])
+
+
+def bisect_too_low(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(StoredElements, "_highest", lambda self, low, high, length: low)
+
+
+def trim_without_reading(patch: pytest.MonkeyPatch) -> None:
+    read_first = StoredEntries.read_first
+    patch.setattr(StoredEntries, "read_first", lambda self, count: read_first(self, 1))
+
+
+@pytest.mark.parametrize("plant", [scan_without_overlay, bisect_too_low, trim_without_reading])
+def test_the_comparison_finds_planted_bugs(
+    plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch)
+    with pytest.raises(AssertionError):
+        compare_random_commands(0, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    "adding", ["HSET k {} v", "SADD k {}", "ZADD k 1 {}", "RPUSH k {}", "XADD k * f {}"]
+)
+def test_a_growing_collection_leaves_the_cache(
+    server: Server, loads: list[type[Collection]], adding: str
+) -> None:
+    for name in NAMES:
+        server.reply(adding.format(name))
+        server.pass_s(0.1)
+        assert server.keyspace.state.cache_bytes < CACHE_BYTES // 2
+    assert not loads and not is_whole(server, "k")
+    assert len(cold(server).elements()) >= len(server.elements()) >= 60 * 7 + len(NAMES)
+
+
+def test_a_collection_that_fits_is_loaded_when_it_is_used_often(server: Server) -> None:
+    server.keyspace.cache_bytes_max = 1 << 20
+    for number in range(20):
+        assert server.reply("HINCRBY h count 1") == number + 1
+        assert is_whole(server, "h") == (number > 15)
+
+
+def test_an_oversized_collection_stays_while_commands_need_it_whole(
+    server: Server, loads: list[type[Collection]]
+) -> None:
+    for _ in range(10):
+        server.reply("ZADD z 1 new", "ZRANGE z 0 0")
+        server.pass_s(40)
+    assert len(loads) == 1
+    for _ in range(4):
+        server.pass_s(40)
+        assert server.reply("ZSCORE z new") == "1"
+    assert len(loads) == 1 and not is_whole(server, "z")
+
+
+def test_writers_do_not_restart_a_load(server: Server, loads: list[type[Collection]]) -> None:
+    server.reply("HSET h first v")
+    assert server.begin(server.slow, "HKEYS h") == []
+    assert server.begin(server.client, "HSET h second v") == []
+    assert len(server.finish(server.slow)[0]) in (61, 62)
+    assert len(loads) == 1 and server.reply("HLEN h") == 62
+
+
+@pytest.mark.parametrize(("scan", "loading"), [("HSCAN h", "HKEYS h"), ("SSCAN s", "SMEMBERS s")])
+def test_a_scan_returns_each_element_once_while_the_form_changes(
+    server: Server, scan: str, loading: str
+) -> None:
+    server.reply("CONFIG SET hash-max-listpack-entries 0")
+    expected, found, cursor, forms = server.reply(loading), [], "0", set()
+    for number in range(100):
+        server = cold(server) if number % 2 else server
+        server.reply("CONFIG SET hash-max-listpack-entries 0", "PING" if number % 2 else loading)
+        forms.add(is_whole(server, scan[-1]))
+        cursor, items = server.reply(f"{scan} {cursor} COUNT 7")
+        found += items[:: 2 if scan[0] == "H" else 1]
+        if cursor == "0":
+            break
+    assert sorted(found) == sorted(expected) and len(forms) == 2
+
+
+def test_a_scan_returns_names_with_the_same_crc_together(server: Server) -> None:
+    server.reply("SADD s plumless buckeroo")
+    cursor, calls = "", []
+    while cursor != "0":
+        cursor, items = server.reply(f"SSCAN s {cursor or 0} COUNT 1")
+        calls.append(items)
+    assert ["buckeroo", "plumless"] in calls and len(calls) == 61
+    assert server.reply(f"SSCAN s {2**32}") == ["0", []]
+
+
+def test_a_scan_does_not_pass_all_tombstones_at_once(server: Server) -> None:
+    server.reply(f"SADD s {' '.join(NAMES)}", f"SREM s {' '.join(NAMES)}")
+    cursor, calls = "", []
+    while cursor != "0":
+        cursor, items = cold(server).reply(f"SSCAN s {cursor or 0} COUNT 2")
+        calls.append(len(items))
+    assert sum(calls) == 60 and min(calls[:-1]) < 2
+
+
+@pytest.mark.parametrize(
+    ("removal", "first"),
+    [
+        ("LTRIM l 25 -20", "LINDEX l 0"),
+        ("XTRIM x MINID 3-2", "XRANGE x - + COUNT 1"),
+        ("XADD x MAXLEN 20 * f v", "XLEN x"),
+    ],
+)
+def test_a_long_removal_needs_no_load_and_survives_a_crash(
+    server: Server, loads: list[type[Collection]], removal: str, first: str
+) -> None:
+    expected = reference()
+    assert replies(server, removal) == expected.replies(removal)
+    server.begin(server.slow, first)
+    for one in (cold(server, 0), server):
+        one.keyspace.cache_bytes_max = 0
+        assert replies(one, first) == expected.replies(first)
+        assert len(one.elements()) == len(Server(expected.files.process_clone()).elements())
+    assert not loads
+
+
+def test_an_undone_tick_leaves_nothing_in_a_part(server: Server) -> None:
+    changes = "HSET h e20 new", "HDEL h e21", "LPOP l 3", "RPUSH l new", "XADD x MAXLEN 55 * f v"
+    reads = "HMGET h e20 e21", "LRANGE l 0 1", "LINDEX l -1", "XINFO STREAM x"
+    server.keyspace.cache_bytes_max = 1 << 20
+    before = replies(server, *reads)
+    server.files.on_call = fail_at(server.files.calls + 1, errno.ENOSPC)
+    assert replies(server, *changes).count("Error") == len(changes)
+    assert replies(server, *reads) == before
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "HSET h a 1 b 2 c 3", "SMOVE s t e30", "ZADD z 1 a 2 b", "LMOVE l m RIGHT LEFT",
+        "LTRIM l 3 -4", "XADD x MAXLEN 56 9-1 f v", "XDEL x 0-1 3-15",
+        "XREADGROUP GROUP g c COUNT 3 STREAMS x >",
+    ],
+)  # fmt: skip
+def test_a_failed_read_changes_nothing(
+    server: Server, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    expected, reading = reference(), [spelled(Random(), one) for one in READING]
+    expected_reply, left = expected.replies(command), 0
+
+    def failing(read: Callable[..., Any]) -> Callable[..., Any]:
+        def fail_once(*arguments: Any) -> Any:
+            nonlocal left
+            left -= 1
+            if not left:
+                raise CorruptionError("", None, "planted")
+            return read(*arguments)
+
+        return fail_once
+
+    for number in range(1, 100):
+        one = cold(server)
+        for name in ("get", "scan"):
+            monkeypatch.setattr(one.engine.store, name, failing(getattr(one.engine.store, name)))
+        left = number
+        reply = replies(one, command)
+        if left > 0:
+            break
+        assert "planted" in reply
+        assert replies(one, command) == expected_reply
+        assert replies(one, *reading) == expected.replies(*reading)
+    assert number > 2 and reply == expected_reply
+
+
+def test_a_part_follows_its_database(server: Server) -> None:
+    server.reply("LPOP l", "LPUSH l first", "SWAPDB 0 1", "SELECT 1", "RPUSH l last")
+    assert server.reply("LRANGE l 0 -1")[::60] == ["first", "last"]
+
+
+def test_a_hash_with_expiring_fields_is_loaded(server: Server) -> None:
+    server.reply("HSET h new v", "HEXPIRE h 10 FIELDS 1 new")
+    restarted = cold(server)
+    assert restarted.reply("HGET h new") == "v" and is_whole(restarted, "h")
+
+
+def test_with_maxmemory_a_collection_counts_whole_and_is_loaded(server: Server) -> None:
+    server.keyspace.cache_bytes_max = 1 << 20
+    server.reply("HSET h new v", "LLEN l", "CONFIG SET maxmemory 1gb")
+    trio.run(ValueLoading(server.keyspace, server.reactor).load)
+    usage = parsed(server.ask(server.client, *[request("MEMORY", "USAGE", k) for k in "hstzlmx"]))
+    assert server.keyspace.state.cache_bytes == sum(usage)
+    assert server.reply("HGET h new") == "v" and is_whole(server, "h")
