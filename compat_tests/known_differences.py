@@ -462,12 +462,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "large-collections",
-        "the first command on the elements of a collection above 1 KB that is not cached",
+        "a command that needs all elements of a collection above 1 KB that is not cached",
         "has all values in memory",
         "loads the whole collection, some seconds for a million elements. Other clients are "
-        "served meanwhile, unless a script uses a key that it has not declared. Fields of hashes "
-        "and members of sets have another order afterwards",
-        "Each element is a record on disk. A collection must fit into memory.",
+        "served meanwhile, unless a script needs a key that it has not declared or that exceeds "
+        "a quarter of the cache. Fields of hashes and members of sets have another order "
+        "afterwards. A collection that stays on disk never has a compact encoding",
+        "Each element is a record on disk; see [large collections](large-collections.md).",
     ),
     KnownDifference(
         "renamed-collections",
