@@ -7,6 +7,7 @@ its seed; `make fuzz SEED=...` starts with that seed again.
 from __future__ import annotations
 
 import os
+import sys
 import time
 from contextlib import closing
 from typing import TYPE_CHECKING
@@ -16,9 +17,10 @@ import pytest
 from compat_tests.both import Both, Pair
 from compat_tests.command_names import BLOCKING, CLUSTER, COMMANDS, PUBSUB, SCRIPTING, SERVER
 from compat_tests.grammar import GROUPS, TEXT, Generator
-from compat_tests.on_disk import on_disk_server
+from compat_tests.ports import free_port
+from compat_tests.raw_client import Address
 from compat_tests.sequences import check_sequence
-from compat_tests.servers import redis_server
+from compat_tests.servers import Server, redis_server
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -56,9 +58,12 @@ def on_disk(pair: Pair, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pa
     """Depends on `pair` only to be skipped with it."""
     # ZSCAN writes some scores differently for a listpack, which a sorted set on disk never is.
     options = "--zset-max-listpack-entries", "0"
+    port, directory = free_port(), tmp_path_factory.mktemp("meridian")
+    command = [sys.executable, "-m", "tests.harness.on_disk", "--port", str(port)]
+    command += ["--dir", str(directory), "--http-port", str(free_port())]
     servers = (
         redis_server(tmp_path_factory.mktemp("redis"), *options),
-        on_disk_server(tmp_path_factory.mktemp("meridian"), *options),
+        Server("meridian", Address("127.0.0.1", port), directory, [*command, *options]),
     )
     try:
         for server in servers:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import attrs
 
@@ -30,8 +30,11 @@ from meridian_resp.keyspace.values import Entry, Live
 from storage.keys import element_prefix
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.database import Database, KeyspaceState
     from meridian_resp.keyspace.jobs import Steps
+
+#: Classes of database.py, which imports this module.
+Database: TypeAlias = Any
+KeyspaceState: TypeAlias = Any
 
 #: A collection fits into the cache if it takes at most one of this many shares.
 _CACHE_SHARES: Final = 4
@@ -130,10 +133,10 @@ class OnDisk:
         # A running transaction would stall all clients with the load.
         if unloaded.stored is None or state.is_counting:
             return False
-        return _ELEMENTS_PER_USE * unloaded.uses + unloaded.stored.scanned > summary.count
+        return bool(_ELEMENTS_PER_USE * unloaded.uses + unloaded.stored.scanned > summary.count)
 
     def _fits(self, memory_bytes: int) -> bool:
-        return _CACHE_SHARES * memory_bytes <= self._state.cache_bytes_max
+        return bool(_CACHE_SHARES * memory_bytes <= self._state.cache_bytes_max)
 
     def _opening(
         self, database: Database, key: bytes, generation: int, unloaded: Unloaded
@@ -173,7 +176,8 @@ class OnDisk:
             unloaded.close()
         steps = self._loading(database, key, generation, unloaded)
         target, log = (database, database.log) if unloaded.summary.removals else (None, None)
-        return jobs.result(unloaded, [(database, key)], steps, target=target, log=log)
+        value: Collection = jobs.result(unloaded, [(database, key)], steps, target=target, log=log)
+        return value
 
     def _loading(
         self, database: Database, key: bytes, generation: int, unloaded: Unloaded

@@ -13,12 +13,12 @@ import heapq
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, MutableMapping
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 from sortedcontainers import SortedDict
 
 from meridian_resp.keyspace.collection import ChangedElement, Element, Summary
-from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
+from meridian_resp.keyspace.jobs import Jobs, NotInMemory, Steps, finish
 from meridian_resp.keyspace.slices import slice_length
 from meridian_resp.keyspace.value_records import (
     NAME_KINDS,
@@ -31,8 +31,8 @@ from storage.keys import element_prefix
 from storage.read_view import merge_newest
 from storage.records import HEADER_BYTES, RecordType, encode_tombstone
 
-if TYPE_CHECKING:
-    from meridian_resp.keyspace.database import Database
+#: The class of database.py, which depends on this module.
+Database: TypeAlias = Any
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -218,7 +218,8 @@ class StoredElements:
 
     def compute(self, name: Hashable, steps: Steps[T]) -> T:
         """Runs a job that locks the key; returns its result. Raises NotInMemory."""
-        jobs, places = self.database.state.jobs, [(self.database, self._key)]
+        jobs: Jobs[Database] = self.database.state.jobs
+        places = [(self.database, self._key)]
         while True:
             try:
                 return jobs.result((self, name), places, steps, locks=True)

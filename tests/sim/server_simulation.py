@@ -32,7 +32,6 @@ import trio.testing
 from cluster.metadata.commands import ReportVoters
 from cluster.slots import slot_of
 from cluster.transfers import RECLAIM_AFTER_S
-from compat_tests.on_disk import keep_on_disk
 from meridian_resp.config.choices import AppendFsync, EvictionPolicy
 from meridian_resp.server.reactor import Reactor
 from storage.group_state import key_ranges, other_slots
@@ -42,6 +41,7 @@ from tests.harness.fake_cluster import client_port, node_id
 from tests.harness.histories import Error, History, ask
 from tests.harness.joined_servers import Client, JoinedServers, joined
 from tests.harness.mixed_clients import CACHED_BYTES, MixedClients, Mode
+from tests.harness.on_disk import keep_on_disk
 from tests.harness.simulated_server import request
 from tests.sim.caching_clients import CachingClients
 from tests.sim.collection_client import CollectionClient

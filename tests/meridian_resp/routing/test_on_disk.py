@@ -8,7 +8,6 @@ import pytest
 import trio
 from trio.abc import Clock
 
-from compat_tests.on_disk import keep_on_disk
 from meridian_resp.config.choices import Permission
 from meridian_resp.keyspace.collection import Unloaded
 from meridian_resp.keyspace.stored_elements import StoredElements
@@ -16,6 +15,7 @@ from meridian_resp.keyspace.values import Entry
 from tests.harness.collection_model import use_small_limits
 from tests.harness.effort import effort
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.harness.on_disk import keep_on_disk
 from tests.harness.point_commands import Reference, filling, random_commands
 
 #: Server 1 leads their slot.
@@ -32,7 +32,7 @@ def on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     keep_on_disk(monkeypatch)
 
 
-async def compare_across_leaders(seed: int) -> None:
+async def compare_across_leaders(autojump_clock: Clock, seed: int) -> None:
     """Several clients write before the first is committed, so that storage is ticks behind."""
     rng, expected = Random(seed), Reference(enable_debug_command=Permission.YES)
     expected.replies(*filling(TAG))
@@ -72,7 +72,7 @@ async def compare_across_leaders(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(effort(1, 20)))
 async def test_replies_are_those_of_whole_values(autojump_clock: Clock, seed: int) -> None:
-    await compare_across_leaders(seed)
+    await compare_across_leaders(autojump_clock, seed)
 
 
 async def test_the_comparison_finds_an_overlay_that_forgets_uncommitted_changes(
@@ -86,7 +86,7 @@ async def test_the_comparison_finds_an_overlay_that_forgets_uncommitted_changes(
 
     monkeypatch.setattr(StoredElements, "forget_applied", forget)
     with pytest.raises(ExceptionGroup) as caught:
-        await compare_across_leaders(0)
+        await compare_across_leaders(autojump_clock, 0)
     assert caught.group_contains(AssertionError)
 
 

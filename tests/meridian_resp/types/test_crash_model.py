@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 import trio
 
-from compat_tests.on_disk import keep_on_disk
 from meridian_resp.keyspace.values import live_bytes
 from tests.harness.collection_model import (
     KINDS,
@@ -28,6 +27,7 @@ from tests.harness.collection_model import (
 )
 from tests.harness.crashable_files import MODES, CrashableFileSystem
 from tests.harness.effort import effort
+from tests.harness.on_disk import keep_on_disk
 from tests.harness.simulated_server import SimulatedServer, request
 
 ROUNDS = 120

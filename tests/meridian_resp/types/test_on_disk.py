@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import trio
 
-from compat_tests.on_disk import keep_on_disk
 from meridian_resp.config.choices import Permission
 from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.collection import Collection, Unloaded
@@ -22,6 +21,7 @@ from storage.errors import CorruptionError
 from tests.harness.collection_model import parsed, use_small_limits
 from tests.harness.effort import effort
 from tests.harness.failing_files import fail_at
+from tests.harness.on_disk import keep_on_disk
 from tests.harness.point_commands import (
     COMMANDS,
     READING,

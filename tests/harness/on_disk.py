@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import sys
-from pathlib import Path
 
 import pytest
 
-from compat_tests.ports import free_port
-from compat_tests.raw_client import Address
-from compat_tests.servers import Server
 from meridian_resp.__main__ import main
 from meridian_resp.keyspace import on_disk, slices, stored_elements, value_records
 from meridian_resp.keyspace.collection import OwnChange, Unloaded
@@ -34,22 +30,6 @@ def keep_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
             apply(self, change)
 
     monkeypatch.setattr(Unloaded, "apply", apply_without_storage)
-
-
-def on_disk_server(directory: Path, *options: str) -> Server:
-    """Returns a server with `keep_on_disk`, not yet started."""
-    address = Address("127.0.0.1", free_port())
-    command = [
-        sys.executable,
-        "-m",
-        __name__,
-        "--port",
-        str(address.port),
-        "--dir",
-        str(directory),
-    ]
-    command += ["--http-port", str(free_port()), "--enable-debug-command", "yes", *options]
-    return Server("meridian", address, directory, command)
 
 
 if __name__ == "__main__":
