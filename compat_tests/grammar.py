@@ -20,7 +20,7 @@ from random import Random
 #: Each has a rule for its commands, and one with the suffix `_write` that creates values.
 GROUPS = (
     "strings", "bitmaps", "hyperloglogs", "hashes", "lists", "sets", "sorted_sets", "geo",
-    "streams", "keys",
+    "streams", "keys", "long_strings",
 )  # fmt: skip
 CONNECTIONS = 3
 

@@ -454,11 +454,11 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "large-strings",
         "APPEND, SETRANGE, SETBIT, BITFIELD, SET with values from about 1 MB on",
         "changes the value in place; SET of 1 MB takes 2 ms of CPU with appendonly",
-        "writes the whole value to the log: APPEND takes 2 ms of CPU with a value of 1 MB and "
-        "2.5 s with 500 MB, while other clients wait. SET of 1 MB takes 4 ms, and a worker writes "
-        "the value once more into a table",
-        "A record of the log contains the whole value, so that recovery needs no older records. "
-        "Divide growing values among several keys.",
+        "the first change after SET writes the whole value to the log while other clients wait, "
+        "later ones only their pages of 4 KB. SET of 1 MB takes 4 ms, and a worker writes the "
+        "value once more into a table",
+        "A record of the log contains a whole value or page, so that recovery needs no older "
+        "records.",
     ),
     KnownDifference(
         "large-collections",

@@ -21,6 +21,7 @@ SCORES = ["inf", "-inf", "0", "0.1", "-7", "1e308", "5e-324", "9007199254740993"
 SCORED = [word for score in SCORES for word in (score, f"m{score}")]
 VALUES: dict[str, list[list[Any]]] = {
     "strings": [["SET", text] for text in (*NUMBERS, *TEXTS, "007", "abc" * 99_999)],
+    "paged strings": [["SETRANGE", 20_000, text] for text in TEXTS[1:]],
     "lists": [["RPUSH", *NUMBERS, *TEXTS], ["RPUSH", *[f"job:{n % 999}" for n in range(4000)]]],
     "intsets": [["SADD", 5, -(2**bits)] for bits in BITS],
     "sets": [["SADD", *NUMBERS, *TEXTS], ["SADD", *range(2000)]],

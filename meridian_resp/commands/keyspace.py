@@ -64,9 +64,9 @@ def scan_keys(context: Context, arguments: list[bytes]) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     cursor = scan_cursor(arguments[1])
     pattern, count, type_name = scan_options(arguments[2:], with_type=True)
-    kind = None if type_name is None else _kind_of_name(type_name)
+    kinds = None if type_name is None else _kinds_of_name(type_name)
     cursor, found = scan(context.database, cursor, count)
-    keys = [key for key, key_kind in found if kind is None or key_kind == kind]
+    keys = [key for key, kind in found if kinds is None or kind in kinds]
     if pattern != b"*":
         matches = matcher(pattern)
         keys = [key for key in keys if matches(key)]
@@ -112,13 +112,10 @@ def scan_cursor(text: bytes) -> int:
     return -value & UINT64_MAX if found[1] == b"-" else value
 
 
-def _kind_of_name(name: bytes) -> int:
-    """Returns the type with this name, ignoring case; -1 if the name is unknown."""
+def _kinds_of_name(name: bytes) -> list[int]:
+    """Returns the kinds for which TYPE replies with this name, ignoring case."""
     wanted = name.lower()
-    for kind, known in TYPE_NAMES.items():
-        if known.encode() == wanted:
-            return kind
-    return -1
+    return [kind for kind, known in TYPE_NAMES.items() if known.encode() == wanted]
 
 
 @command(

@@ -38,7 +38,11 @@ def look_up(context: Context, key: bytes) -> Live | None:
 
 def read_string(context: Context, key: bytes) -> bytes | None:
     """Like `read`, for a string. Raises CommandError WRONGTYPE."""
-    return string_in(read(context, key))
+    live = look_up(context, key)  # not through `read`, which would cost GET another call
+    if live is None:
+        context.server.notifications.missed(context.database, key)
+        return None
+    return string_in(context.database, key, live)
 
 
 def read_collection(context: Context, key: bytes, collection: type[C]) -> C | None:
@@ -92,4 +96,4 @@ def string_with_expiry(database: Database, key: bytes) -> tuple[bytes | None, in
         CommandError: WRONGTYPE, the key holds another type.
     """
     live = database.get(key)
-    return string_in(live), live.expire_at_ms if isinstance(live, Entry) else 0
+    return string_in(database, key, live), live.expire_at_ms if isinstance(live, Entry) else 0

@@ -67,8 +67,12 @@ class Collection(abc.ABC):
         return self.count
 
     @abc.abstractmethod
-    def apply(self, change: OwnChange) -> None:
-        """Applies a change that was passed to `Effects.change`. Must not fail."""
+    def apply(self, change: OwnChange) -> int | None:
+        """Applies a change that was passed to `Effects.change`. Must not fail.
+
+        If a short command can change long records, returns the former size of those that are
+        written because of this change.
+        """
 
     def remove_range(self, index: int, count: int) -> None:
         """Removes consecutive elements of a list, sorted set or stream. Call `prepare` first."""

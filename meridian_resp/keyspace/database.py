@@ -30,6 +30,7 @@ from meridian_resp.keyspace.expiry_index import BUCKET_MS, ExpiryIndex
 from meridian_resp.keyspace.jobs import Jobs, NotInMemory, Steps
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.on_disk import Need, OnDisk
+from meridian_resp.keyspace.pages import PagedString
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.value_records import live_of, plain_header, write_entry
 from meridian_resp.keyspace.values import (
@@ -157,7 +158,7 @@ class Database:
         Raises:
             CommandError: WRONGTYPE, the key has another type.
         """
-        return string_in(self.get(key))
+        return string_in(self, key, self.get(key))
 
     def get_collection(self, key: bytes, collection: type[C]) -> C | None:
         """Returns the collection at a key, or None.
@@ -569,14 +570,17 @@ class KeyspaceState:
         self.deleted[database, key] = 0
 
 
-def string_in(live: Live | None) -> bytes | None:
-    """Returns the string found by a lookup, or None.
+def string_in(database: Database, key: bytes, live: Live | None) -> bytes | None:
+    """Returns the whole string that `Database.get` has just found, or None.
 
     Raises:
         CommandError: WRONGTYPE, the value has another type.
+        NotInMemory: its pages must be loaded first.
     """
     if live is None or isinstance(live, bytes):
         return live
     if isinstance(live.value, bytes):
         return live.value
+    if live.kind == PagedString.kind:
+        return cast(PagedString, database.value_of(key, live)).whole()
     raise CommandError(WRONG_TYPE)

@@ -14,6 +14,7 @@ _EXPIRES: Final = b"!!expire!!"
 #: The type numbers of Redis.
 _TYPE_NUMBERS: Final = {
     Kind.STRING: 0,
+    Kind.PAGED_STRING: 0,
     Kind.LIST: 1,
     Kind.SET: 2,
     Kind.SORTED_SET: 3,

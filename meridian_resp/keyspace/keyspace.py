@@ -321,12 +321,15 @@ class Keyspace:
             value: Collection = old.value  # type: ignore[assignment] # or Unloaded with a part
             count, content_bytes = value.count, value.content_bytes
             expiring = old.fields_due_ms and value.expiring
-            value.apply(change.change)
+            rewritten = value.apply(change.change)
             if old.fields_due_ms or value.expiring:
                 database.cache_bytes += expiry_bytes(value.expiring) - expiry_bytes(expiring)
                 database.follow_expiries(key, old)
             added, growth = value.count - count, value.content_bytes - content_bytes
             database.cache_bytes += added * value.element_bytes + growth * value.copies
+            if rewritten is not None:
+                self.state.long_bytes += rewritten + max(growth, 0)
+                self.state.written_bytes += rewritten
             if self.state.is_counting:
                 overhead = (added if added > 0 else 1) * (len(key) + OVERHEAD_BYTES)
                 self.state.written_bytes += overhead + growth if growth > 0 else overhead

@@ -17,6 +17,8 @@ class Kind(enum.IntEnum):
     SORTED_SET = RecordType.SORTED_SET
     HASH = RecordType.HASH
     STREAM = RecordType.STREAM
+    #: Clients see it as a string (pages.py).
+    PAGED_STRING = RecordType.PAGED_STRING
     SYSTEM = RecordType.SYSTEM
     #: In memory only: the key does not exist.
     ABSENT = 16
@@ -25,6 +27,7 @@ class Kind(enum.IntEnum):
 #: The replies of TYPE.
 TYPE_NAMES: Final[dict[int, str]] = {
     Kind.STRING: "string",
+    Kind.PAGED_STRING: "string",
     Kind.LIST: "list",
     Kind.SET: "set",
     Kind.SORTED_SET: "zset",

@@ -204,11 +204,15 @@ class Context:
         """
         self.session.changed_in_tick = self.ticks
 
-    def require_protocol(self, version: int, refusal: str) -> None:
-        """Raises CommandError if the cluster uses an older protocol between nodes."""
+    def has_protocol(self, version: int) -> bool:
+        """Returns False if the cluster uses an older protocol between nodes."""
         cluster = self.server.cluster
         current = None if cluster is None else cluster.map()
-        if current is not None and current.protocol < version:
+        return current is None or current.protocol >= version
+
+    def require_protocol(self, version: int, refusal: str) -> None:
+        """Raises CommandError if the cluster uses an older protocol between nodes."""
+        if not self.has_protocol(version):
             raise CommandError(refusal)
 
     def find_writer(self) -> Origin:

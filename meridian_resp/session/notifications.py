@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 _MESSAGES: Final = KeyspaceEvents.KEYSPACE | KeyspaceEvents.KEYEVENT
 _CLASSES: Final = {
     Kind.STRING: KeyspaceEvents.STRING,
+    Kind.PAGED_STRING: KeyspaceEvents.STRING,
     Kind.LIST: KeyspaceEvents.LIST,
     Kind.SET: KeyspaceEvents.SET,
     Kind.SORTED_SET: KeyspaceEvents.SORTED_SET,

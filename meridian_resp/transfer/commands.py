@@ -10,6 +10,7 @@ from meridian_resp.commands.long_work import compute, compute_draft
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.pages import PagedString
 from meridian_resp.keyspace.values import Entry, Live
 from meridian_resp.protocol.replies import OK, Reply, bulk
 from meridian_resp.session.handlers import command
@@ -58,6 +59,8 @@ def encoding_work(value: bytes | Collection) -> int:
     """Returns the cost of `write_payload`, as a number of elements."""
     if isinstance(value, bytes):
         return len(value) // _BYTES_PER_ELEMENT
+    if isinstance(value, PagedString):
+        return value.length // _BYTES_PER_ELEMENT
     return len(value) + value.content_bytes // _BYTES_PER_ELEMENT
 
 

@@ -16,6 +16,7 @@ from typing import Final, cast
 from meridian_resp.errors import CommandError, value_too_long
 from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.keyspace.pages import PagedString
 from meridian_resp.keyspace.slices import slice_length
 from meridian_resp.protocol.numbers import read_double
 from meridian_resp.transfer.encodings import (
@@ -140,6 +141,8 @@ def is_type_of_version(rdb_type: int, version: int) -> bool:
 
 def write_payload(value: bytes | Collection) -> Steps[bytes]:
     """Encodes a value, which must not change in the meantime."""
+    if isinstance(value, PagedString):
+        value = value.whole()
     if isinstance(value, bytes):
         return (
             yield from with_footer([bytes([RdbType.STRING]), encode_length(len(value)), value])

@@ -1,7 +1,7 @@
 """The data types: one package for each, with its value and its commands.
 
-A package defines `VALUE`, the class of its cached values (None for strings, which are plain
-bytes), and `MODULES`, the names of its modules with commands.
+A package defines `VALUE`, the class of its cached values (most strings are plain bytes instead),
+and `MODULES`, the names of its modules with commands.
 """
 
 from __future__ import annotations
@@ -19,4 +19,4 @@ TYPES: Final = ("strings", "hashes", "lists", "sets", "sorted_sets", "streams")
 def collection_classes() -> dict[int, type[Collection]]:
     """The class of each kind of collection, for the keyspace."""
     classes = [import_module(f"{__name__}.{name}").VALUE for name in TYPES]
-    return {value.kind: value for value in classes if value is not None}
+    return {value.kind: value for value in classes}

@@ -13,13 +13,14 @@ from typing import Any, NamedTuple
 import hiredis
 import pytest
 
-from meridian_resp.keyspace import large_collections, sharded_dict, slices, value_records
+from meridian_resp.keyspace import large_collections, pages, sharded_dict, slices, value_records
+from meridian_resp.types.strings import parts
 from storage import memtable
 from tests.harness.histories import Error
 from tests.harness.simulated_server import request
 
-#: Hashes, lists, sets, sorted sets, streams.
-KINDS = "hlszx"
+#: Hashes, lists, sets, sorted sets, streams, strings in pages.
+KINDS = "hlszxp"
 #: The first letter of a key names its type. All are in one slot.
 KEYS = [f"{kind}{number}{{t}}" for kind in KINDS for number in (1, 2)]
 _SCRIPT = """
@@ -30,6 +31,7 @@ return replies
 _READING = {"h": "HGETALL {}", "l": "LRANGE {} 0 -1", "s": "SMEMBERS {}"} | {
     "z": "ZRANGE {} 0 -1 WITHSCORES",
     "x": "XINFO STREAM {} FULL COUNT 0",
+    "p": "GET {}",
 }
 ERROR = "error"
 #: The errors that the model expects.
@@ -47,6 +49,8 @@ def use_small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memtable, "_LAYER_RECORDS", 20)
     monkeypatch.setattr(memtable, "_GROUPING_PUTS", 10)
     monkeypatch.setattr(large_collections, "_FREED_ELEMENTS", 4)
+    monkeypatch.setattr(pages, "PAGE_BYTES", 8)
+    monkeypatch.setattr(parts, "PAGED_BYTES_MIN", 32)
 
 
 def parsed(data: bytes) -> list[Any]:
@@ -162,6 +166,13 @@ def _random_command(rng: Random, kind: str) -> Command:
             *[["XGROUP", "CREATE", key, "g", "0", "MKSTREAM"]] * 2,
             *[["XREADGROUP", "GROUP", "g", "c", "COUNT", low, "STREAMS", key, ">"]] * 3,
         ],
+        "p": [
+            ["SETRANGE", key, str(len(names[0]) * int(pairs[0][1]) % 97), "".join(names)[:130]],
+            ["APPEND", key, names[0]],
+            ["SETBIT", key, str(int(pairs[0][1]) * 136 + 7), str(len(names) % 2)],
+            ["GETRANGE", key, low, str(int(low) + 20)],
+            ["STRLEN", key],
+        ],
     }[kind]
     general = [["DEL", key], ["RENAME", key, other], ["COPY", key, other, "REPLACE"], reading(key)]
     general.append(["EXPIRE", key, "100000"] if rng.random() < 0.8 else ["SET", key, "text"])
@@ -185,6 +196,8 @@ def _run(state: State, command: Command) -> Any:
             return 0 if name == "COPY" else ERROR
         state[words[0]] = copy.copy(state[key]) if name == "COPY" else state.pop(key)
         return 1 if name == "COPY" else "OK"
+    if key[0] == "p":
+        return _run_on_string(state, key, name, words)
     if key[0] == "x":
         return ERROR if isinstance(state.get(key), str) else _run_on_stream(state, key, command)
     sources = {"SUNIONSTORE": words, "ZRANGESTORE": words[:1]}.get(name, [key])
@@ -199,6 +212,25 @@ def _run(state: State, command: Command) -> Any:
     if not value:
         del state[key]
     return reply
+
+
+def _run_on_string(state: State, key: str, name: str, words: tuple[str, ...]) -> Any:
+    old: str = state.get(key, "")
+    match name:
+        case "GET":
+            return state.get(key)
+        case "STRLEN":
+            return len(old)
+        case "GETRANGE":
+            return old[int(words[0]) : int(words[1]) + 1]
+        case "SETBIT":  # only the lowest bit of a byte, so that the text stays ASCII
+            at = int(words[0]) // 8
+            byte = ord(old[at : at + 1] or "\0")
+            piece = chr(byte & ~1 | int(words[1]))
+        case _:
+            at, piece = len(old) if name == "APPEND" else int(words[0]), words[-1]
+    state[key] = old[:at].ljust(at, "\0") + piece + old[at + len(piece) :]
+    return byte & 1 if name == "SETBIT" else len(state[key])
 
 
 class _Stream(NamedTuple):

@@ -149,7 +149,7 @@ def _object(context: Context, arguments: list[bytes]) -> Outcome:
     key = arguments[2]
     # Tests use this command to see that an expired string is not deleted yet.
     stored = context.database.peek(key)
-    is_string = isinstance(stored, bytes) or stored.kind == Kind.STRING
+    is_string = isinstance(stored, bytes) or stored.kind in (Kind.STRING, Kind.PAGED_STRING)
     live = stored if is_string else context.database.get(key)
     if live is None:
         raise CommandError(NO_SUCH_KEY)

@@ -13,6 +13,7 @@ from meridian_resp.commands.declarations import KEY, READ, integer, word
 from meridian_resp.commands.long_work import in_parts, store
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError
+from meridian_resp.keyspace.database import string_in
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.values import Entry
@@ -280,4 +281,6 @@ def _named_value(context: Context, pattern: bytes, element: bytes) -> bytes | No
         if isinstance(live, Entry) and live.kind == Kind.HASH:
             value = context.database.value_of(key, live)
         return value.fields.get(field) if isinstance(value, Hash) else None
+    if isinstance(live, Entry) and live.kind == Kind.PAGED_STRING:
+        return string_in(context.database, key, live)
     return value if isinstance(value, bytes) else None

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-VALUE: Final = None
+from meridian_resp.keyspace.pages import PagedString
+
+VALUE: Final = PagedString
 MODULES: Final = (
     "commands", "conditions", "ranges", "numbers", "lcs", "bitmaps", "bitfields", "hyperloglogs",
 )  # fmt: skip

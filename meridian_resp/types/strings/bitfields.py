@@ -12,13 +12,20 @@ from meridian_resp.commands.arguments import (
     integer_argument,
 )
 from meridian_resp.commands.declarations import KEY, READ, integer, word
-from meridian_resp.commands.reading import read_string, string_with_expiry
 from meridian_resp.errors import SYNTAX, CommandError
+from meridian_resp.keyspace.pages import PagedView
 from meridian_resp.protocol.replies import Array, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.strings.bitmaps import offset_argument, read_bits
+from meridian_resp.types.strings.parts import (
+    Text,
+    as_stored,
+    put_pages,
+    read_text,
+    text_with_expiry,
+)
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -60,10 +67,10 @@ class Operation:
     operand: int
     overflow: bytes
 
-    def read(self, value: bytes | bytearray) -> int:
+    def read(self, value: Text | bytearray) -> int:
         return self._wrapped(read_bits(value, self.start, self.stop))
 
-    def run(self, value: bytearray) -> Reply:
+    def run(self, value: bytearray | PagedView) -> Reply:
         """Changes the value, which must be long enough, and returns the reply."""
         old = self.read(value)
         if self.name == b"GET":
@@ -95,7 +102,7 @@ class Operation:
 @command(
     "BITFIELD", arity=-2, flags=Flag.WRITE | Flag.DENYOOM, group=Group.BITMAP, since="3.2.0",
     summary="Reads, sets and increments integers inside a string.",
-    complexity="O(1) per operation; a change is O(N) where N is the length of the string.",
+    complexity="O(1) per operation",
     keys=[
         Keys(
             ("RW", "access", "update", "variable_flags"),
@@ -113,12 +120,21 @@ def bitfield(context: Context, arguments: list[bytes]) -> Reply:
     length = max([(one.stop + 7) >> 3 for one in operations if one.name != b"GET"], default=0)
     if not length:
         return _read(context, arguments[1], operations)
-    old, expire_at_ms = string_with_expiry(context.database, arguments[1])
+    key = arguments[1]
+    old, expire_at_ms = text_with_expiry(context.database, key)
     check_grown_value(context, length)
-    value = bytearray((old or b"").ljust(length, b"\0"))
-    replies = [operation.run(value) for operation in operations]
-    if bytes(value) != old:
-        context.effects.put_string(context.database, arguments[1], bytes(value), expire_at_ms)
+    text = as_stored(context, key, old, length)
+    if isinstance(text, PagedView):
+        if length > len(text):
+            text[length - 1 : length] = b"\0"
+        replies = [operation.run(text) for operation in operations]
+        if text.written:
+            put_pages(context, key, old, expire_at_ms, text)
+    else:
+        value = bytearray(text.ljust(length, b"\0"))
+        replies = [operation.run(value) for operation in operations]
+        if bytes(value) != old:
+            context.effects.put_string(context.database, key, bytes(value), expire_at_ms)
     return Array(replies)
 
 
@@ -137,7 +153,7 @@ def bitfield_read_only(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _read(context: Context, key: bytes, operations: list[Operation]) -> Reply:
-    value = read_string(context, key) or b""
+    value = read_text(context, key) or b""
     return Array([integer_reply(operation.read(value)) for operation in operations])
 
 

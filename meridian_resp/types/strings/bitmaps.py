@@ -13,12 +13,12 @@ from meridian_resp.commands.arguments import (
     switch_argument,
 )
 from meridian_resp.commands.declarations import KEY, READ, READ_AND_UPDATE, integer, word
-from meridian_resp.commands.reading import read_string, string_with_expiry
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.protocol.replies import MINUS_ONE, ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.types.strings.parts import Text, read_text, text_with_expiry, write_part
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -42,7 +42,7 @@ def offset_argument(context: Context, text: bytes, unit_bits: int = 1) -> int:
     return offset
 
 
-def read_bits(value: bytes | bytearray, start: int, stop: int) -> int:
+def read_bits(value: Text | bytearray, start: int, stop: int) -> int:
     """Returns the bits in [start, stop) as a number. Bits beyond the value are zero."""
     first, end = start >> 3, (stop + 7) >> 3
     number = int.from_bytes(value[first:end].ljust(end - first, b"\0"))
@@ -57,27 +57,28 @@ def read_bits(value: bytes | bytearray, start: int, stop: int) -> int:
 def getbit(context: Context, arguments: list[bytes]) -> Reply:
     """GETBIT key offset."""
     offset = offset_argument(context, arguments[2])
-    return integer_reply(read_bits(read_string(context, arguments[1]) or b"", offset, offset + 1))
+    return integer_reply(read_bits(read_text(context, arguments[1]) or b"", offset, offset + 1))
 
 
 @command(
     "SETBIT", arity=4, flags=Flag.WRITE | Flag.DENYOOM, group=Group.BITMAP, since="2.2.0",
     summary="Sets or clears one bit of a string and returns its former value.",
-    complexity="O(N) where N is the length of the string.", keys=[READ_AND_UPDATE],
+    complexity="O(1)", keys=[READ_AND_UPDATE],
     categories=["@bitmap"], arguments=[KEY, integer("offset"), integer("value")],
 )  # fmt: skip
 def setbit(context: Context, arguments: list[bytes]) -> Reply:
     """SETBIT key offset value."""
     offset = offset_argument(context, arguments[2])
     bit = bounded_integer_argument(arguments[3], 0, 1, BAD_BIT)
-    old, expire_at_ms = string_with_expiry(context.database, arguments[1])
-    old, index = old or b"", offset >> 3
-    former = read_bits(old, offset, offset + 1)
-    if former != bit or index >= len(old):
+    old, expire_at_ms = text_with_expiry(context.database, arguments[1])
+    index, shift = offset >> 3, ~offset & 7
+    present = (old or b"")[index : index + 1]
+    byte = int.from_bytes(present)
+    former = byte >> shift & 1
+    if former != bit or not present:
         check_grown_value(context, index + 1)
-        value = bytearray(old.ljust(index + 1, b"\0"))
-        value[index] ^= (former ^ bit) << (~offset & 7)
-        context.effects.put_string(context.database, arguments[1], bytes(value), expire_at_ms)
+        piece = (byte ^ (former ^ bit) << shift).to_bytes()
+        write_part(context, arguments[1], old, expire_at_ms, index, piece)
     return integer_reply(former)
 
 
@@ -94,11 +95,11 @@ def setbit(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def bitcount(context: Context, arguments: list[bytes]) -> Reply:
     """BITCOUNT key [start end [BYTE|BIT]]."""
-    value = read_string(context, arguments[1])
+    value = read_text(context, arguments[1])
     if value is None:
         return ZERO
     if len(arguments) == 2:
-        return integer_reply(int.from_bytes(value).bit_count())
+        return integer_reply(int.from_bytes(value[:]).bit_count())
     if len(arguments) not in (4, 5):
         raise CommandError(SYNTAX)
     first, last = integer_argument(arguments[2]), integer_argument(arguments[3])
@@ -128,7 +129,7 @@ def bitpos(context: Context, arguments: list[bytes]) -> Reply:
     bit = integer_argument(arguments[2])
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
-    value = read_string(context, arguments[1])
+    value = read_text(context, arguments[1])
     if value is None:
         return MINUS_ONE if bit else ZERO
     if len(arguments) > 6:
@@ -162,12 +163,12 @@ def bitop(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError(SYNTAX)
     if name == b"NOT" and len(arguments) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
-    sources = [read_string(context, key) or b"" for key in arguments[3:]]
+    sources = [read_text(context, key, is_whole=True) or b"" for key in arguments[3:]]
     if name == b"NOT":
-        result = sources[0].translate(_INVERTED)
+        result = sources[0][:].translate(_INVERTED)
     else:
         # In little-endian order, shorter strings are padded with zeros at their end.
-        numbers = (int.from_bytes(source, "little") for source in sources)
+        numbers = (int.from_bytes(source[:], "little") for source in sources)
         result = reduce(_OPERATIONS[name], numbers).to_bytes(max(map(len, sources)), "little")
     if result:
         context.effects.put_string(context.database, arguments[2], result)
@@ -180,7 +181,7 @@ def _unit_bits(option: list[bytes]) -> int:
     return 1 if option and switch_argument(option[0], b"BIT", b"BYTE") else 8
 
 
-def _bit_range(value: bytes, first: int, last: int, unit_bits: int) -> tuple[int, int]:
+def _bit_range(value: Text, first: int, last: int, unit_bits: int) -> tuple[int, int]:
     """Converts inclusive indexes, which may be negative, to a range [start, stop) of bits."""
     length = len(value) * 8 // unit_bits
     start = max(first + length, 0) if first < 0 else first

@@ -29,13 +29,15 @@ from meridian_resp.commands.declarations import (
 )
 from meridian_resp.commands.reading import read_string
 from meridian_resp.errors import SYNTAX, CommandError, value_too_long, wrong_arguments
-from meridian_resp.keyspace.database import SHARD_MASK, string_in
+from meridian_resp.keyspace.database import SHARD_MASK
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Array, Reply, bulk
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.strings.conditions import COMPARISON_ARGUMENTS, COMPARISONS, is_met
+from meridian_resp.types.strings.parts import read_text
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.changes import Change
@@ -259,7 +261,7 @@ def getex(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def strlen(context: Context, arguments: list[bytes]) -> Reply:
     """STRLEN key."""
-    return integer_reply(len(read_string(context, arguments[1]) or b""))
+    return integer_reply(len(read_text(context, arguments[1]) or b""))
 
 
 @command(
@@ -275,6 +277,7 @@ def mget(context: Context, arguments: list[bytes]) -> Reply:
     items: list[Reply] = []
     misses = 0
     has_null = False
+    paged: list[int] = []
     for index in range(1, len(arguments)):
         live = database_get(arguments[index])
         misses += live is None
@@ -286,10 +289,15 @@ def mget(context: Context, arguments: list[bytes]) -> Reply:
             items.append(None)
             if live is None:
                 context.server.notifications.missed(context.database, arguments[index])
+            elif isinstance(live, Entry) and live.kind == Kind.PAGED_STRING:
+                context.database.value_of(arguments[index], live)
+                paged.append(index)
     counters = context.keyspace.counters
     counters.misses += misses
     counters.hits += len(items) - misses
     if has_null:
+        for index in paged:  # only now, because each load makes the command run again
+            items[index - 1] = bulk(context.database.get_string(arguments[index]) or b"")
         return Array(items)
     return b"*%d\r\n%b" % (len(items), b"".join(items))  # type: ignore[arg-type] # no null in it
 
@@ -401,7 +409,7 @@ class StringOptions:
     def allows(self, database: Database, key: bytes) -> bool:
         """Returns whether a key meets the condition. Raises CommandError."""
         if self.condition in COMPARISONS:
-            return is_met(self.condition, self.operand, string_in(database.get(key)))
+            return is_met(self.condition, self.operand, database.get_string(key))
         return (database.expire_at_ms(key) is None) == (self.condition == b"NX")
 
     def expire_at_ms(self, context: Context, name: str) -> int:

@@ -13,10 +13,10 @@ from meridian_resp.commands.declarations import KEY, READ, VALUE
 from meridian_resp.commands.reading import read_string
 from meridian_resp.errors import CommandError, wrong_arguments
 from meridian_resp.keyspace.database import string_in
-from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.replies import ONE, ZERO, Reply, bulk
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.types.strings.parts import is_string
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -70,13 +70,12 @@ def delex(context: Context, arguments: list[bytes]) -> Reply:
     if live is None:
         return ZERO
     if len(arguments) == 4:
-        value = live.value if isinstance(live, Entry) else live
-        if not isinstance(value, bytes):
+        if not is_string(live):
             raise CommandError("ERR Key should be of string type if conditions are specified")
         comparison = arguments[2].upper()
         if comparison not in COMPARISONS:
             raise CommandError("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
-        if not is_met(comparison, arguments[3], value):
+        if not is_met(comparison, arguments[3], string_in(context.database, arguments[1], live)):
             return ZERO
     context.effects.delete(context.database, arguments[1])
     return ONE
@@ -90,7 +89,7 @@ def delex(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def delifeq(context: Context, arguments: list[bytes]) -> Reply:
     """DELIFEQ key value."""
-    if string_in(context.database.get(arguments[1])) != arguments[2]:
+    if context.database.get_string(arguments[1]) != arguments[2]:
         return ZERO
     context.effects.delete(context.database, arguments[1])
     return ONE

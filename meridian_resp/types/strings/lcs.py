@@ -21,12 +21,14 @@ from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import integer, word
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, CommandError
+from meridian_resp.keyspace.database import string_in
 from meridian_resp.keyspace.values import Live
 from meridian_resp.protocol.replies import Map, Reply, array, bulk
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.types.strings.parts import is_string
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -87,7 +89,8 @@ class Subsequence:
 def lcs(context: Context, arguments: list[bytes]) -> Outcome:
     """LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]."""
     values = [read(context, key) for key in arguments[1:3]]
-    first, second = _string(values[0]), _string(values[1])
+    first = _string(context, arguments[1], values[0])
+    second = _string(context, arguments[2], values[1])
     options = _parse_options(arguments)
     cells = (len(first) + 1) * (len(second) + 1)
     if cells * REDIS_CELL_BYTES > context.settings.proto_max_bulk_len_bytes:
@@ -96,14 +99,10 @@ def lcs(context: Context, arguments: list[bytes]) -> Outcome:
     return outcome if cells > CELLS_AT_ONCE else run_to_end(outcome)
 
 
-def _string(live: Live | None) -> bytes:
-    if live is None:
-        return b""
-    if isinstance(live, bytes):
-        return live
-    if not isinstance(live.value, bytes):
+def _string(context: Context, key: bytes, live: Live | None) -> bytes:
+    if live is not None and not is_string(live):
         raise CommandError(NOT_STRINGS)
-    return live.value
+    return string_in(context.database, key, live) or b""
 
 
 def _parse_options(arguments: list[bytes]) -> LcsOptions:

@@ -195,7 +195,7 @@ def keep_expired_fields(patch: pytest.MonkeyPatch) -> None:
     [
         (scan_in_an_order_of_the_node, 0, "wrong elements in .SCAN"),
         (compare_at_any_index, 0, "the copies differ"),
-        (evict_keys_without_expiry, 1, "wrong (reply|elements)"),
+        (evict_keys_without_expiry, 1, "wrong (reply|elements|copy)"),
         (evict_without_logging, 1, "is back|wrong number of keys|is stale"),
         (load_nothing_after_a_takeover, 1, "exceeds maxmemory"),
         (redirect_a_forwarded_request, 2, "wrong reply"),

@@ -120,14 +120,14 @@ async def test_a_pop_of_a_client_that_leaves_during_the_load_takes_nothing(
 async def test_random_requests_across_changes_of_leader(autojump_clock: Clock, seed: int) -> None:
     rng, state = Random(seed), model.State()
     async with joined(4) as servers:
-        for number in range(120):
+        for number in range(150):
             if number % 30 == 15:
                 servers.kill(3)  # the leader of the model's keys
                 await trio.sleep(2)
             elif number % 30 == 29:
                 await servers.start(3)
                 await servers.settle()
-            request = model.random_request(rng, "hlsz"[number // 30])
+            request = model.random_request(rng, "hlszp"[number // 30])
             if number % 10 == 9:
                 request = model.READ_ALL
             socket = servers.connect(rng.choice(list(servers.running))).socket

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from trio.abc import Clock
 
+from meridian_resp.types.strings import parts
 from tests.harness.joined_servers import KEYS, joined
 from tests.harness.simulated_server import SimulatedServer, request
 
@@ -18,6 +19,7 @@ WRITES = {
     "expiring": "redis.call('setex', i, 100, s)",
     "setrange": "redis.call('setrange', i, 10000, 'x')",
     "growth": "redis.call('set', i, '') redis.call('setrange', i, 10000, 'x')",
+    "pages": "redis.call('setrange', i, 20000, s)",
     "elements": "redis.call('hset', 'hash', i, s)",
     "queue": "redis.call('rpush', 'large', '') redis.call('lpop', 'large')",
     "collections": "redis.call('sadd', i, s)",
@@ -44,6 +46,12 @@ def server() -> SimulatedServer:
     return SimulatedServer(transaction_size_max_bytes=LIMIT, storage=storage).open()
 
 
+@pytest.fixture
+def whole_strings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes SETRANGE write its gap of zeros, which pages leave out."""
+    monkeypatch.setattr(parts, "PAGED_BYTES_MIN", 1 << 30)
+
+
 @pytest.mark.parametrize("body", WRITES.values(), ids=WRITES)
 def test_an_endless_loop_of_writes_is_undone(server: SimulatedServer, body: str) -> None:
     client = server.connect()
@@ -55,6 +63,7 @@ def test_an_endless_loop_of_writes_is_undone(server: SimulatedServer, body: str)
         assert found == b":3\r\n$3\r\nold\r\n$1\r\n0\r\n"
 
 
+@pytest.mark.usefixtures("whole_strings")
 def test_the_last_write_of_a_function_counts(server: SimulatedServer) -> None:
     client = server.connect()
     body = "redis.call('setrange', 'a', 6e5, 1) redis.call('copy', 'a', 'b')"
@@ -80,6 +89,7 @@ def test_a_value_counts_again_after_each_scan(server: SimulatedServer) -> None:
     assert server.ask(client, loop(body, 200)).startswith(UNDONE)
 
 
+@pytest.mark.usefixtures("whole_strings")
 def test_a_scan_does_not_count_the_writes_before_its_script(server: SimulatedServer) -> None:
     writes = [f"SETRANGE {key} 500000 x" for key in "abc"] + [f"EXPIRE {key} 9" for key in "abc"]
     assert b"-" not in server.ask(server.connect(), *writes, loop("redis.call('scan', 0)", 2))
@@ -128,6 +138,7 @@ def test_no_reader_waits_behind_an_undone_entry(server: SimulatedServer) -> None
     ],
     ids=["commands", "scripts"],
 )
+@pytest.mark.usefixtures("whole_strings")
 def test_the_writes_of_a_transaction_count_together(
     server: SimulatedServer, commands: list[str | bytes]
 ) -> None:
@@ -159,6 +170,7 @@ def test_pipelined_scripts_do_not_add_up_to_a_batch_that_the_log_refuses() -> No
 
 
 @pytest.mark.parametrize("number", [1, 4], ids=["leader", "forwarded"])
+@pytest.mark.usefixtures("whole_strings")
 async def test_no_replica_has_undone_writes(number: int, autojump_clock: Clock) -> None:
     key, push = KEYS[1], "redis.call('rpush', KEYS[1], s)"
     async with joined(4, transaction_size_max_bytes=LIMIT) as servers:

@@ -444,7 +444,10 @@ def test_a_slow_log_threshold_times_each_command() -> None:
 
 
 @pytest.mark.parametrize("is_plain", [True, False])
-def test_a_turn_ends_after_16_mb_of_appends(is_plain: bool) -> None:
+def test_a_turn_ends_after_16_mb_of_appends(
+    is_plain: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("meridian_resp.types.strings.parts.PAGED_BYTES_MIN", 1 << 30)
     server = SimulatedServer().open()
     client = server.connect()
     if not is_plain:

@@ -25,7 +25,7 @@ def test_an_undone_write_invalidates_nothing_and_the_key_stays_tracked() -> None
     server = SimulatedServer(transaction_size_max_bytes=1 << 16).open()
     cache, writer = tracking(server), server.connect()
     server.ask(cache, "GET k")
-    assert server.ask(writer, "EVAL redis.call('setrange','k',500000,'x') 0").startswith(b"-")
+    assert server.ask(writer, "EVAL redis.call('set','k',('x'):rep(5e5)) 0").startswith(b"-")
     assert server.ask(cache, "PING") == b"+PONG\r\n"
     assert server.ask(writer, "SET k 1") == b"+OK\r\n"
     assert cache.take() == KEY
