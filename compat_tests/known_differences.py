@@ -497,7 +497,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "cluster-several-slots",
-        "MGET, MSET, DEL, UNLINK, EXISTS, TOUCH with keys of several slots; KEYS, SCAN, RANDOMKEY",
+        "MGET, JSON.MGET, MSET, DEL, UNLINK, EXISTS, TOUCH with keys of several slots; KEYS, "
+        "SCAN, RANDOMKEY",
         "CROSSSLOT; the last three cover one node",
         "cover the whole cluster and are atomic per slot only. With cluster-redirects yes, they "
         "behave as in Redis",
@@ -551,6 +552,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "failure detector; MYSHARDID; CLUSTER INFO ends with the epoch of the map; a node "
         "is the master of some ranges and a replica of others",
         "Ids are UUIDs. Failures are detected by gossip and heartbeats, not by votes.",
+    ),
+    KnownDifference(
+        "json",
+        "JSON.*, ACL CAT",
+        "has these commands and the category json only with the module RedisJSON",
+        "has them built in, with a few [differences](json.md#differences-from-redisjson). INFO "
+        "and HELLO list no module",
+        "Clients send the commands, or look them up with COMMAND INFO.",
     ),
     KnownDifference(
         "own-commands",

@@ -46,6 +46,7 @@ class RecordType(enum.IntEnum):
     SORTED_SET = 3
     HASH = 4
     STREAM = 5
+    JSON = 6
     PAGED_STRING = 7
     ELEMENT = 14  # of a collection of any type
     SYSTEM = 15

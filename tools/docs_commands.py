@@ -24,7 +24,7 @@ def commands_page() -> str:
         members = sorted((it for it in specs if it.group is group), key=lambda it: it.name)
         if not members:
             continue
-        title = group.value.replace("-", " ").capitalize()
+        title = "JSON" if group is Group.JSON else group.value.replace("-", " ").capitalize()
         parts.append(
             f"\n## {title}\n\n| command | meaning | complexity | since |\n|---|---|---|---|\n"
         )

@@ -115,7 +115,7 @@ def scan_cursor(text: bytes) -> int:
 def _kinds_of_name(name: bytes) -> list[int]:
     """Returns the kinds for which TYPE replies with this name, ignoring case."""
     wanted = name.lower()
-    return [kind for kind, known in TYPE_NAMES.items() if known.encode() == wanted]
+    return [kind for kind, known in TYPE_NAMES.items() if known.lower().encode() == wanted]
 
 
 @command(

@@ -32,6 +32,7 @@ QUICK: Final = FRAME | Flag.FAST | Flag.ALLOW_BUSY
 #: Commands that need the elements of their keys.
 _ELEMENT_GROUPS: Final = (
     Group.HASH, Group.LIST, Group.SET, Group.SORTED_SET, Group.GEO, Group.STREAM, Group.SCRIPTING,
+    Group.JSON,
 )  # fmt: skip
 _ELEMENT_COMMANDS: Final = frozenset({"copy", "move", "rename", "renamenx", "sort", "sort_ro"})
 #: Commands that do not load a large collection, besides those of streams (keyspace/on_disk.py).

@@ -19,6 +19,7 @@ _TYPE_NUMBERS: Final = {
     Kind.SET: 2,
     Kind.SORTED_SET: 3,
     Kind.HASH: 4,
+    Kind.JSON: 5,
     Kind.STREAM: 6,
 }
 

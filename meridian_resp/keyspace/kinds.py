@@ -19,6 +19,7 @@ class Kind(enum.IntEnum):
     STREAM = RecordType.STREAM
     #: Clients see it as a string (pages.py).
     PAGED_STRING = RecordType.PAGED_STRING
+    JSON = RecordType.JSON
     SYSTEM = RecordType.SYSTEM
     #: In memory only: the key does not exist.
     ABSENT = 16
@@ -33,4 +34,5 @@ TYPE_NAMES: Final[dict[int, str]] = {
     Kind.SORTED_SET: "zset",
     Kind.HASH: "hash",
     Kind.STREAM: "stream",
+    Kind.JSON: "ReJSON-RL",
 }

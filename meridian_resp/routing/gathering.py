@@ -37,7 +37,9 @@ if TYPE_CHECKING:
     Ask = Callable[[list[MapPartition], list[bytes]], Awaitable[list[bytes]]]
 
 #: Commands whose keys may have several slots.
-SPLIT_COMMANDS: Final = frozenset({"del", "exists", "mget", "mset", "touch", "unlink"})
+SPLIT_COMMANDS: Final = frozenset(
+    {"del", "exists", "mget", "mset", "touch", "unlink", "json.mget"}
+)
 _RETRY_S: Final = 0.1
 #: How often a command starts again because a partition was split meanwhile.
 _ATTEMPTS_MAX: Final = 50
@@ -83,10 +85,11 @@ class Gathering:
         self, session: Session, spec: CommandSpec, arguments: list[bytes], level: str
     ) -> PendingReply:
         """Sends one of `SPLIT_COMMANDS` as one request per slot. Raises CommandError."""
-        step = spec.keys[0].step
+        # The arguments from `end` on follow the keys, and belong to each request.
+        step, end = spec.keys[0].step, len(arguments) + 1 + spec.keys[0].last
         if (len(arguments) - 1) % step:
             raise CommandError(wrong_arguments(spec.name))
-        slots = [slot_of(key) for key in arguments[1::step]]
+        slots = [slot_of(key) for key in arguments[1:end:step]]
         commands: dict[int, list[bytes]] = {}
         for index, slot in enumerate(slots):
             self._routing.partition_of(slot)
@@ -94,7 +97,9 @@ class Gathering:
             commands.setdefault(slot, [arguments[0]]).extend(arguments[start : start + step])
         is_write = bool(spec.flags & WRITING)
         requests = {
-            slot: self._forwarding.forward(session, slot, [command], level, is_write)
+            slot: self._forwarding.forward(
+                session, slot, [command + arguments[end:]], level, is_write
+            )
             for slot, command in commands.items()
         }
         pending = [request for request in requests.values() if not request.is_settled]
@@ -295,7 +300,7 @@ def _raise_errors(replies: list[bytes], *, is_write: bool) -> None:
 
 def _join(spec: CommandSpec, slots: list[int], replies: dict[int, bytes]) -> bytes:
     """Returns the reply of a command that was split. `slots` are those of its keys."""
-    if spec.name == "mget":
+    if spec.name in ("mget", "json.mget"):
         by_slot = {slot: [*_strings(one, allows_null=True)] for slot, one in replies.items()}
         values = [by_slot[slot].pop() for slot in reversed(slots) if by_slot[slot]]
         if len(values) == len(slots) and not any(by_slot.values()):

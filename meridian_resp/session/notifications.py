@@ -29,6 +29,7 @@ _CLASSES: Final = {
     Kind.SORTED_SET: KeyspaceEvents.SORTED_SET,
     Kind.HASH: KeyspaceEvents.HASH,
     Kind.STREAM: KeyspaceEvents.STREAM,
+    Kind.JSON: KeyspaceEvents.MODULE,
 }
 #: Events of keys of all types.
 _GENERIC: Final = frozenset(
@@ -76,7 +77,7 @@ class Notifications:
         if is_new or not _REPLACING.isdisjoint(names):
             self._publish(KeyspaceEvents.NEW, "new", database, key)
         for event in names:
-            kind = KeyspaceEvents.GENERIC if event in _GENERIC else _class_of(change)
+            kind = KeyspaceEvents.GENERIC if event in _GENERIC else _class_of(event, change)
             self._publish(kind, event, database, key)
         if isinstance(change, Elements) and database.is_absent(key):
             self._publish(KeyspaceEvents.GENERIC, "del", database, key)
@@ -114,7 +115,7 @@ class Notifications:
             publish(b"__keyevent@%d__:%b" % (database.index, name), key)
 
 
-def _class_of(change: Change) -> KeyspaceEvents:
+def _class_of(event: str, change: Change) -> KeyspaceEvents:
     if isinstance(change, (Elements, Entry)):
         return _CLASSES[Kind(change.kind)]
-    return KeyspaceEvents.STRING
+    return KeyspaceEvents.MODULE if event == "json.del" else KeyspaceEvents.STRING

@@ -78,6 +78,7 @@ class Group(enum.Enum):
     BITMAP = "bitmap"
     HYPERLOGLOG = "hyperloglog"
     GEO = "geo"
+    JSON = "json"
     PUBSUB = "pubsub"
     TRANSACTIONS = "transactions"
     CONNECTION = "connection"
@@ -191,7 +192,7 @@ class CommandSpec:
 CATEGORY_ORDER: Final = (
     "@keyspace", "@read", "@write", "@set", "@sortedset", "@list", "@hash", "@string",
     "@bitmap", "@hyperloglog", "@geo", "@stream", "@pubsub", "@admin", "@fast", "@slow",
-    "@blocking", "@dangerous", "@connection", "@transaction", "@scripting",
+    "@blocking", "@dangerous", "@connection", "@transaction", "@scripting", "@json",
 )  # fmt: skip
 
 

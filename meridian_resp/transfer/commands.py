@@ -17,6 +17,7 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.transfer.payloads import PayloadReader, write_payload
 from meridian_resp.types.hashes.expiry import check_protocol
+from meridian_resp.types.json.work import check_json_protocol
 from meridian_resp.types.streams.adding import check_creation
 
 if TYPE_CHECKING:
@@ -103,6 +104,8 @@ def restore(context: Context, arguments: list[bytes]) -> Reply:
         value, draft = compute_draft(context, arguments, key, (), len(payload), steps)
         if value.kind == Kind.STREAM:
             check_creation(context)
+        if value.kind == Kind.JSON:
+            check_json_protocol(context)
         if value.expiring:
             check_protocol(context)
         live = Entry(value.kind, value, expire_at_ms)

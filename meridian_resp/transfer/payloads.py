@@ -19,6 +19,7 @@ from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.pages import PagedString
 from meridian_resp.keyspace.slices import slice_length
 from meridian_resp.protocol.numbers import read_double
+from meridian_resp.transfer.documents import DocumentReader, write_document
 from meridian_resp.transfer.encodings import (
     BAD_FORMAT,
     Cursor,
@@ -40,6 +41,7 @@ from meridian_resp.transfer.hashes import (
 )
 from meridian_resp.transfer.streams import StreamReader, write_stream
 from meridian_resp.types.hashes.value import Hash
+from meridian_resp.types.json.value import Document
 from meridian_resp.types.lists.value import List, Splice
 from meridian_resp.types.sets.value import Set
 from meridian_resp.types.sorted_sets.value import SortedSet
@@ -79,6 +81,7 @@ class RdbType(enum.IntEnum):
     SORTED_SET_TEXT = 3
     HASH = 4
     SORTED_SET = 5
+    MODULE = 7
     HASH_ZIPMAP = 9
     LIST_ZIPLIST = 10
     SET_INTSET = 11
@@ -151,6 +154,8 @@ def write_payload(value: bytes | Collection) -> Steps[bytes]:
         return (
             yield from with_footer([bytes([RdbType.STREAM]), *(yield from write_stream(value))])
         )
+    if isinstance(value, Document):
+        return (yield from with_footer([bytes([RdbType.MODULE]), *write_document(value)]))
     if isinstance(value, Hash) and value.expiring:
         pieces = [bytes([RdbType.EXPIRING_HASH]), *(yield from write_hash(value))]
         return (yield from with_footer(pieces, EXPIRING_VERSION))
@@ -202,6 +207,11 @@ class PayloadReader:
         cursor, rdb_type = self._cursor, (yield from self._read_type())
         if rdb_type in STREAM_REVISIONS:
             return (yield from self._read_stream(STREAM_REVISIONS[rdb_type]))
+        if rdb_type == RdbType.MODULE:
+            string = partial(self._string, is_value=False)
+            document = yield from DocumentReader(cursor, string, self._check_length).read()
+            require(cursor.at == cursor.end)
+            return document
         if rdb_type in _EXPIRING_HASHES:
             made = yield from _EXPIRING_HASHES[rdb_type](cursor, self._string, self._check)
             require(cursor.at == cursor.end)

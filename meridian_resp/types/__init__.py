@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Collection
 
 #: The packages of all data types. A new type is registered here.
-TYPES: Final = ("strings", "hashes", "lists", "sets", "sorted_sets", "streams")
+TYPES: Final = ("strings", "hashes", "lists", "sets", "sorted_sets", "streams", "json")
 
 
 def collection_classes() -> dict[int, type[Collection]]:

@@ -71,11 +71,20 @@ STREAMS: Ticks = (
     ("XGROUP DELCONSUMER s g c", "XGROUP DESTROY h g"),
     ("SET h string", "DEL h", "XGROUP CREATE h again $ MKSTREAM"),
 )
+DOCUMENTS: Ticks = (
+    ('JSON.SET h $ {"a":[1],"s":""}',),
+    ("JSON.ARRAPPEND h a 2", "JSON.NUMINCRBY h $.a[*] 0.5"),
+    ("COPY h copy", f'JSON.STRAPPEND h s "{"x" * 2000}"'),
+    ("JSON.MSET h $.n 1 copy $.n 2", "SET s text"),
+    ("MULTI", 'JSON.MERGE h $ {"s":null}', "RENAME copy s", "EXEC"),
+    ("PEXPIREAT s 1900000000000", "JSON.CLEAR s a"),
+    ("JSON.DEL h $.*", "JSON.DEL s n"),
+)
 KEYS = ("h", "copy", "s")
 READING = (
     "TYPE {}", "HGETALL {}", "LRANGE {} 0 -1", "SMEMBERS {}", "ZRANGE {} 0 -1 WITHSCORES",
     "XRANGE {} - +", "XINFO GROUPS {}", "XPENDING {} g", "PEXPIRETIME {}",
-    "HPEXPIRETIME {} FIELDS 2 f g",
+    "HPEXPIRETIME {} FIELDS 2 f g", "JSON.GET {}",
 )  # fmt: skip
 
 
@@ -102,8 +111,8 @@ def play(files: CrashableFileSystem, ticks: Ticks) -> int:
 
 @pytest.mark.parametrize(
     "ticks",
-    [HASHES, EXPIRING_FIELDS, LISTS, SETS, SORTED_SETS, STREAMS],
-    ids=["hashes", "expiring-fields", "lists", "sets", "sorted-sets", "streams"],
+    [HASHES, EXPIRING_FIELDS, LISTS, SETS, SORTED_SETS, STREAMS, DOCUMENTS],
+    ids=["hashes", "expiring-fields", "lists", "sets", "sorted-sets", "streams", "json"],
 )
 def test_a_kill_at_every_system_call(ticks: Ticks) -> None:
     server = SimulatedServer().open()

@@ -14,8 +14,8 @@ from tools.ctl.output import Failure
 from tools.ctl.transfer import rdb
 from tools.ctl.transfer.rdb import Key, Library, ModuleData, RdbReader, RdbWriter
 
-#: A value of the module type ReJSON-RL, with a number, a float, a double and a string.
-MODULE = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x07\x03abcd\x04abcdefgh\x05\x01x\0"
+#: A value of ReJSON-RL in the unknown encoding 9, with a number, a float, a double and a string.
+MODULE = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x09\x02\x07\x03abcd\x04abcdefgh\x05\x01x\0"
 LAST = b"\0\x04last\x01v"
 
 

@@ -221,6 +221,22 @@ def test_fields_keep_their_expiry(
     assert single.hpexpiretime("hash", "a", "b") == [FUTURE_MS, -1]
 
 
+def test_documents_are_exported_imported_and_migrated(
+    single: redis.Redis, nodes: list[ClusterProcess], tmp_path: Path, capsys: Any
+) -> None:
+    text = '{"name":"Zoë","values":[18446744073709551615,0.1]}'.encode()
+    single.execute_command("JSON.MSET", "exported", "$", text, "migrated", "$", text)
+    single.pexpireat("exported", FUTURE_MS)
+    with emptied(nodes[0].port) as cluster:
+        moving = "MIGRATE", "127.0.0.1", nodes[0].port, "migrated", 0, 5000
+        assert single.execute_command(*moving) == b"OK"
+        assert ctl(single, "export", tmp_path / "file") == 0
+        assert "with RedisJSON" in capsys.readouterr().out
+        assert ctl(cluster, "import", "--replace", tmp_path / "file") == 0
+        assert cluster.execute_command("JSON.MGET", "exported", "migrated", ".") == [text, text]
+        assert cluster.pexpiretime("exported") == FUTURE_MS
+
+
 def test_evictions_fail_the_import(
     old: redis.Redis, single: redis.Redis, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

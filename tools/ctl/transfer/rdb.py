@@ -16,6 +16,7 @@ import attrs
 
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import finish
+from meridian_resp.transfer.documents import is_document
 from meridian_resp.transfer.encodings import decompress, encode_length, encode_string
 from meridian_resp.transfer.payloads import (
     RDB_VERSION,
@@ -180,7 +181,8 @@ class RdbReader:
     def _read_other(self, code: int) -> str:
         """Reads a record that is not imported; returns a description if it has a module's data."""
         if code == _Opcode.MODULE_DATA:
-            return f"data of the module type {self._skip_module_value()} outside of keys"
+            module = _module_name(self._skip_module_value())
+            return f"data of the module type {module} outside of keys"
         if code == _Opcode.KEY_METADATA and not self._is_valkey:
             for _ in range(self._length()):
                 self._skip(4)
@@ -230,7 +232,9 @@ class RdbReader:
         elif rdb_type in STREAM_REVISIONS:
             self._skip_stream(STREAM_REVISIONS[rdb_type])
         elif rdb_type == _MODULE:
-            return f"it has the module type {self._skip_module_value()}"
+            identifier = self._skip_module_value()
+            if not is_document(identifier):
+                return f"it has the module type {_module_name(identifier)}"
         elif rdb_type == _ARRAY:
             self._skip_array()
             return "it is an array, a type that Meridian does not have"
@@ -264,11 +268,11 @@ class RdbReader:
             self._length()
             self._skip_tagged({0: "s", 1: "8", 2: "8", 3: "s"}, self._length())
 
-    def _skip_module_value(self) -> str:
-        """Returns the name of its type: nine characters of six bits, before a 10-bit version."""
+    def _skip_module_value(self) -> int:
+        """Returns the id of its type."""
         identifier = self._length()
         self._skip_module_fields()
-        return "".join(_MODULE_ALPHABET[identifier >> bit & 63] for bit in range(58, 9, -6))
+        return identifier
 
     def _skip_module_fields(self) -> None:
         while tag := self._length():
@@ -415,3 +419,8 @@ class RdbWriter:
             raise Failure("the server has sent a payload with a wrong checksum")
         self.version = max(self.version, int.from_bytes(payload[-_FOOTER_BYTES:-8], "little"))
         return memoryview(payload)[:-_FOOTER_BYTES]
+
+
+def _module_name(identifier: int) -> str:
+    """The id of a module type has nine characters of six bits, before a 10-bit version."""
+    return "".join(_MODULE_ALPHABET[identifier >> bit & 63] for bit in range(58, 9, -6))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from typing import BinaryIO, Final
 
+from meridian_resp.transfer.payloads import RdbType
 from tools.connection import ErrorReply, Request, as_list
 from tools.ctl.output import Failure, Line, plural, quoted, readable, size
 from tools.ctl.transfer.held_expiry import FIELD_EXPIRY, held
@@ -173,12 +174,14 @@ def _progress(text: str, phase: str, reader: RdbReader, keys: int) -> Line:
 def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
     """Writes all keys and libraries; yields progress, and returns the summary."""
     writer, ticker, count = RdbWriter(file), Ticker(server.pace), 0
+    has_documents = False
     writer.add_libraries(as_bytes(server.call("FUNCTION", "DUMP")))
     for database in server.used_databases():
         for names in server.scan(database):
             for key in _dump(server, database, names):
                 writer.add(key)
                 count += 1
+                has_documents |= key.payload[0] == RdbType.MODULE
             if ticker.is_due():
                 data = {"keys": count, "bytes": file.tell()}
                 text = f"exporting: {count} keys, {size(file.tell())}"
@@ -186,9 +189,10 @@ def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
                     text, {"event": "progress", "phase": "export", **data}, is_progress=True
                 )
     writer.finish()
-    reader = _FIRST_READERS.get(writer.version, "8")
+    reader = _FIRST_READERS.get(writer.version, "8") + " or later"
+    reader += " with RedisJSON" if has_documents else ""
     return Line(
-        f"exported {plural(count, 'key')}, {size(file.tell())}, for Redis {reader} or later",
+        f"exported {plural(count, 'key')}, {size(file.tell())}, for Redis {reader}",
         {"event": "exported", "keys": count, "bytes": file.tell(), "rdb_version": writer.version},
     )
 

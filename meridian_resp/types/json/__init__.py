@@ -1,0 +1,10 @@
+"""JSON documents, with the commands of RedisJSON; see docs/json.md."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meridian_resp.types.json.value import Document
+
+VALUE: Final = Document
+MODULES: Final = ("reading", "writing", "updating")
