@@ -19,6 +19,7 @@ import redis
 from compat_tests.applications import (
     test_caches,
     test_client_side_caches,
+    test_documents,
     test_locks,
     test_models_and_messages,
     test_node,
@@ -40,6 +41,7 @@ JOBS: list[Callable[..., None]] = [
     test_caches.test_flask_session,
     test_client_side_caches.test_the_cache_of_redis_py,
     test_models_and_messages.test_redis_om,
+    test_documents.test_json_model,
     test_queues.test_apscheduler,
     test_queues.test_dramatiq,
     test_queues.test_huey,
