@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 import trio
 from attrs import evolve
 
+from storage.backups import BackupSource
 from storage.blocking import run_in_thread
 from storage.compaction import pressure
 from storage.compaction.compactor import Compactor
@@ -70,6 +71,7 @@ class Engine:
         store: for reads and writes.
         groups: the partitions that are replicated here, if there are any.
         snapshots: copies of partitions for other nodes.
+        backups: the data at one point in time.
         on_synced: called in the Trio thread when `synced_offset` has grown.
         on_expired: called with (storage key, version) of expired records that compaction found.
         live_keyspaces: returns the ids of the keyspaces in use, besides those of groups.
@@ -130,6 +132,7 @@ class Engine:
             store, groups, tables, compactor, installer, run_blocking, self.flush, sync,
             on_waiters=self._share_out,
         )  # fmt: skip
+        self.backups = BackupSource(tables, installer, self.snapshots, self.flush)
         self._durations = Durations()
         self._lock: DirectoryLock | None = None
         self._recovered_batches = 0

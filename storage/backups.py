@@ -1,0 +1,136 @@
+"""Reads the live records of pinned tables in order, for a backup.
+
+The tables of one state of the manifest are one point in time: they hold a prefix of the log, or of
+each group's applied entries. Nothing is copied. Compaction continues, but the files stay until the
+pin is released. docs/formats/backup.md says which records a backup has.
+"""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from itertools import groupby
+from typing import TYPE_CHECKING, Final
+
+import trio
+from attrs import frozen
+
+from storage.compaction.job import InputTable
+from storage.errors import WriteRefusedError
+from storage.group_state import Slots, key_ranges
+from storage.iterators import merge_chunks
+from storage.keys import DRAFT_MARKER, PREFIX_BYTES, SLOT_COUNT, TERMINATOR, element_prefix
+from storage.records import HAS_GENERATION, TOMBSTONE, generation_of
+from storage.sstable.run import SortedRun
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
+
+    from storage.compaction.installer import Installer
+    from storage.group_log import GroupLog
+    from storage.read_view import Entry
+    from storage.snapshots import Snapshots
+    from storage.table_set import TableSet
+
+_COMMIT_WAIT_S: Final = 5.0
+_COMMIT_POLL_S: Final = 0.005
+#: Limits of a slice, which takes about half a millisecond.
+_SLICE_RECORDS: Final = 400
+_SLICE_BYTES: Final = 64 << 10
+
+
+@frozen
+class PinnedTables:
+    """The data of some slots at one point in time.
+
+    Attributes:
+        runs: newest first.
+        keyspace: the keyspace id of a group; None without replication.
+        system_records: of the same point in time; empty for a group.
+    """
+
+    runs: tuple[SortedRun, ...]
+    slots: Slots
+    keyspace: int | None
+    system_records: Mapping[bytes, bytes]
+
+    def slices(self, keyspaces: Collection[int]) -> Iterator[list[Entry]]:
+        """Yields the live records of these keyspaces. A slice may be empty.
+
+        Raises:
+            CorruptionError: a table is damaged.
+        """
+        wanted = {number.to_bytes(4) for number in keyspaces}
+        # A metadata record precedes its elements, so this is the only prefix of live elements.
+        prefix = marker = b""
+        live: list[Entry] = []
+        count = size = 0
+        for key, record in self._newest():
+            if record[0] & TOMBSTONE or key[2:PREFIX_BYTES] not in wanted:
+                pass
+            elif key.find(TERMINATOR, PREFIX_BYTES) + 2 == len(key):
+                live.append((key, record))
+                if record[0] & HAS_GENERATION:
+                    prefix = element_prefix(key, generation_of(record))
+                    marker = prefix + DRAFT_MARKER
+            elif prefix and key.startswith(prefix) and key != marker:
+                live.append((key, record))
+            count, size = count + 1, size + len(key) + len(record)
+            if count >= _SLICE_RECORDS or size >= _SLICE_BYTES:
+                yield live
+                live, count, size = [], 0, 0
+        yield live
+
+    def _newest(self) -> Iterator[Entry]:
+        for part in key_ranges(self.slots):
+            sources = [run.chunks(part.start, part.end, keep=False) for run in self.runs]
+            for keys, records in merge_chunks(sources):
+                yield from zip(keys, records, strict=True)
+
+
+class BackupSource:
+    """Pins the tables of one engine. The methods may raise `StorageError` and `OSError`."""
+
+    def __init__(
+        self,
+        tables: TableSet,
+        installer: Installer,
+        snapshots: Snapshots,
+        flush: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._tables = tables
+        self._installer = installer
+        self._snapshots = snapshots
+        self._flush = flush
+
+    @asynccontextmanager
+    async def pin_all(self) -> AsyncIterator[PinnedTables]:
+        """Pins all that was logged before the call, on an engine without groups."""
+        await self._flush()
+        pin, _ = await self._installer.pin()
+        try:
+            levels = enumerate(pin.version.levels)
+            runs = self._runs([InputTable(level, one) for level, run in levels for one in run])
+            yield PinnedTables(runs, ((0, SLOT_COUNT - 1),), None, self._tables.system_records())
+        finally:
+            await self._installer.unpin(pin)
+
+    @asynccontextmanager
+    async def pin_group(self, log: GroupLog) -> AsyncIterator[PinnedTables]:
+        """Pins committed data of a group, up to at least its last entry before the call."""
+        index = log.last  # at level ONE, a write is acknowledged before it is committed
+        deadline = trio.current_time() + _COMMIT_WAIT_S
+        while log.applied < index:
+            if trio.current_time() > deadline:
+                raise WriteRefusedError(f"partition {log.group} does not commit its writes")
+            await trio.sleep(_COMMIT_POLL_S)
+        async with self._snapshots.checkpoint(log, index) as checkpoint:
+            state = checkpoint.state
+            yield PinnedTables(
+                self._runs(checkpoint.inputs), state.slots, state.counts.keyspace, {}
+            )
+
+    def _runs(self, inputs: Collection[InputTable]) -> tuple[SortedRun, ...]:
+        """Each table of level 0 is a run of its own, and so is each deeper level."""
+        runs = groupby(inputs, lambda one: (one.level, 0 if one.level else one.table.number))
+        table = self._tables.table
+        return tuple([SortedRun([table(one.table.number) for one in run]) for _, run in runs])
