@@ -64,8 +64,7 @@ class LargeCollections:
             return 0
         generation = state.version = state.version + 1
         prefix = element_prefix(database.storage_key(key), generation)
-        marker = Record(generation, type=RecordType.ELEMENT, expiry_ms=state.now_ms)
-        database.batch.put(prefix + DRAFT_MARKER, encode_record(marker))
+        database.batch.put(prefix + DRAFT_MARKER, draft_marker(generation, state.now_ms))
         self.drafts[prefix + DRAFT_MARKER] = job_name
         state.written_bytes += len(value) * (len(key) + OVERHEAD_BYTES) + value.content_bytes
         elements, length = value.records(), slice_length(len(value), value.content_bytes)
@@ -135,3 +134,8 @@ class LargeCollections:
                 next(missing.load, None)
                 return True
         return False
+
+
+def draft_marker(generation: int, expiry_ms: int) -> bytes:
+    """Returns the record of a marker. After its expiry, it is deleted unless a job needs it."""
+    return encode_record(Record(generation, type=RecordType.ELEMENT, expiry_ms=expiry_ms))

@@ -23,13 +23,13 @@ from meridian_resp.keyspace.system_records import (
     KEYSPACES_KEY,
     LIBRARIES_KEY,
     decode_counts,
-    decode_keyspaces,
     decode_libraries,
     decode_number,
     encode_counts,
     encode_keyspaces,
     encode_libraries,
     encode_number,
+    keyspace_ids,
 )
 from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from storage import StorageError, WriteBatch
@@ -82,15 +82,9 @@ class NumberedDatabases:
     def open(self) -> None:
         """Reads the system records. Raises TooFewDatabases."""
         record = self._state.store.get(KEYSPACES_KEY)
-        if record is not None:
-            ids, self._next_keyspace_id = decode_keyspaces(record)
-            for database, keyspace_id in zip(self.databases, ids, strict=False):
-                database.keyspace_id = keyspace_id
-            for database in self.databases[len(ids) :]:
-                # This database is new in the configuration. Its number cannot serve as its
-                # keyspace id, because another database may have got that id after a FLUSHDB.
-                database.keyspace_id = self._next_keyspace_id
-                self._next_keyspace_id += 1
+        ids, self._next_keyspace_id = keyspace_ids(record, len(self.databases))
+        for database, keyspace_id in zip(self.databases, ids, strict=True):
+            database.keyspace_id = keyspace_id
         self._read_counts()
         record = self._state.store.get(LIBRARIES_KEY)
         self.libraries = {} if record is None else decode_libraries(record)

@@ -66,6 +66,15 @@ def decode_keyspaces(record: bytes) -> tuple[list[int], int]:
     return numbers[1:], numbers[0]
 
 
+def keyspace_ids(record: bytes | None, databases: int) -> tuple[list[int], int]:
+    """Like `decode_keyspaces`, for the configured number of databases. There may be no record."""
+    ids, next_id = ([], 0) if record is None else decode_keyspaces(record)
+    # These databases are new in the configuration. Their numbers cannot serve as their keyspace
+    # ids, because another database may have got such an id after a FLUSHDB.
+    added = range(next_id, next_id + max(databases - len(ids), 0))
+    return [*ids[:databases], *added], added.stop
+
+
 def encode_number(version: int, number: int) -> bytes:
     """Encodes a u64."""
     return encode_record(Record(version, _number.pack(number), Kind.SYSTEM))

@@ -32,6 +32,7 @@ from meridian_resp.session.permissions import Permissions, parse_permissions
 from meridian_resp.session.registry import Flag, Group
 from meridian_resp.session.replies import LongReply
 from meridian_resp.session.session import InternalSession
+from meridian_resp.transfer.backups import BACKUP_COMMANDS
 from storage import StorageError
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ _SCRIPTS: Final = Kind.SCRIPTS
 def is_portable(spec: CommandSpec) -> bool:
     """Returns whether a command may be forwarded: its effect does not depend on the node."""
     if not spec.keys or spec.group is Group.PUBSUB:
-        return spec.full_name in _HARMLESS
+        return spec.full_name in _HARMLESS or spec.full_name in BACKUP_COMMANDS
     return spec.group is not Group.TRANSACTIONS and Flag.ADMIN not in spec.flags
 
 

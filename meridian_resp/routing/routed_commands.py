@@ -48,6 +48,7 @@ from meridian_resp.session.outcomes import (
     with_last_arguments,
 )
 from meridian_resp.session.registry import WRITING, Flag, Group
+from meridian_resp.transfer.backups import BACKUP_COMMANDS, checked_slot
 from storage import StorageError
 
 if TYPE_CHECKING:
@@ -152,6 +153,8 @@ class RoutedCommands:
                 runnable.handler = partial(self._watch, command)
             elif name in FOR_PARTITIONS:
                 runnable.handler = partial(self._route_all_keys, command)
+            elif name in BACKUP_COMMANDS:
+                runnable.handler = partial(self._route_backup, command)
             elif name in ("script|load", "script|flush"):
                 runnable.handler = partial(self._change_scripts, command)
             elif name in _ORDERED or (runnable.spec.container == "function" and command.is_write):
@@ -198,6 +201,9 @@ class RoutedCommands:
             # A script without keys, or an invalid call for which the handler returns an error.
             return self._run_in_order(command, context, arguments)
         return self._route(command, context, arguments, slot)
+
+    def _route_backup(self, command: _Command, context: Context, given: list[bytes]) -> Outcome:
+        return self._route(command, context, given, checked_slot(context, given))
 
     def _route(
         self, command: _Command, context: Context, arguments: list[bytes], slot: int
@@ -277,7 +283,7 @@ class RoutedCommands:
                 return outcome
         if _must_run_here(context):
             raise CommandError(NOT_READY)
-        if context.settings.cluster_redirects:
+        if context.settings.cluster_redirects and command.spec.full_name not in BACKUP_COMMANDS:
             self._routing.redirect(slot, is_tls=session.is_tls)
         if command.is_script:
             user = self._user_of_scripts(session)

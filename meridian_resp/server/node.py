@@ -27,6 +27,7 @@ from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.scripting.function_libraries import FunctionLibraries
 from meridian_resp.scripting.scripts import Scripts
 from meridian_resp.server.accounting import Accounting
+from meridian_resp.server.backups import Backups
 from meridian_resp.server.beats import REST_S, Beats, next_beat
 from meridian_resp.server.busy_serving import BusyServing
 from meridian_resp.server.cluster_serving import (
@@ -153,6 +154,7 @@ class Node:
         self._build_reactor()
         self._build_scripts(rng)
         self.saving = Saving(engine, keyspace, io.wall_ms)
+        self.backups = Backups(engine.backups, self.context, self.functions.store)
         self.rates = Rates()
         self._tenth_at_s = self._second_at_s = 0.0
         engine.on_synced = self.reactor.on_synced
@@ -268,7 +270,9 @@ class Node:
         self.scripts = Scripts(
             self.context, self.settings, calls, self.io.monotonic, rng, keep_alive
         )
-        self.functions = FunctionLibraries(self.context, self.scripts, self.engine.sync)
+        self.functions: FunctionLibraries = FunctionLibraries(
+            self.context, self.scripts, self.engine.sync
+        )
 
     def _follow_settings(self) -> None:
         """Applies settings now and whenever CONFIG SET changes them."""
@@ -342,6 +346,7 @@ class Node:
         async with trio.open_nursery() as nursery:
             await nursery.start(self.long_commands.run, self.turns)
             await nursery.start(self.saving.run)
+            nursery.start_soon(self.backups.run)
             nursery.start_soon(self.expiry.run)
             nursery.start_soon(self.value_loading.run)
             nursery.start_soon(self.beats.run)

@@ -18,7 +18,9 @@ if TYPE_CHECKING:
     from cluster.replication.messages import Comparison
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.database import Database
+    from meridian_resp.keyspace.jobs import Steps
     from meridian_resp.keyspace.keyspace import Keyspace
+    from meridian_resp.protocol.replies import Reply
     from meridian_resp.session.access_log import AccessLog
     from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus, SlotMarks
     from meridian_resp.session.latency import LatencyMonitor
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.statistics import ServerStatistics
     from meridian_resp.session.tracking import Tracking
     from storage import StorageStatistics
+    from storage.group_log import GroupLog
 
 T = TypeVar("T")
 
@@ -39,6 +42,16 @@ class MissObserver(Protocol):
 
     def missed(self, database: Database, key: bytes) -> None:
         """Must be called when a command has read a key that does not exist."""
+
+
+class BackupPort(Protocol):
+    """The backups that clients are reading from this node."""
+
+    async def open(self, session: Session, log: GroupLog | None) -> bytes:
+        """Pins a partition, or without `log` all databases; returns the reply of BACKUP-OPEN."""
+
+    def read(self, identifier: int, number: int) -> Steps[Reply]:
+        """Returns the reply of BACKUP-READ."""
 
 
 class ServerPort(Protocol):
@@ -53,6 +66,7 @@ class ServerPort(Protocol):
     is_in_transaction: bool
     scripts: ScriptPort
     functions: FunctionPort
+    backups: BackupPort
     #: The cluster; None if this server is not a cluster node.
     cluster: ClusterPort | None
     #: Marks of CLUSTER SETSLOT.

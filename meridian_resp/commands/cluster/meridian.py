@@ -59,6 +59,10 @@ HELP = (
     ("FORCE-SYNC", "Exchange membership tables with every live node now."),
     ("PHI", "The suspicion level of each monitored node."),
     ("METADATA", "State of the metadata log."),
+    ("BACKUP-OPEN <slot>", "For meridian-ctl backup: pin the data of a server or partition."),
+    ("BACKUP-READ <slot> <id> <number>", "Return the next block of its records."),
+    ("RESTORE-KEY <key> <draft> <record> ...", "For meridian-ctl restore: set a key."),
+    ("RESTORE-ELEMENTS <key> <draft> ...", "Write elements of a large key in advance."),
 )
 
 

@@ -1,0 +1,164 @@
+"""The backups that clients are reading: pins their tables, and releases them again.
+
+A backup ends with its last block, when its client has left, or after `IDLE_S` without a request.
+Only the timeout notices the end of a client on another node. Nothing is written, so a crash leaves
+nothing behind. transfer/backups.py has the commands.
+"""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, Final
+
+import attrs
+import msgspec
+
+from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.system_records import (
+    KEYSPACES_KEY,
+    LIBRARIES_KEY,
+    decode_libraries,
+    keyspace_ids,
+)
+from meridian_resp.protocol.replies import Reply, array, bulk, integer
+from meridian_resp.session.session import InternalSession
+from meridian_resp.transfer.backups import Opened
+from storage.codec import checksum
+from storage.errors import StorageError, WriteRefusedError
+from storage.wakeup import Wakeup
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from meridian_resp.keyspace.jobs import Steps
+    from meridian_resp.scripting.library_store import LibraryStore
+    from meridian_resp.session.context import Context
+    from meridian_resp.session.session import Session
+    from storage.backups import BackupSource, PinnedTables
+    from storage.group_log import GroupLog
+    from storage.read_view import Entry
+
+IDLE_S: Final = 60.0
+OPEN_MAX: Final = 16
+_CHECK_S: Final = 1.0
+#: A block ends when it has reached this size, or after this many slices, which may all be empty.
+_BLOCK_BYTES: Final = 256 << 10
+_BLOCK_SLICES: Final = 32
+_NOT_OPEN: Final = "TRYAGAIN This backup is not open here, or is at another block; open a new one"
+
+
+@attrs.define(eq=False)
+class _Backup:
+    """`owner` is None for a client of another node, `next_number` while a block is being read."""
+
+    pin: AsyncExitStack
+    slices: Iterator[list[Entry]]
+    owner: Session | None
+    used_at_s: float
+    next_number: int | None = 0
+    is_over: bool = False
+
+
+class Backups:
+    """Implements `BackupPort`."""
+
+    def __init__(self, source: BackupSource, context: Context, libraries: LibraryStore) -> None:
+        self._source = source
+        self._context = context
+        self._libraries = libraries
+        self._open: dict[int, _Backup] = {}
+        self._opening = 0
+        self._wakeup = Wakeup()
+
+    async def run(self) -> None:
+        """Releases the tables of backups that have ended, until cancelled."""
+        try:
+            while True:
+                await self._wakeup.wait(_CHECK_S if self._open else None)
+                for identifier, backup in list(self._open.items()):
+                    is_idle = self._context.server.monotonic() - backup.used_at_s > IDLE_S
+                    if backup.is_over or is_idle or (backup.owner and backup.owner.is_gone):
+                        await self._close(identifier)
+        finally:
+            while self._open:
+                await self._close(next(iter(self._open)))
+
+    async def _close(self, identifier: int) -> None:
+        backup = self._open.pop(identifier)
+        backup.is_over, backup.slices = True, iter(())
+        await backup.pin.aclose()
+
+    async def open(self, session: Session, log: GroupLog | None) -> bytes:
+        if len(self._open) + self._opening >= OPEN_MAX:
+            raise CommandError(f"TRYAGAIN {OPEN_MAX} backups are open on this node already")
+        self._opening += 1
+        try:
+            async with AsyncExitStack() as pin:
+                pinning = self._source.pin_all() if log is None else self._source.pin_group(log)
+                tables = await pin.enter_async_context(pinning)
+                opened = self._describe(tables)
+                self._open[opened.identifier] = _Backup(
+                    pin.pop_all(),
+                    tables.slices(opened.keyspaces),
+                    None if isinstance(session, InternalSession) else session,
+                    self._context.server.monotonic(),
+                )
+        except (StorageError, OSError) as failure:
+            # The partition may have been split or moved meanwhile.
+            code = "TRYAGAIN" if log and isinstance(failure, WriteRefusedError) else "ERR"
+            raise CommandError(f"{code} The backup cannot begin: {failure}") from None
+        finally:
+            self._opening -= 1
+        self._wakeup.ring()
+        return bulk(msgspec.json.encode(opened))
+
+    def _describe(self, tables: PinnedTables) -> Opened:
+        context, records = self._context, tables.system_records
+        port = context.server.cluster
+        cluster_map = None if port is None else port.map()
+        if tables.keyspace is None:
+            ids, _ = keyspace_ids(records.get(KEYSPACES_KEY), context.settings.databases)
+            libraries = (
+                decode_libraries(records[LIBRARIES_KEY]) if LIBRARIES_KEY in records else {}
+            )
+        elif cluster_map is None:
+            raise CommandError("CLUSTERDOWN This node has left its cluster")
+        else:
+            ids, libraries = [tables.keyspace], dict(self._libraries.sources())
+        return Opened(
+            identifier=context.random.getrandbits(63),
+            cluster="" if cluster_map is None else str(cluster_map.cluster),
+            time_ms=context.now_ms,
+            slots=tables.slots,
+            keyspaces=ids,
+            libraries=libraries,
+        )
+
+    def read(self, identifier: int, number: int) -> Steps[Reply]:
+        backup = self._open.get(identifier)
+        if backup is None or backup.is_over or backup.next_number != number:
+            raise CommandError(_NOT_OPEN)
+        # If this block is not finished, its records are gone, so no further one may be read.
+        backup.next_number, backup.used_at_s = None, self._context.server.monotonic()
+        entries: list[Entry] = []
+        size, is_last = 0, False
+        try:
+            for _ in range(_BLOCK_SLICES):
+                more = next(backup.slices, None)
+                if more is None:
+                    is_last = True
+                    break
+                entries += more
+                size += sum([len(key) + len(record) for key, record in more])
+                if size >= _BLOCK_BYTES:
+                    break
+                yield
+                if backup.is_over:
+                    raise CommandError(_NOT_OPEN)
+            backup.next_number = number + 1
+        finally:
+            if is_last or backup.next_number is None:
+                backup.is_over = True
+                self._wakeup.ring()
+        block = msgspec.msgpack.encode(entries)
+        return array([integer(is_last), integer(checksum(block)), bulk(block)])

@@ -1,0 +1,192 @@
+"""The commands behind backup and restore, while partitions change, in virtual time."""
+
+from __future__ import annotations
+
+import struct
+from typing import Any
+
+import attrs
+import hiredis
+import msgspec
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.abc import Clock
+
+from cluster.slots import slot_of
+from meridian_resp.server.backups import IDLE_S, OPEN_MAX
+from meridian_resp.transfer.backups import Opened
+from storage.keys import parse_key
+from storage.records import HEADER_BYTES, Record, decode_record, encode_record
+from tests.harness.joined_servers import Client, JoinedServers, joined
+from tests.harness.simulated_server import request
+from tests.meridian_resp.routing.test_disk_space import TAG, save
+from tests.meridian_resp.routing.test_migrate import Change, hand_over, move, split
+from tests.sim.replication.maps import Maps
+
+SLOT = slot_of(TAG.encode())
+FIELDS = " ".join(f"field{number} value{number}" for number in range(200))
+
+
+def connect(servers: JoinedServers, number: int) -> Client:
+    client = servers.connect(number)
+    client._reader = hiredis.Reader(notEnoughData=...)  # blocks are no text
+    return client
+
+
+async def open_backup(client: Client) -> Opened:
+    return msgspec.json.decode(await client.ask(f"MERIDIAN BACKUP-OPEN {SLOT}"), type=Opened)
+
+
+async def read_block(client: Client, opened: Opened, number: int = 0) -> Any:
+    return await client.ask(f"MERIDIAN BACKUP-READ {SLOT} {opened.identifier} {number}")
+
+
+async def records_of(client: Client, opened: Opened) -> list[tuple[bytes, bytes]]:
+    is_last, _, block = await read_block(client, opened)
+    assert is_last
+    return msgspec.msgpack.decode(block)
+
+
+def pins(servers: JoinedServers, number: int) -> int:
+    return servers[number].engine._table_set._versions.statistics().pins
+
+
+async def large_value(servers: JoinedServers, command: str) -> tuple[bytes, list[bytes]]:
+    """Returns the arguments that restore what a command creates. The key is then deleted."""
+    client = connect(servers, 4)
+    await client.ask(command)
+    (key, record), *elements = await records_of(client, await open_backup(client))
+    await client.ask(f"DEL {TAG}")
+    return record, [x for at, one in elements for x in (at[len(key) + 8 :], one[HEADER_BYTES:])]
+
+
+async def test_later_writes_and_compactions_do_not_change_an_open_backup(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = connect(servers, 4)
+    await client.ask(f"HSET {TAG} {FIELDS}", f"HSET {{{TAG}}}gone {FIELDS}", "SAVE")
+    await client.ask(f"SET {TAG} then", f"DEL {{{TAG}}}gone")
+    opened = await open_backup(client)
+    for number in range(10):
+        await client.ask("FLUSHALL", f"SET {TAG} {number}")
+        await save(servers)
+    assert servers[1].engine.statistics().compactions
+    found = [
+        (parse_key(k).user_key, r[HEADER_BYTES:]) for k, r in await records_of(client, opened)
+    ]
+    assert found == [(TAG.encode(), b"then")]
+    await trio.sleep(0.1)
+    assert not pins(servers, 1)
+
+
+async def test_a_write_at_one_is_included_once_it_is_committed(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = connect(servers, 1)
+    await client.ask(f"SET {TAG} old", "SAVE")
+    servers.isolate(1)
+    assert await client.ask(f"CONSISTENCY ONE SET {TAG} new") == b"OK"
+    client.send(f"MERIDIAN BACKUP-OPEN {SLOT}")
+    await trio.sleep(0.2)
+    servers.heal()
+    opened = msgspec.json.decode(*await client.replies(1), type=Opened)
+    assert [record[HEADER_BYTES:] for _, record in await records_of(client, opened)] == [b"new"]
+
+
+async def test_a_leader_that_is_cut_off_opens_no_backup(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.isolate(1)
+    assert "NOQUORUM" in str(await connect(servers, 1).ask(f"MERIDIAN BACKUP-OPEN {SLOT}"))
+
+
+async def test_no_block_is_skipped_or_repeated(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = connect(servers, 4)
+    await client.ask(*[f"SET {{{TAG}}}{number} {'x' * 100_000}" for number in range(4)])
+    opened = await open_backup(client)
+    assert str(await read_block(client, opened, 1)).startswith("TRYAGAIN")
+    assert (await read_block(client, opened, 0))[0] == 0
+    assert str(await read_block(client, opened, 0)).startswith("TRYAGAIN")
+    assert (await read_block(client, opened, 1))[0] == 1
+
+
+async def test_tables_are_released_when_the_client_is_gone(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    own, other = connect(servers, 1), connect(servers, 4)
+    await open_backup(own)
+    for _ in range(OPEN_MAX - 1):
+        await open_backup(other)
+    assert "are open" in str(await other.ask(f"MERIDIAN BACKUP-OPEN {SLOT}"))
+    await own.ask("QUIT")
+    servers.kill(4)
+    await trio.sleep(2)
+    assert pins(servers, 1) == OPEN_MAX - 1
+    await trio.sleep(IDLE_S)
+    assert not pins(servers, 1)
+
+
+async def test_requests_are_forwarded_although_clients_are_redirected(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(cluster_redirects=True) as servers:
+        assert (await open_backup(connect(servers, 2))).slots == ((0, 5460),)
+
+
+async def test_older_nodes_get_no_requests(servers: JoinedServers, autojump_clock: Clock) -> None:
+    servers.set_map(replace(servers.map, protocol=4, epoch=servers.map.epoch + 1))
+    for command in ("BACKUP-OPEN 0", "RESTORE-ELEMENTS key 0"):
+        assert "are upgraded" in str(await servers.ask(4, f"MERIDIAN {command}"))
+
+
+@pytest.mark.parametrize("change", [hand_over, move, split])
+async def test_a_large_key_is_restored_across_a_change(
+    servers: JoinedServers, autojump_clock: Clock, change: Change
+) -> None:
+    record, elements = await large_value(servers, f"HSET {TAG} {FIELDS}")
+    client = connect(servers, 3)
+    draft = await client.ask(request("MERIDIAN", "RESTORE-ELEMENTS", TAG, 0, *elements[:100]))
+    for _ in range(5):  # compaction must keep the elements
+        await client.ask(f"INCR {{{TAG}}}n")
+        await save(servers)
+    await change(servers, Maps.starting_with(servers.map))
+    assert await client.ask(f"EXISTS {TAG}") == 0
+    more = request("MERIDIAN", "RESTORE-ELEMENTS", TAG, draft, *elements[100:200])
+    last = request("MERIDIAN", "RESTORE-KEY", TAG, draft, record, *elements[200:])
+    assert await client.pipeline(more, more, last, last) == [draft, draft, 1, 1]
+    assert sorted(await client.ask(f"HGETALL {TAG}")) == sorted(FIELDS.encode().split())
+    assert "are gone" in str(await client.ask(more))
+
+
+async def test_a_pending_removal_is_finished_after_a_restore(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    record, elements = await large_value(servers, f"RPUSH {TAG} {FIELDS}")
+    decoded = decode_record(record)
+    count, size, bounds, _ = msgspec.msgpack.decode(decoded.payload[1:])
+    payload = b"\1" + msgspec.msgpack.encode([count, size, bounds, [[0, count - 1]]])
+    record = encode_record(attrs.evolve(decoded, payload=payload))
+    restore = request("MERIDIAN", "RESTORE-KEY", TAG, 0, record, *elements)
+    assert await servers.ask(4, restore, f"LRANGE {TAG} 0 -1") == ["value199"]
+
+
+async def test_a_key_is_not_created_without_its_elements(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    record, elements = await large_value(servers, f"HSET {TAG} {FIELDS}")
+    client = connect(servers, 4)
+    draft = await client.ask(request("MERIDIAN", "RESTORE-ELEMENTS", TAG, 0, *elements))
+    assert await records_of(client, await open_backup(client)) == []
+    await client.ask(f"SET {TAG} 1", "FLUSHALL")
+    string = encode_record(Record(1, b"text"))
+    for arguments in [
+        (draft, record), (0, record), (0, b""), (0, string[:5]), (0, string, b"\1", b""),
+        (0, record, b"\0", b""), (0, record, b"\1"), (-1, string),
+        (0, struct.pack(">BQ", 0x10, 1)), (0, struct.pack(">BQ", 13, 1)),
+    ]:  # fmt: skip
+        reply = await client.ask(request("MERIDIAN", "RESTORE-KEY", TAG, *arguments))
+        assert str(reply).startswith("ERR") and "internal" not in str(reply), arguments
+    assert await client.ask(f"EXISTS {TAG}") == 0
