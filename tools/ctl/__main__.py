@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from storage import StorageError
 from tools.connection import Address, ConnectionLost, ErrorReply
 from tools.ctl.commands import (
+    backup,
     changes,
     configuration,
     demo,
@@ -37,6 +38,8 @@ examples:
   meridian-ctl demo                            try a cluster of three nodes on this machine
   meridian-ctl --server db1:7401 health        for scripts: the exit code is 0 or 1
   meridian-ctl config set maxclients 20000
+  meridian-ctl backup /backups/monday          back up a running server or cluster
+  meridian-ctl restore /backups/monday         load that backup into an empty one
   meridian-ctl import dump.rdb                 copy the data of Redis; export writes such a file
   meridian-ctl plan                            which partitions would move
   meridian-ctl commit 14 --wait                carry out that plan
@@ -46,7 +49,8 @@ COMMAND --help describes a command.
 """
 
 MODULES = (
-    status, configuration, inspection, changes, repair, transfer, wal, sstable, verify, demo,
+    status, configuration, inspection, changes, repair, backup, transfer, wal, sstable, verify,
+    demo,
 )  # fmt: skip
 
 NO_PASSWORD = f" Use --password or the variable {PASSWORD_VARIABLE}"

@@ -28,6 +28,10 @@ class Pace:
     clock: Callable[[], float] = time.monotonic
 
 
+def bar_of(done: int, total: int) -> str:
+    return f"[{'#' * (BAR_WIDTH * done // max(total, 1)):.<{BAR_WIDTH}}]"
+
+
 def moves_lines(moves: Moves, names: Mapping[str, str], rows_max: int | None) -> Iterator[str]:
     """Yields a summary and a table of the moves; nothing if there are none."""
     if not moves.items:
@@ -171,7 +175,6 @@ class _Bar:
         if left != len(before.items) or moves.bytes_left < before.bytes_left:
             self._progressed_at = self._pace.clock()
         self._moves, self._total = moves, max(self._total, left)
-        filled = "#" * (BAR_WIDTH * (self._total - left) // self._total)
         text = _summary(moves, labels(status.names))
         if text != self._text:
             self._text = text
@@ -181,7 +184,7 @@ class _Bar:
                 "bytes_left": moves.bytes_left,
                 "seconds_left": moves.seconds_left,
             }
-            yield Line(f"[{filled:.<{BAR_WIDTH}}] {text}", data, is_progress=True)
+            yield Line(f"{bar_of(self._total - left, self._total)} {text}", data, is_progress=True)
 
     def pause(self, status: Status, *remarks: str) -> None:
         if self._pace.clock() - self._progressed_at > self._pace.stuck_s:

@@ -11,14 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, BinaryIO
 
-from tools.connection import ConnectionLost, ErrorReply
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, plural
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.following import Following
 from tools.ctl.transfer.held_expiry import release
-from tools.ctl.transfer.server import TIMEOUT_S, Server, Ticker
+from tools.ctl.transfer.server import TIMEOUT_S, Server, Ticker, explained
 from tools.ctl.transfer.snapshots import Import, export
 from tools.ctl.transfer.source import PASSWORD_VARIABLE, Backlog, Source, parse_url
 
@@ -89,9 +88,9 @@ def run_import(options: argparse.Namespace) -> Iterator[Line]:
 def _import_file(options: argparse.Namespace, file: BinaryIO) -> Iterator[Line]:
     with _target(options) as server:
         work, before = Import(server, file), server.evicted_keys()
-        with _explained("Nothing was imported"):
+        with explained("Nothing was imported"):
             yield from work.check()
-        with _explained("The import is incomplete. Run it again with --replace"):
+        with explained("The import is incomplete. Run it again with --replace"):
             yield from work.run()
         if (evicted := server.evicted_keys() - before) > 0:
             raise Failure(
@@ -107,7 +106,7 @@ def _import_from_redis(options: argparse.Namespace) -> Iterator[Line]:
         pass  # find problems of the target before Redis has to write a snapshot
     with tempfile.TemporaryFile() as file:
         with closing(Source(location)) as source:
-            with _explained("Nothing was imported"):
+            with explained("Nothing was imported"):
                 yield from source.download(file, Ticker(Pace()))
             if options.follow:
                 yield from _follow(options, source, file)
@@ -122,10 +121,10 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
         Backlog(source, file, options.backlog_max << 20) as backlog,
     ):
         work = Import(server, snapshot, holds_expiry=True)
-        with _explained("Nothing was imported"):
+        with explained("Nothing was imported"):
             source.latest_offset()  # a missing permission must not show only at the switch
             yield from work.check()
-        with _explained(
+        with explained(
             "The server has no complete copy, and its keys do not expire. Empty it with"
             " FLUSHALL before you start again"
         ):
@@ -139,7 +138,7 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
                 )
                 yield Line(text, {"event": "following"})
                 yield from following.run(must_stop)
-        with _explained("Some keys do not expire. Run `meridian-ctl import --restore-expiry`"):
+        with explained("Some keys do not expire. Run `meridian-ctl import --restore-expiry`"):
             yield from release(server)
         if following.interruption:
             raise Failure(
@@ -157,7 +156,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
     if os.path.exists(path) and not (options.replace and os.path.isfile(path)):
         raise Failure(f"{options.file} exists. --replace overwrites a regular file")
     directory, name = os.path.split(path)
-    with _server(options) as server, _explained("No file was written"):
+    with _server(options) as server, explained("No file was written"):
         descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
         try:
             with open(descriptor, "w+b") as file:
@@ -199,20 +198,6 @@ def _target(options: argparse.Namespace) -> Iterator[Server]:
 def _require_all(work: Import) -> None:
     if work.refused:
         raise Failure(f"not imported: {work.refused} of the keys and libraries, as listed above")
-
-
-@contextmanager
-def _explained(consequence: str) -> Iterator[None]:
-    """Adds to the message of any failure what it means for the data. SIGTERM acts as Ctrl-C."""
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        yield
-    except (Failure, ConnectionLost, ErrorReply, OSError) as error:
-        raise Failure(f"{str(error).rstrip('.')}. {consequence}") from error
-    except KeyboardInterrupt:
-        raise Failure(f"interrupted. {consequence}", 130) from None
-    finally:
-        signal.signal(signal.SIGTERM, previous)
 
 
 @contextmanager

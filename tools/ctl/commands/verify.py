@@ -1,4 +1,4 @@
-"""`meridian-ctl verify DIR`: checks every byte of a data directory.
+"""`meridian-ctl verify DIR`: checks every byte of a data directory, or of a backup (backup.py).
 
 Checks the manifest, all tables that it lists (checksums, key order, filter and counts), and that
 the log is complete up to its durable offset. On a cluster node it also checks the id and the
@@ -26,7 +26,9 @@ from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 from storage.wal.log_state import log_state
 from storage.wal.recovery import LogReader
+from tools.ctl.backup.files import is_backup
 from tools.ctl.commands import add_command
+from tools.ctl.commands.backup import run_verify
 from tools.ctl.data_files import open_directory
 from tools.ctl.output import Failure, Line, Value, plural
 
@@ -36,8 +38,8 @@ if TYPE_CHECKING:
 
 
 def add(commands: Commands) -> None:
-    verify = add_command(commands, "verify", run, "check every byte of a data directory")
-    verify.add_argument("directory", help="data directory of a stopped server, for example data")
+    verify = add_command(commands, "verify", run, "check every byte of a data directory or backup")
+    verify.add_argument("directory", help="a backup, or the data directory of a stopped server")
 
 
 def run(options: argparse.Namespace) -> Iterator[Line]:
@@ -47,6 +49,9 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
         Failure: a file is damaged, or the directory has no data.
         DirectoryLockedError: a server is using the directory.
     """
+    if is_backup(options.directory):
+        yield from run_verify(options.directory)
+        return
     files = open_directory(options.directory)
     kinds = {parsed[0] for name in files.names() if (parsed := parse_name(name)) is not None}
     if not kinds & {FileKind.CURRENT, FileKind.SEGMENT, FileKind.TABLE}:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
-from tools.connection import Answer, Connection, ErrorReply, Request, as_list
+from storage import StorageError
+from tools.connection import Answer, Connection, ConnectionLost, ErrorReply, Request, as_list
 from tools.ctl.output import Failure
 from tools.ctl.progress import Pace
 
@@ -53,6 +56,9 @@ class Server:
     def _option(self, name: str) -> bytes:
         return as_bytes(as_list(self.connection.call("CONFIG", "GET", name))[-1])
 
+    def key_bytes_max(self) -> int:
+        return int(self._option("key-size-max-bytes"))
+
     def now_ms(self) -> int:
         """Returns the Unix time on the server's clock."""
         return int((time.monotonic() + self._clock_offset_s) * 1000)
@@ -98,6 +104,20 @@ class Server:
                 yield [as_bytes(key) for key in as_list(keys)]
             if (cursor := as_bytes(following)) == b"0":
                 return
+
+
+@contextmanager
+def explained(consequence: str) -> Iterator[None]:
+    """Adds to the message of any failure what it means for the data. SIGTERM acts as Ctrl-C."""
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield
+    except (Failure, ConnectionLost, ErrorReply, StorageError, OSError) as error:
+        raise Failure(f"{str(error).rstrip('.')}. {consequence}") from error
+    except KeyboardInterrupt:
+        raise Failure(f"interrupted. {consequence}", 130) from None
+    finally:
+        signal.signal(signal.SIGTERM, previous)
 
 
 def checked(answer: Answer | ErrorReply) -> Answer:

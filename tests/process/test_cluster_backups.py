@@ -1,0 +1,129 @@
+"""Backups of a cluster of real processes while it changes, and restores into one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from cluster.slots import slot_of
+from tests.harness.cluster_processes import (
+    PATIENT,
+    ClusterProcess,
+    cluster_of,
+    form,
+    wait_healthy,
+    wait_until,
+)
+from tests.harness.server_process import running
+from tests.process.test_cluster_moves import partitions
+from tests.tools.ctl.test_backup import Bank, back_up
+from tests.tools.ctl.test_transfer import client_of, contents, ctl, emptied, fill
+from tools.ctl.backup.files import read_manifest
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+
+#: A tag in the first partition, which the tool reads first, and some in others.
+FIRST = next(f"{{{n}}}" for n in range(100_000) if slot_of(b"%d" % n) == 100)
+TAGS = [FIRST, "{a}", "{b}", "{c}"]
+BALLAST = {f"{FIRST}b{number}": bytes([number]) * 100_000 for number in range(8)}
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[ClusterProcess]]:
+    with cluster_of(tmp_path_factory.mktemp("cluster"), 3, options=PATIENT) as started:
+        form(started)
+        yield started
+
+
+@pytest.fixture
+def single(tmp_path: Path) -> Iterator[redis.Redis]:
+    with running(tmp_path / "single") as server, client_of(server.port) as client:
+        yield client
+
+
+def leader_of(nodes: list[ClusterProcess], slot: int) -> ClusterProcess:
+    with client_of(nodes[0].port) as client:
+        for first, last, (_, port, *_), *_ in client.execute_command("CLUSTER SLOTS"):
+            if first <= slot <= last:
+                return next(node for node in nodes if node.port == port)
+    raise AssertionError(slot)
+
+
+def back_up_during(
+    node: ClusterProcess, change: Callable[[], None], single: redis.Redis, directory: Path
+) -> list[str]:
+    """Makes the change in the middle of the first part, and checks the restored data."""
+    changes = [change]
+
+    def pause() -> None:
+        if changes:
+            changes.pop()()
+        else:
+            node.ask("GET key0")  # waits for an election, so that the tool does not spin
+
+    with emptied(node.port) as client:
+        client.mset(BALLAST | {f"key{number}": number for number in range(1000)})
+    with Bank(node.port, TAGS).working() as before:
+        events = back_up(node.port, directory, pause)
+    assert ctl(single, "restore", directory) == 0
+    Bank.check(single, before)
+    assert single.mget(list(BALLAST)) == list(BALLAST.values())
+    assert single.mget([f"key{n}" for n in range(1000)]) == [b"%d" % n for n in range(1000)]
+    return events
+
+
+def test_from_a_single_server_into_a_cluster_and_back(
+    nodes: list[ClusterProcess], single: redis.Redis, tmp_path: Path
+) -> None:
+    fill(single, (0, 5))
+    assert ctl(single, "backup", tmp_path / "two") == 0
+    single.execute_command("SELECT 5")
+    single.flushdb()
+    expected = contents(single)
+    assert ctl(single, "backup", tmp_path / "one") == 0
+    with emptied(nodes[0].port) as first, client_of(nodes[1].port) as second:
+        assert ctl(first, "restore", tmp_path / "two") == 1
+        assert ctl(first, "restore", tmp_path / "one") == 0
+        assert ctl(second, "restore", tmp_path / "one") == 1
+        assert contents(second) == expected
+        assert ctl(second, "backup", tmp_path / "cluster") == 0
+    single.flushall()
+    single.function_flush()
+    assert ctl(single, "restore", tmp_path / "cluster") == 0
+    assert contents(single) == expected
+
+
+def test_a_leader_is_killed(
+    nodes: list[ClusterProcess], single: redis.Redis, tmp_path: Path
+) -> None:
+    leader = leader_of(nodes, 100)
+    other = next(node for node in nodes if node is not leader)
+    try:
+        assert "retry" in back_up_during(other, leader.kill, single, tmp_path / "b")
+    finally:
+        leader.start()
+    wait_healthy(nodes)
+
+
+def test_a_partition_is_split_and_moved(
+    nodes: list[ClusterProcess], single: redis.Redis, tmp_path: Path
+) -> None:
+    count = len(partitions(nodes[0]))
+
+    def move(slot: int) -> None:
+        leader = leader_of(nodes, slot)
+        other = next(node for node in nodes if node is not leader)
+        name = other.ask("CLUSTER MYID").decode()
+        assert other.ask(f"CLUSTER SETSLOT {slot} NODE {name}") == b"+OK"
+        wait_until(lambda: leader_of(nodes, slot) is other, 60, "the slot has moved")
+
+    def move_slots() -> None:
+        """Two of the partition that is being read, and one of a partition that comes later."""
+        for slot in (0, 100, slot_of(b"a")):
+            move(slot)
+
+    assert "retry" in back_up_during(nodes[0], move_slots, single, tmp_path / "b")
+    assert len(read_manifest(str(tmp_path / "b")).parts) == count + 3

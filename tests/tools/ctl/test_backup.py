@@ -1,0 +1,404 @@
+"""`meridian-ctl backup`, `verify` and `restore`, with real single servers."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import re
+import shutil
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from random import Random
+
+import msgspec
+import pytest
+import redis
+
+from storage.errors import CorruptionError
+from storage.keys import element_key, metadata_key
+from storage.records import Record, encode_record, encode_string, encode_tombstone
+from tests.harness.cluster_processes import wait_until
+from tests.harness.documents import hex_example
+from tests.harness.server_process import running
+from tests.tools.ctl.test_transfer import (
+    FUTURE_MS,
+    LIBRARY,
+    client_of,
+    contents,
+    ctl,
+    emptied,
+    fill,
+    port_of,
+)
+from tools.connection import Address, Connection
+from tools.ctl.__main__ import main
+from tools.ctl.backup.fetching import Fetching
+from tools.ctl.backup.files import (
+    MANIFEST,
+    Contents,
+    Manifest,
+    PartWriter,
+    decode_block,
+    encode_manifest,
+    read_blocks,
+    read_manifest,
+    write_manifest,
+)
+from tools.ctl.backup.restoring import check
+from tools.ctl.output import Failure
+from tools.ctl.progress import Pace
+
+DEBUG = ("--enable-debug-command", "yes")
+GOLDEN = Path(__file__).parents[2] / "golden" / "backup-1"
+ALL_SLOTS = ((0, 16383),)
+ACCOUNTS = 20
+Capture = pytest.CaptureFixture[str]
+
+
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
+    limits = "--proto-max-bulk-len", "1mb", "--databases", "8"
+    with (
+        running(tmp_path_factory.mktemp("source"), *DEBUG) as first,
+        running(tmp_path_factory.mktemp("target"), *DEBUG, *limits) as second,
+    ):
+        yield first.port, second.port
+
+
+@pytest.fixture
+def source(ports: tuple[int, int]) -> Iterator[redis.Redis]:
+    with emptied(ports[0]) as client:
+        yield client
+
+
+@pytest.fixture
+def target(ports: tuple[int, int]) -> Iterator[redis.Redis]:
+    with emptied(ports[1]) as client:
+        yield client
+
+
+def digest(client: redis.Redis) -> bytes:
+    return client.execute_command("DEBUG DIGEST")
+
+
+def back_up(port: int, directory: Path, after_block: Callable[[], None]) -> list[str]:
+    """Calls a function in each pause of the tool; returns the events that the tool reports."""
+    directory.mkdir()
+    pace = Pace(sleep=lambda _: after_block())
+    steps = Fetching(lambda: Connection(Address(port=port), timeout_s=60), str(directory), pace, 1)
+    lines, events = steps.run(), []
+    try:
+        while True:
+            events.append(str(next(lines).data["event"]))
+    except StopIteration as stop:
+        write_manifest(str(directory), stop.value)
+    return events
+
+
+class Bank:
+    """Transfers between accounts, in one transaction each. Each tag is a bank of its own."""
+
+    def __init__(self, port: int, tags: Sequence[str]) -> None:
+        self._port, self._tags = port, tags
+        self.acknowledged = dict.fromkeys(tags, 0)
+
+    @contextmanager
+    def working(self) -> Iterator[dict[str, int]]:
+        """Yields the number of transfers that were acknowledged before the block."""
+        stop = threading.Event()
+        thread = threading.Thread(target=self._transfer, args=(stop,))
+        thread.start()
+        try:
+            wait_until(lambda: min(self.acknowledged.values()) > 2, 60, "the first transfers")
+            yield dict(self.acknowledged)
+            assert thread.is_alive()
+        finally:
+            stop.set()
+            thread.join()
+
+    def _transfer(self, stop: threading.Event) -> None:
+        rng = Random(1)
+        with Connection(Address(port=self._port), timeout_s=60) as connection:
+            while not stop.wait(0.002):
+                tag, amount = rng.choice(self._tags), rng.randrange(100)
+                *_, reply = connection.pipeline([
+                    ("MULTI",), ("DECRBY", f"{tag}a{rng.randrange(ACCOUNTS)}", amount),
+                    ("HINCRBY", f"{tag}z", f"{rng.randrange(500):0100}", amount),
+                    ("RPUSH", f"{tag}journal", amount), ("EXEC",),
+                ])  # fmt: skip
+                if isinstance(reply, list):
+                    self.acknowledged[tag] = reply[-1]
+
+    @staticmethod
+    def check(client: redis.Redis, before: dict[str, int]) -> None:
+        for tag, count in before.items():
+            journal = client.lrange(f"{tag}journal", 0, -1)
+            taken = client.mget([f"{tag}a{number}" for number in range(ACCOUNTS)])
+            assert len(journal) >= count
+            assert sum(map(int, journal)) == sum(map(int, client.hvals(f"{tag}z")))
+            assert sum(map(int, journal)) == -sum(map(int, filter(None, taken)))
+
+
+def test_all_types_and_databases_are_equal_after_a_restore(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    fill(source, (0, 3, 5))
+    source.save()
+    source.execute_command("SWAPDB 3 7")
+    source.execute_command("HPEXPIREAT hash3", FUTURE_MS, "FIELDS", 1, "f1")
+    source.execute_command("HPEXPIREAT hash1500", FUTURE_MS, "FIELDS", 2, "f1", "f2")
+    source.delete("set1500", "text5")
+    source.sadd("set1500", *range(700))
+    source.rename("scores1500", "renamed")
+    source.ltrim("list1500", 1400, -1)
+    assert ctl(source, "--json", "backup", tmp_path / "b") == 0
+    keys = json.loads(capsys.readouterr().out.splitlines()[-1])["keys"]
+    assert main(["verify", str(tmp_path / "b")]) == 0
+    assert ctl(target, "restore", tmp_path / "b") == 0
+    assert f"restored {keys} of {keys} keys; function libraries: 1" in capsys.readouterr().out
+    assert target.info("keyspace").count(b"db") == 3
+    for client in (source, target):
+        client.hset("hash1500", "later", "write")
+    assert digest(target) == digest(source)
+    assert contents(target, (0, 5, 7)) == contents(source, (0, 5, 7))
+    for question in (
+        "INFO keyspace", "XINFO STREAM stream FULL", "HPEXPIRETIME hash1500 FIELDS 3 f1 f2 f3",
+        "HPEXPIRETIME hash3 FIELDS 2 f0 f1",
+    ):  # fmt: skip
+        assert target.execute_command(question) == source.execute_command(question)
+    assert {path.stat().st_mode & 0o077 for path in (tmp_path / "b").iterdir()} == {0}
+
+
+def test_a_value_larger_than_a_command_survives_a_crash_of_the_target(
+    source: redis.Redis, tmp_path: Path
+) -> None:
+    for first in range(0, 6000, 1000):
+        source.hset("large", mapping={n: f"{n:0500}" for n in range(first, first + 1000)})
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    options = *DEBUG, "--proto-max-bulk-len", "1mb", "--transaction-size-max-bytes", "1mb"
+    with running(tmp_path / "data", *options) as server, client_of(server.port) as client:
+        assert ctl(client, "restore", tmp_path / "b") == 0
+    with running(tmp_path / "data", *options) as server, client_of(server.port) as client:
+        assert digest(client) == digest(source)
+
+
+def test_a_backup_under_transactions_is_one_point_in_time(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path
+) -> None:
+    # The ballast puts the end of a block between the keys of the bank.
+    source.mset({f"{{bank}}b{number}": bytes(100_000) for number in range(12)})
+    bank, pauses = Bank(port_of(source), ["{bank}"]), []
+
+    def transfer_and_flush() -> None:
+        pauses.append(bank.acknowledged["{bank}"])
+        wait_until(lambda: bank.acknowledged["{bank}"] > pauses[-1] + 2, 60, "more transfers")
+        source.save()
+
+    with bank.working() as before:
+        back_up(port_of(source), tmp_path / "b", transfer_and_flush)
+    assert len(pauses) > 3
+    assert ctl(target, "restore", tmp_path / "b") == 0
+    Bank.check(target, before)
+    assert target.llen("{bank}journal") <= pauses[0] + 1
+
+
+def test_databases_that_were_added_to_the_configuration(
+    target: redis.Redis, tmp_path: Path
+) -> None:
+    with running(tmp_path / "data", "--databases", "2") as server, client_of(server.port) as old:
+        old.set("flushed", 1)
+        old.flushdb()
+    with running(tmp_path / "data", *DEBUG) as server, client_of(server.port, db=2) as client:
+        client.set("key", 1)
+        assert ctl(client, "backup", tmp_path / "b") == 0
+        assert ctl(target, "restore", tmp_path / "b") == 0
+        assert digest(target) == digest(client)
+
+
+def test_expired_keys_are_counted_and_left_out(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    source.execute_command("DEBUG SET-ACTIVE-EXPIRE 0")
+    source.rpush("long", *range(2000))
+    source.pexpire("long", 1)
+    source.set("short", 1, px=1)
+    source.set("stays", 1)
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    source.execute_command("DEBUG SET-ACTIVE-EXPIRE 1")
+    assert ctl(target, "restore", tmp_path / "b") == 0
+    assert "restored 1 of 3 keys; 2 had expired" in capsys.readouterr().out
+    assert target.dbsize() == 1
+
+
+# --- refusals ---
+
+
+def test_data_of_the_target_is_overwritten_only_on_request(
+    target: redis.Redis, capsys: Capture
+) -> None:
+    target.function_load(LIBRARY)
+    assert ctl(target, "restore", GOLDEN) == 1
+    assert "already has functions" in capsys.readouterr().err
+    target.mset({"foo": "mine", "other": "mine"})
+    assert ctl(target, "restore", GOLDEN) == 1
+    assert "already has keys" in capsys.readouterr().err
+    assert target.get("foo") == b"mine"
+    assert ctl(target, "restore", "--replace", GOLDEN) == 0
+    assert target.mget("foo", "other") == [b"bar", b"mine"]
+
+
+@pytest.mark.parametrize(
+    ("commands", "advice"),
+    [
+        (["SELECT 9", "SET k v"], "raise option databases"),
+        (["CONFIG SET key-size-max-bytes 999", f"SET {'k' * 600} v"], "raise key-size-max-bytes"),
+        (["SETRANGE k 1048575 v"], "raise proto-max-bulk-len"),
+    ],
+    ids=["database", "key", "value"],
+)
+def test_a_backup_that_does_not_fit_is_refused_as_a_whole(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture,
+    commands: list[str], advice: str,
+) -> None:  # fmt: skip
+    for command in ["SET fits 1", *commands]:
+        source.execute_command(*command.split())
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    assert ctl(target, "restore", tmp_path / "b") == 1
+    assert advice in capsys.readouterr().err
+    assert not target.dbsize()
+
+
+def test_a_failed_backup_leaves_nothing_and_overwrites_nothing(
+    source: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    def run(rules: str) -> int:
+        source.execute_command(f"ACL SETUSER someone reset on >word {rules}")
+        return ctl(source, "--user", "someone", "--password", "word", "backup", tmp_path / "b")
+
+    for rules in ("~* +@all -@admin", "~* +@all -@dangerous", "~public* +@all"):
+        assert run(rules) == 1
+        assert "NOPERM" in capsys.readouterr().err
+        assert not (tmp_path / "b").exists()
+    least = "%R~* +consistency +meridian|backup-open +meridian|backup-read"
+    assert run(least) == 0
+    assert run(least) == 1
+    assert main(["verify", str(tmp_path / "b")]) == 0
+
+
+def test_the_documented_permissions_suffice_for_a_restore(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path
+) -> None:
+    fill(source)
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    page = (Path(__file__).parents[3] / "docs" / "backup.md").read_text()
+    (rules,) = re.findall(r"needs `(~\* .*)`", page)
+    target.execute_command(f"ACL SETUSER restorer on >word {rules}")
+    assert ctl(target, "--user", "restorer", "--password", "word", "restore", tmp_path / "b") == 0
+
+
+def test_a_damaged_table_fails_the_backup(tmp_path: Path, capsys: Capture) -> None:
+    with running(tmp_path / "data") as server, client_of(server.port) as client:
+        client.mset({f"key{number}": Random(number).randbytes(500) for number in range(200)})
+        client.save()
+        (table,) = (tmp_path / "data").glob("*.sst")
+        with table.open("r+b") as file:
+            file.seek(50_000)
+            file.write(bytes(8))
+        assert ctl(client, "backup", tmp_path / "b") == 1
+    assert table.name in capsys.readouterr().err
+    assert not (tmp_path / "b").exists()
+
+
+# --- damage ---
+
+
+def flip(path: Path, offset: int) -> None:
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1 << offset % 8
+    path.write_bytes(data)
+
+
+@pytest.mark.parametrize("name", [MANIFEST, "slot_00000.part"])
+def test_each_kind_of_damage_is_refused_before_anything_is_written(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, name: str
+) -> None:
+    source.mset({f"key{number}": Random(number).randbytes(500) for number in range(2500)})
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    damages: list[Callable[[Path], object]] = [
+        lambda path: flip(path, -70),
+        Path.unlink,
+        lambda path: os.truncate(path, path.stat().st_size - 1),
+        lambda path: os.truncate(path, 0),
+        lambda path: path.write_bytes(path.read_bytes() + b"\n"),
+        lambda path: shutil.copy(GOLDEN / name, path),
+    ]
+    for number, damage in enumerate(damages):
+        copy = shutil.copytree(tmp_path / "b", tmp_path / str(number))
+        damage(copy / name)
+        assert main(["verify", str(copy)]) == 1, number
+        assert ctl(target, "restore", copy) == 1, number
+        assert not target.dbsize()
+
+
+def test_every_byte_is_checked(tmp_path: Path) -> None:
+    copy = shutil.copytree(GOLDEN, tmp_path / "b")
+    for path in copy.iterdir():
+        for offset in range(path.stat().st_size):
+            flip(path, offset)
+            with pytest.raises(Failure):
+                list(check(str(copy), read_manifest(str(copy)), Pace()))
+            flip(path, offset)
+    list(check(str(copy), read_manifest(str(copy)), Pace()))
+
+
+@pytest.mark.parametrize("slots", [[(0, 9), (11, 16383)], [(0, 9), (9, 16383)], []])
+def test_each_slot_must_be_covered_once(tmp_path: Path, slots: list[tuple[int, int]]) -> None:
+    (part,) = read_manifest(str(GOLDEN)).parts
+    parts = [msgspec.structs.replace(part, slots=(span,)) for span in slots]
+    manifest = Manifest(cluster="", libraries={}, parts=parts)
+    (tmp_path / MANIFEST).write_bytes(encode_manifest(manifest))
+    with pytest.raises(Failure, match="exactly once"):
+        read_manifest(str(tmp_path))
+
+
+def test_a_newer_format_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    manifest = read_manifest(str(GOLDEN))
+    with monkeypatch.context() as patch:
+        patch.setattr("tools.ctl.backup.files.FORMAT", 2)
+        write_manifest(str(tmp_path), manifest)
+    with pytest.raises(Failure, match='format "2"; this version reads 1'):
+        read_manifest(str(tmp_path))
+
+
+FOO, TEXT = metadata_key(0, b"foo"), encode_string(1, b"bar")
+
+
+@pytest.mark.parametrize(
+    "entries",
+    [
+        [(FOO, TEXT), (FOO, TEXT)],
+        [(FOO, TEXT[:5])],
+        [(FOO, encode_tombstone(1))],
+        [(FOO, encode_record(Record(1, b"", type=13)))],
+        [(metadata_key(1, b"foo"), TEXT)],
+        [(metadata_key(0, b"a"), TEXT)],
+        [(FOO, TEXT), (element_key(FOO, 1, 1, b"f"), TEXT)],
+    ],
+)
+def test_records_that_cannot_be_restored_are_refused(entries: list[tuple[bytes, bytes]]) -> None:
+    Contents(((0, 13000),), [0]).add(msgspec.msgpack.encode([(FOO, TEXT)]))
+    with pytest.raises(CorruptionError):
+        Contents(((0, 13000),), [0]).add(msgspec.msgpack.encode(entries))
+
+
+def test_the_documented_example() -> None:
+    manifest, block = read_manifest(str(GOLDEN)), hex_example("backup.md", "block")
+    assert decode_block(block) == [(FOO, encode_string(1_700_000_000_000 << 16 | 1, b"bar"))]
+    assert [one for one, _ in read_blocks(str(GOLDEN), manifest.parts[0])] == [block]
+    assert encode_manifest(manifest) == (GOLDEN / MANIFEST).read_bytes()
+    PartWriter(file := io.BytesIO(), ALL_SLOTS, [0], 0).add(block)
+    assert file.getvalue() == hex_example("backup.md", "part")
+    assert file.getvalue() == (GOLDEN / "slot_00000.part").read_bytes()

@@ -1,0 +1,1 @@
+"""Backups of running servers: their files, fetching them, and restoring them."""

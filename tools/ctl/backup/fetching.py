@@ -1,0 +1,158 @@
+"""Fetches a backup from a server, or from a cluster through one of its nodes.
+
+The tool does not read the cluster map. It opens the lowest slot that it lacks, and the leader of
+that slot says which slots its answer covers. So moves and splits cannot cause gaps. If anything
+interrupts a part, that part begins again at a new point in time.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Generator
+from typing import Final
+
+import msgspec
+
+from meridian_resp.transfer.backups import Opened
+from storage.codec import checksum
+from storage.group_state import other_slots
+from storage.keys import SLOT_COUNT
+from tools.connection import Connection, ConnectionLost, ErrorReply, as_list
+from tools.ctl.backup.files import Manifest, Part, PartWriter, count_slots, create, part_name
+from tools.ctl.output import Failure, Line, plural, size
+from tools.ctl.progress import Pace, bar_of
+from tools.ctl.transfer.server import RETRY_S, Ticker, as_bytes, is_passing
+
+#: A part is tried at least this often, and for at least `RETRY_S` after its first failure.
+_ATTEMPTS_MIN: Final = 5
+#: The server ends a backup that is idle for a minute.
+_PAUSE_S_MAX: Final = 10.0
+
+
+class Fetching:
+    """Writes the parts of one backup.
+
+    Args:
+        bytes_per_s: limit of the transfer, before compression; 0 for none.
+    """
+
+    def __init__(
+        self, connect: Callable[[], Connection], directory: str, pace: Pace, bytes_per_s: float
+    ) -> None:
+        self._connect = connect
+        self._directory = directory
+        self._pace = pace
+        self._bytes_per_s = bytes_per_s
+        self._ticker = Ticker(pace)
+        self._connection: Connection | None = None
+        self._first: Opened | None = None
+        self._parts: list[Part] = []
+
+    def run(self) -> Generator[Line, None, Manifest]:
+        """Yields progress. Raises Failure, ConnectionLost, ErrorReply, StorageError or OSError."""
+        try:
+            self._connected()  # a wrong address is not retried
+            while missing := other_slots([part.slots for part in self._parts]):
+                self._parts.append((yield from self._fetch_with_retries(missing[0][0])))
+        finally:
+            self._disconnect()
+        first = self._first
+        assert first is not None
+        return Manifest(cluster=first.cluster, libraries=first.libraries, parts=self._parts)
+
+    def _connected(self) -> Connection:
+        if self._connection is None:
+            self._connection = self._connect()
+        return self._connection
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    def _fetch_with_retries(self, slot: int) -> Generator[Line, None, Part]:
+        attempts, deadline = 0, None
+        while True:
+            try:
+                return (yield from self._fetch(slot))
+            except (ConnectionLost, ErrorReply) as error:
+                if isinstance(error, ErrorReply) and not is_passing(error):
+                    raise
+                self._disconnect()
+                if deadline is None:
+                    deadline = self._pace.clock() + RETRY_S
+                    yield Line(
+                        f"repeating the part with slot {slot}: {error}",
+                        {"event": "retry", "slot": slot, "reason": str(error)},
+                    )
+                attempts += 1
+                if attempts >= _ATTEMPTS_MIN and self._pace.clock() > deadline:
+                    raise Failure(f"slot {slot} cannot be read: {error}") from error
+                self._pace.sleep(self._pace.interval_s)
+
+    def _fetch(self, slot: int) -> Generator[Line, None, Part]:
+        opened = self._open(slot)
+        path = os.path.join(self._directory, part_name(slot))
+        with create(path) as file:
+            try:
+                writer = PartWriter(file, opened.slots, opened.keyspaces, opened.time_ms)
+                yield from self._copy(slot, opened, writer)
+                return writer.finish()
+            except BaseException:
+                os.unlink(path)
+                raise
+
+    def _open(self, slot: int) -> Opened:
+        # At QUORUM, the reply proves that the node was still the leader after the request.
+        answer = self._connected().call("CONSISTENCY", "QUORUM", "MERIDIAN", "BACKUP-OPEN", slot)
+        try:
+            opened = msgspec.json.decode(as_bytes(answer), type=Opened)
+        except msgspec.DecodeError as error:
+            raise Failure(f"the reply of the server has an unknown form: {error}") from None
+        self._first = self._first or opened
+        if opened.cluster != self._first.cluster:
+            raise Failure("the address now belongs to another server or cluster")
+        if not opened.cluster:
+            self._first = opened  # the libraries must be of the same time as the only part
+        missing = other_slots([part.slots for part in self._parts])
+        repeated = other_slots([missing, other_slots([opened.slots])])
+        if repeated or not opened.slots or opened.slots[0][0] != slot:
+            raise ErrorReply(f"TRYAGAIN The partition of slot {slot} has changed")
+        return opened
+
+    def _copy(self, slot: int, opened: Opened, writer: PartWriter) -> Generator[Line, None, None]:
+        number, due_at, pace = 0, self._pace.clock(), self._pace
+        while True:
+            request = "MERIDIAN", "BACKUP-READ", slot, opened.identifier, number
+            is_last, expected, answer = as_list(self._connected().call(*request))
+            block, number = as_bytes(answer), number + 1
+            if checksum(block) != expected:
+                raise ConnectionLost("a block was damaged on its way")
+            writer.add(block)
+            if self._ticker.is_due():
+                yield self._progress(opened, writer)
+            if self._bytes_per_s:
+                due_at = max(due_at, pace.clock() - 1) + len(block) / self._bytes_per_s
+                pace.sleep(min(max(due_at - pace.clock(), 0), _PAUSE_S_MAX))
+            if is_last:
+                return
+
+    def _progress(self, opened: Opened, writer: PartWriter) -> Line:
+        """Keys are sorted by slot, so the share of slots estimates the share of data."""
+        at = writer.contents.slot
+        slots = sum([max(min(last + 1, at) - first, 0) for first, last in opened.slots])
+        slots += sum([count_slots(part.slots) for part in self._parts])
+        counts = [writer.contents.counts, *[part.counts for part in self._parts]]
+        keys = sum([sum(one.keys) for one in counts])
+        written = writer.size_bytes + sum([part.size_bytes for part in self._parts])
+        return Line(
+            f"{bar_of(slots, SLOT_COUNT)} backing up: {plural(keys, 'key')}, {size(written)}",
+            {
+                "event": "progress",
+                "phase": "backup",
+                "slots": slots,
+                "keys": keys,
+                "bytes": written,
+            },
+            is_progress=True,
+        )

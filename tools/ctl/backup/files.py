@@ -1,0 +1,305 @@
+"""The files of a backup: a manifest, and one part per partition; see docs/formats/backup.md.
+
+The manifest is written last, so a directory without one is an incomplete backup. Writing and
+verifying check the records in the same way (`Contents`): what was written can be restored.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import struct
+from collections.abc import Iterator
+from typing import Annotated, BinaryIO, Final
+
+import msgspec
+import zstandard
+
+from meridian_resp.keyspace.value_records import live_of
+from meridian_resp.types import collection_classes
+from storage.codec import checksum
+from storage.errors import CorruptionError
+from storage.group_state import Slots, other_slots
+from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
+from storage.read_view import Entry
+from storage.records import HEADER_BYTES, RecordType, generation_of, is_tombstone
+from tools.ctl.output import Failure, quoted
+
+FORMAT: Final = 1
+MANIFEST: Final = "backup.manifest"
+PART_SUFFIX: Final = ".part"
+_MAGIC: Final = b"meridian-backup "
+_MANIFEST_BYTES_MAX: Final = 1 << 30
+_FRAME: Final = struct.Struct(">II")
+_ELEMENT: Final = int(RecordType.ELEMENT)
+_decode_entries = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
+
+
+class Counts(msgspec.Struct, kw_only=True):
+    """What a part contains. `keys` has a number for each database."""
+
+    keys: list[int]
+    records: int = 0
+    key_bytes_max: int = 0
+    record_bytes_max: int = 0
+    block_bytes_max: int = 0
+
+
+class Part(msgspec.Struct, frozen=True, kw_only=True):
+    """The data of some slots at one point in time. `keyspaces` has the id of each database."""
+
+    slots: Annotated[Slots, msgspec.Meta(min_length=1)]
+    time_ms: int
+    keyspaces: list[int]
+    counts: Counts
+    size_bytes: int
+    sha256: str
+
+    @property
+    def name(self) -> str:
+        return part_name(self.slots[0][0])
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True):
+    """`cluster` is empty for a single server."""
+
+    cluster: str
+    libraries: dict[str, bytes]
+    parts: list[Part]
+
+    @property
+    def keys(self) -> int:
+        return sum([sum(part.counts.keys) for part in self.parts])
+
+    @property
+    def size_bytes(self) -> int:
+        return sum([part.size_bytes for part in self.parts])
+
+
+def part_name(first_slot: int) -> str:
+    return f"slot_{first_slot:05d}{PART_SUFFIX}"
+
+
+def is_backup(directory: str) -> bool:
+    """Returns whether a directory has files of a backup, complete or not."""
+    names = os.listdir(directory) if os.path.isdir(directory) else ()
+    return any(name == MANIFEST or name.endswith(PART_SUFFIX) for name in names)
+
+
+def count_slots(slots: Slots) -> int:
+    return sum([last - first + 1 for first, last in slots])
+
+
+# --- the manifest ---
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    body = b"%b%d\n%b\n" % (_MAGIC, FORMAT, msgspec.json.encode(manifest))
+    return body + _last_line(body)
+
+
+def _last_line(body: bytes) -> bytes:
+    return b"sha256 %b\n" % hashlib.sha256(body).hexdigest().encode()
+
+
+def write_manifest(directory: str, manifest: Manifest) -> None:
+    """Completes a backup whose parts are fsynced."""
+    _check_coverage(manifest)
+    path = os.path.join(directory, MANIFEST)
+    with create(path + ".partial") as file:
+        file.write(encode_manifest(manifest))
+        file.flush()
+        os.fsync(file.fileno())
+    sync_directory(directory)
+    os.rename(path + ".partial", path)
+    sync_directory(directory)
+
+
+def read_manifest(directory: str) -> Manifest:
+    """Raises Failure unless the manifest is intact and covers each slot once."""
+    try:
+        with open(os.path.join(directory, MANIFEST), "rb") as file:
+            data = file.read(_MANIFEST_BYTES_MAX)
+    except FileNotFoundError:
+        raise Failure(f"{directory} has no {MANIFEST}, so it is no complete backup") from None
+    body = data[: -len(_last_line(b""))]
+    if not body.startswith(_MAGIC) or data != body + _last_line(body):
+        raise Failure(f"{MANIFEST} is damaged: its checksum is wrong")
+    version, _, document = body.removeprefix(_MAGIC).partition(b"\n")
+    if version != b"%d" % FORMAT:
+        raise Failure(f"the backup has format {quoted(version)}; this version reads {FORMAT}")
+    try:
+        manifest = msgspec.json.decode(document, type=Manifest)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise Failure(f"{MANIFEST} is malformed: {error}") from None
+    _check_coverage(manifest)
+    return manifest
+
+
+def _check_coverage(manifest: Manifest) -> None:
+    slots = [part.slots for part in manifest.parts]
+    if other_slots(slots) or sum(map(count_slots, slots)) != SLOT_COUNT:
+        raise Failure("the parts of the backup do not cover each slot exactly once")
+
+
+def create(path: str) -> BinaryIO:
+    """Creates a file that only its owner can read."""
+    return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+
+
+def sync_directory(directory: str) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+# --- parts ---
+
+
+def decode_block(block: bytes) -> list[Entry]:
+    """Raises CorruptionError."""
+    try:
+        return _decode_entries(block)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CorruptionError("", None, f"a block is malformed: {error}") from None
+
+
+class Contents:
+    """Checks and counts the records of one part.
+
+    Attributes:
+        slot: that of the last key.
+    """
+
+    def __init__(self, slots: Slots, keyspaces: list[int]) -> None:
+        self.counts = Counts(keys=[0] * len(keyspaces))
+        self.slot = -1
+        self._slots = slots
+        self._databases = {keyspace: number for number, keyspace in enumerate(keyspaces)}
+        self._collections = collection_classes()
+        self._last = self._name = b""
+        #: The prefix of the elements of the last key; empty if it has none.
+        self._prefix = b""
+
+    def add(self, block: bytes) -> None:
+        """Raises CorruptionError."""
+        entries, counts = decode_block(block), self.counts
+        for key, record in entries:
+            if key <= self._last or len(record) < HEADER_BYTES:
+                raise self._error("is followed by a short record, or by one out of order")
+            self._last = key
+            if not (self._prefix and key.startswith(self._prefix)):
+                self._add_key(key, record)
+            elif record[0] != _ELEMENT or key[len(self._prefix) :][:1] <= DRAFT_MARKER:
+                raise self._error("has a malformed element")
+        counts.records += len(entries)
+        counts.block_bytes_max = max(counts.block_bytes_max, len(block))
+        longest = max([len(record) for _, record in entries], default=0)
+        counts.record_bytes_max = max(counts.record_bytes_max, longest)
+
+    def _add_key(self, key: bytes, record: bytes) -> None:
+        parsed, counts = parse_key(key), self.counts
+        self._name = parsed.user_key
+        database = self._databases.get(parsed.keyspace_id)
+        if database is None or key != metadata_key(parsed.keyspace_id, parsed.user_key):
+            raise self._error("has a record that belongs to no key")
+        if parsed.slot != self.slot:
+            self.slot = parsed.slot
+            if not any(first <= self.slot <= last for first, last in self._slots):
+                raise self._error("belongs to another part")
+        try:
+            live_of(record, self._collections)
+        except CorruptionError as error:
+            raise self._error(f"is damaged, or needs a newer meridian-ctl ({error})") from None
+        if is_tombstone(record):
+            raise self._error("is deleted")
+        generation = generation_of(record)
+        self._prefix = element_prefix(key, generation) if generation else b""
+        counts.keys[database] += 1
+        counts.key_bytes_max = max(counts.key_bytes_max, len(parsed.user_key))
+
+    def _error(self, problem: str) -> CorruptionError:
+        return CorruptionError("", None, f"the key {quoted(self._name)} {problem}")
+
+
+class PartWriter:
+    """Writes the blocks of one part to a new file."""
+
+    def __init__(self, file: BinaryIO, slots: Slots, keyspaces: list[int], time_ms: int) -> None:
+        self.contents = Contents(slots, keyspaces)
+        self._file = file
+        self._slots, self._keyspaces, self._time_ms = slots, keyspaces, time_ms
+        self._hash = hashlib.sha256()
+        self._compressor = zstandard.ZstdCompressor(level=1)
+
+    @property
+    def size_bytes(self) -> int:
+        return self._file.tell()
+
+    def add(self, block: bytes) -> None:
+        """Raises CorruptionError."""
+        self.contents.add(block)
+        packed = self._compressor.compress(block)
+        for piece in (_FRAME.pack(len(packed), checksum(packed)), packed):
+            self._file.write(piece)
+            self._hash.update(piece)
+
+    def finish(self) -> Part:
+        """Fsyncs the file."""
+        self._file.flush()
+        os.fsync(self._file.fileno())
+        return Part(
+            slots=self._slots,
+            time_ms=self._time_ms,
+            keyspaces=self._keyspaces,
+            counts=self.contents.counts,
+            size_bytes=self.size_bytes,
+            sha256=self._hash.hexdigest(),
+        )
+
+
+def read_blocks(directory: str, part: Part) -> Iterator[tuple[bytes, int]]:
+    """Yields each block after checking its checksum, with its size in the file.
+
+    Raises:
+        CorruptionError: the file is missing or damaged.
+    """
+    path, running = os.path.join(directory, part.name), hashlib.sha256()
+    bytes_max = part.counts.block_bytes_max
+    if not os.path.exists(path):
+        raise CorruptionError(part.name, None, "the file is missing")
+    with open(path, "rb") as file:
+        if (size := os.fstat(file.fileno()).st_size) != part.size_bytes:
+            raise CorruptionError(part.name, None, f"{size} bytes instead of {part.size_bytes}")
+        while head := file.read(_FRAME.size):
+            offset = file.tell() - len(head)
+            length, expected = _FRAME.unpack(head.ljust(_FRAME.size, b"\xff"))
+            packed = file.read(min(length, 2 * bytes_max + 64))
+            if len(packed) != length or checksum(packed) != expected:
+                raise CorruptionError(part.name, offset, "the checksum of a block is wrong")
+            running.update(head)
+            running.update(packed)
+            try:
+                if not 0 < zstandard.frame_content_size(packed) <= bytes_max:
+                    raise CorruptionError(part.name, offset, "a block has a wrong size")
+                block = zstandard.decompress(packed)
+            except zstandard.ZstdError as error:
+                raise CorruptionError(part.name, offset, f"zstd: {error}") from None
+            yield block, len(head) + length
+    if running.hexdigest() != part.sha256:
+        raise CorruptionError(part.name, None, "it is not the file that the manifest describes")
+
+
+def check_part(directory: str, part: Part) -> Iterator[int]:
+    """Checks every byte and record; yields the sizes of the pieces. Raises CorruptionError."""
+    contents = Contents(part.slots, part.keyspaces)
+    for block, size in read_blocks(directory, part):
+        try:
+            contents.add(block)
+        except CorruptionError as error:
+            raise CorruptionError(part.name, None, error.detail) from None
+        yield size
+    if contents.counts != part.counts:
+        raise CorruptionError(part.name, None, "its counts differ from those of the manifest")

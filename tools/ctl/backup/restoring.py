@@ -1,0 +1,178 @@
+"""Checks a backup, and sends its records to a server or cluster.
+
+Memory holds one block and one batch of requests, whatever the size of a value. Requests run at
+LINEARIZABLE, so each reply says that a majority has fsynced the write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import attrs
+
+from storage.errors import CorruptionError
+from storage.keys import element_prefix, keyspace_id_of, user_key_of
+from storage.records import HEADER_BYTES, generation_of
+from tools.connection import ErrorReply, Request
+from tools.ctl.backup.files import Manifest, Part, check_part, decode_block, read_blocks
+from tools.ctl.output import Failure, Line, Value, plural, quoted, size
+from tools.ctl.progress import Pace, bar_of
+from tools.ctl.transfer.server import Server, Ticker, as_integer
+
+_BATCH_REQUESTS, _BATCH_BYTES = 1000, 1 << 20
+#: Limits of the elements in one command, which then takes about a millisecond.
+_COMMAND_ELEMENTS, _COMMAND_BYTES = 400, 128 << 10
+_KEY: Final = b"RESTORE-KEY"
+
+
+def check(directory: str, manifest: Manifest, pace: Pace) -> Iterator[Line]:
+    """Checks all parts. Yields progress and a line for each damaged file, then raises Failure."""
+    ticker, done, damaged = Ticker(pace), 0, 0
+    for part in manifest.parts:
+        try:
+            for piece in check_part(directory, part):
+                done += piece
+                if ticker.is_due():
+                    yield _progress("checking", "check", done, manifest)
+        except (CorruptionError, OSError) as error:
+            damaged += 1
+            yield Line(f"DAMAGED  {error}", {"file": part.name, "ok": False, "damage": str(error)})
+    if damaged:
+        raise Failure(f"{directory}: {plural(damaged, 'damaged file')}")
+
+
+def check_fit(manifest: Manifest, server: Server) -> None:
+    """Raises Failure if the server would refuse some of the keys."""
+    counts = [part.counts for part in manifest.parts]
+    used = [number for one in counts for number, keys in enumerate(one.keys) if keys]
+    if used and max(used) >= server.database_count:
+        limit = "a cluster has only database 0" if server.is_cluster else "raise option databases"
+        raise Failure(f"the backup has keys in database {max(used)}; {limit}")
+    if (length := max([one.key_bytes_max for one in counts])) > server.key_bytes_max():
+        raise Failure(f"the backup has a key of {length} bytes; raise key-size-max-bytes")
+    if (length := max([one.record_bytes_max for one in counts])) > server.payload_bytes_max:
+        raise Failure(
+            f"the backup has a record of {length} bytes; raise proto-max-bulk-len and"
+            " client-query-buffer-limit"
+        )
+
+
+@attrs.define
+class _Key:
+    """The key that is being read. `elements` has suffixes and payloads that are not sent yet."""
+
+    database: int
+    name: bytes
+    record: bytes
+    prefix: bytes
+    draft: int = 0
+    elements: list[bytes] = attrs.Factory(list)
+    size_bytes: int = 0
+
+
+class Restoring:
+    """Restores one checked backup."""
+
+    def __init__(self, server: Server, directory: str, manifest: Manifest) -> None:
+        self._server = server
+        self._directory = directory
+        self._manifest = manifest
+        self._ticker = Ticker(server.pace)
+        self._batch: list[Request] = []
+        self._batch_bytes = self._done_bytes = self._keys = self._expired = 0
+        #: The database that the batch has selected; None if it is empty.
+        self._database: int | None = None
+
+    def run(self) -> Iterator[Line]:
+        """Yields progress and a summary."""
+        server, manifest = self._server, self._manifest
+        evicted = server.evicted_keys()
+        server.call("CONSISTENCY", "LINEARIZABLE")
+        for part in manifest.parts:
+            yield from self._restore(part)
+        self._flush()
+        for code in manifest.libraries.values():
+            server.call("FUNCTION", "LOAD", "REPLACE", code)
+        if (evicted := server.evicted_keys() - evicted) > 0:
+            raise Failure(f"the server has evicted {plural(evicted, 'key')}; raise maxmemory")
+        if self._keys + self._expired != manifest.keys:
+            raise Failure("the backup has changed since it was checked")
+        text = f"restored {self._keys} of {plural(manifest.keys, 'key')}"
+        text += f"; function libraries: {len(manifest.libraries)}" if manifest.libraries else ""
+        text += f"; {self._expired} had expired" if self._expired else ""
+        data: dict[str, Value] = {
+            "event": "restored", "keys": self._keys, "expired": self._expired,
+            "libraries": len(manifest.libraries),
+        }  # fmt: skip
+        yield Line(text, data)
+
+    def _restore(self, part: Part) -> Iterator[Line]:
+        databases = {keyspace: number for number, keyspace in enumerate(part.keyspaces)}
+        key: _Key | None = None
+        for block, piece in read_blocks(self._directory, part):
+            for storage_key, record in decode_block(block):
+                if key is not None and key.prefix and storage_key.startswith(key.prefix):
+                    self._add_element(key, storage_key[len(key.prefix) :], record[HEADER_BYTES:])
+                    continue
+                if key is not None:
+                    self._end_key(key)
+                generation = generation_of(record)
+                prefix = element_prefix(storage_key, generation) if generation else b""
+                database = databases[keyspace_id_of(storage_key)]
+                key = _Key(database, user_key_of(storage_key), record, prefix)
+            self._done_bytes += piece
+            if self._ticker.is_due():
+                yield _progress("restoring", "restore", self._done_bytes, self._manifest)
+        if key is not None:
+            self._end_key(key)
+
+    def _add_element(self, key: _Key, suffix: bytes, payload: bytes) -> None:
+        if len(key.elements) >= 2 * _COMMAND_ELEMENTS or key.size_bytes >= _COMMAND_BYTES:
+            self._queue(key, b"RESTORE-ELEMENTS")
+            key.draft = key.draft or self._flush()
+        key.elements += suffix, payload
+        key.size_bytes += len(suffix) + len(payload)
+
+    def _end_key(self, key: _Key) -> None:
+        if key.draft:
+            self._flush()  # a key must not appear before all of its elements are confirmed
+        key.size_bytes += len(key.record)
+        self._queue(key, _KEY, key.record)
+
+    def _queue(self, key: _Key, name: bytes, *record: bytes) -> None:
+        if len(self._batch) >= _BATCH_REQUESTS or self._batch_bytes >= _BATCH_BYTES:
+            self._flush()
+        if key.database != self._database:
+            self._database = key.database
+            self._batch.append(("SELECT", key.database))
+        self._batch.append((b"MERIDIAN", name, key.name, key.draft, *record, *key.elements))
+        self._batch_bytes += len(key.name) + key.size_bytes
+        key.elements, key.size_bytes = [], 0
+
+    def _flush(self) -> int:
+        """Sends the batch; returns the reply to its last request."""
+        batch, self._batch, self._batch_bytes, self._database = self._batch, [], 0, None
+        if not batch:
+            return 0
+        number = 0
+        for request, answer in zip(batch, self._server.repeat(batch), strict=True):
+            if isinstance(answer, ErrorReply):
+                name = request[2] if len(request) > 2 else b""
+                assert isinstance(name, bytes)
+                raise Failure(f"the server has refused the key {quoted(name)}: {answer}")
+            if len(request) > 2:
+                number = as_integer(answer)
+            if request[1] == _KEY:
+                self._keys += number
+                self._expired += not number
+        return number
+
+
+def _progress(text: str, phase: str, done_bytes: int, manifest: Manifest) -> Line:
+    total = manifest.size_bytes
+    return Line(
+        f"{bar_of(done_bytes, total)} {text}: {size(done_bytes)} of {size(total)}",
+        {"event": "progress", "phase": phase, "bytes": done_bytes, "bytes_total": total},
+        is_progress=True,
+    )

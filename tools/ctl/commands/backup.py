@@ -1,0 +1,130 @@
+"""`meridian-ctl backup` and `restore`; see docs/backup.md."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING
+
+from tools.connection import as_list
+from tools.ctl.backup.fetching import Fetching
+from tools.ctl.backup.files import Manifest, read_manifest, sync_directory, write_manifest
+from tools.ctl.backup.restoring import Restoring, check, check_fit
+from tools.ctl.commands import add_command
+from tools.ctl.general import connect
+from tools.ctl.output import Failure, Line, Value, plural, size
+from tools.ctl.progress import Pace
+from tools.ctl.transfer.server import TIMEOUT_S, Server, explained
+
+if TYPE_CHECKING:
+    from tools.ctl.commands import Commands
+
+
+def add(commands: Commands) -> None:
+    command = add_command(
+        commands, "backup", run_backup, "write a consistent backup of a running server or cluster"
+    )
+    command.add_argument("directory", metavar="DIR", help="a new directory on this machine")
+    command.add_argument(
+        "--rate-max",
+        type=float,
+        default=0,
+        metavar="MB",
+        help="megabytes per second to read from the server; 0 for no limit [0]",
+    )
+    command = add_command(
+        commands, "restore", run_restore, "load a backup into an empty server or cluster"
+    )
+    command.add_argument("directory", metavar="DIR", help="a directory that backup has written")
+    command.add_argument(
+        "--replace",
+        action="store_true",
+        help="allow a server that has keys or functions, and overwrite those with the same names",
+    )
+
+
+def run_backup(options: argparse.Namespace) -> Iterator[Line]:
+    """The exit code is 0 only if the backup is complete and fsynced."""
+    if not options.rate_max >= 0:
+        raise Failure("--rate-max must not be negative", 2)
+    directory, open_connection = options.directory, partial(connect, options, timeout_s=TIMEOUT_S)
+    with explained("No backup was written"), _new_directory(directory):
+        fetching = Fetching(open_connection, directory, Pace(), options.rate_max * (1 << 20))
+        manifest = yield from fetching.run()
+        write_manifest(directory, manifest)
+    yield _summary("backed up", {"event": "backed_up"}, manifest)
+
+
+@contextmanager
+def _new_directory(directory: str) -> Iterator[None]:
+    """Creates a directory, and removes it again after a failure."""
+    try:
+        os.mkdir(directory, 0o700)
+    except FileExistsError:
+        raise Failure(f"{directory} exists; each backup needs a new directory") from None
+    try:
+        sync_directory(os.path.dirname(os.path.abspath(directory)))
+        yield
+    except BaseException:
+        with suppress(OSError):
+            for name in sorted(os.listdir(directory)):  # the manifest first
+                os.unlink(os.path.join(directory, name))
+            os.rmdir(directory)
+        raise
+
+
+def run_verify(directory: str) -> Iterator[Line]:
+    """Checks every byte of a backup."""
+    manifest = read_manifest(directory)
+    yield from check(directory, manifest, Pace())
+    yield _summary("the backup is intact:", {"intact": True}, manifest)
+
+
+def run_restore(options: argparse.Namespace) -> Iterator[Line]:
+    """Writes nothing before the whole backup is checked."""
+    with explained("Nothing was restored"):
+        manifest = read_manifest(options.directory)
+        with _target(options, manifest):
+            pass  # find problems of the target before the long check
+        yield from check(options.directory, manifest, Pace())
+    with (
+        _target(options, manifest) as server,
+        explained("The restore is incomplete. Run it again with --replace"),
+    ):
+        yield from Restoring(server, options.directory, manifest).run()
+
+
+@contextmanager
+def _target(options: argparse.Namespace, manifest: Manifest) -> Iterator[Server]:
+    with connect(options, timeout_s=TIMEOUT_S) as connection:
+        server = Server(connection, Pace())
+        check_fit(manifest, server)
+        if not options.replace:
+            if server.used_databases():
+                raise Failure("the server already has keys; --replace allows that")
+            if as_list(server.call("FUNCTION", "LIST")):
+                raise Failure("the server already has functions; --replace allows that")
+        if server.is_cluster and server.may_evict:
+            raise Failure(
+                "other nodes may evict keys unnoticed. Set maxmemory-policy to noeviction on all"
+                " nodes for the time of the restore"
+            )
+        yield server
+
+
+def _summary(text: str, data: dict[str, Value], manifest: Manifest) -> Line:
+    times = [part.time_ms for part in manifest.parts]
+    first, last = (datetime.fromtimestamp(ms / 1000, UTC) for ms in (min(times), max(times)))
+    when = f"as of {first:%Y-%m-%d %H:%M:%S}"
+    if len(times) > 1:
+        when = f"{len(times)} partitions {when} to {last:%H:%M:%S}"
+    facts: dict[str, Value] = {
+        "keys": manifest.keys, "libraries": len(manifest.libraries), "bytes": manifest.size_bytes,
+        "parts": len(times), "first_time_ms": min(times), "last_time_ms": max(times),
+    }  # fmt: skip
+    text = f"{text} {plural(manifest.keys, 'key')}, {size(manifest.size_bytes)}, {when} UTC"
+    return Line(text, data | facts)
