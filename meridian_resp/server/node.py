@@ -154,7 +154,6 @@ class Node:
         self._build_reactor()
         self._build_scripts(rng)
         self.saving = Saving(engine, keyspace, io.wall_ms)
-        self.backups = Backups(engine.backups, self.context, self.functions.store)
         self.rates = Rates()
         self._tenth_at_s = self._second_at_s = 0.0
         engine.on_synced = self.reactor.on_synced
@@ -270,9 +269,8 @@ class Node:
         self.scripts = Scripts(
             self.context, self.settings, calls, self.io.monotonic, rng, keep_alive
         )
-        self.functions: FunctionLibraries = FunctionLibraries(
-            self.context, self.scripts, self.engine.sync
-        )
+        self.functions = FunctionLibraries(self.context, self.scripts, self.engine.sync)
+        self.backups = Backups(self.engine.backups, self.context, self.functions.store)
 
     def _follow_settings(self) -> None:
         """Applies settings now and whenever CONFIG SET changes them."""

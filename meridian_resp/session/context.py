@@ -66,13 +66,16 @@ class ServerPort(Protocol):
     is_in_transaction: bool
     scripts: ScriptPort
     functions: FunctionPort
-    backups: BackupPort
     #: The cluster; None if this server is not a cluster node.
     cluster: ClusterPort | None
     #: Marks of CLUSTER SETSLOT.
     slot_marks: SlotMarks
     #: The history of the cluster, oldest first.
     cluster_events: list[Event]
+
+    @property
+    def backups(self) -> BackupPort:
+        """The open backups."""
 
     @property
     def notifications(self) -> MissObserver:
