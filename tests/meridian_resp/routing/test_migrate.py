@@ -53,7 +53,7 @@ async def start_migrate(servers: JoinedServers, target: Target, number: int) -> 
     await servers.ask(1, f"SET {TAG} sent")
     client = servers.connect(number)
     client.send(f"MIGRATE elsewhere 6379 {TAG} 0 60000")
-    await trio.sleep(0.2)
+    await servers.settle()
     assert target.streams
     return client
 
