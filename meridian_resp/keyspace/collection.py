@@ -160,9 +160,9 @@ class Collection(abc.ABC):
     # --- as a part, whose elements stay on disk (on_disk.py) ---
 
     @classmethod
-    @abc.abstractmethod
     def open(cls, stored: StoredElements, summary: Summary) -> Steps[Collection]:
         """Returns a part that tracks its changes. Raises StorageError."""
+        raise TypeError(f"a {cls.kind.name} has no parts")
 
     def prepare_removal(self, index: int, count: int) -> None:
         """Reads a short range at an end of a part, so that removing it cannot fail."""
