@@ -69,6 +69,8 @@ def json_merge(context: Context, arguments: list[bytes]) -> Reply:
             patch, root = work.parse(arguments[3]), root_of(old)
             nodes = yield from select(work, path.segments, root)
             for node in nodes:
+                if isinstance(node.container, dict) and node.key not in node.container:
+                    continue  # the patch has removed it from a value around it
                 yield from _merge(work, node.container, node.key, decode(patch))
                 if len(nodes) > 1 and work.spend(len(patch) // _PATCH_BYTES_PER_STEP):
                     yield

@@ -139,6 +139,7 @@ def test_reads_and_failures_change_nothing(command: str, reply: Any) -> None:
         ("1", 'MSET $ {} k $.a [1] k $.a[0] "x"', "OK", '{"a":["x"]}'),
         ('{"a":1,"b":2}', 'MERGE $ {"a":null,"b":{"c":null,"d":1}}', "OK", '{"b":{"d":1}}'),
         ('[{"a":1},2]', 'MERGE $[*] {"b":[]}', "OK", '[{"a":1,"b":[]},{"b":[]}]'),
+        ('{"a":{"a":1,"b":{"a":2}}}', 'MERGE $..a {"a":null}', "OK", '{"a":{"b":{"a":{}}}}'),
         ('{"a":1}', "MERGE $.a null", "OK", '{"a":null}'),
         ("{}", 'MERGE $.a {"b":null}', "OK", '{"a":{"b":null}}'),
         ("[0,1,2,3]", "DEL $[0,2,2,-1]", 3, "[1]"),
