@@ -333,6 +333,9 @@ class Keyspace:
             if self.state.is_counting:
                 overhead = (added if added > 0 else 1) * (len(key) + OVERHEAD_BYTES)
                 self.state.written_bytes += overhead + growth if growth > 0 else overhead
+                if value.changes is None and key not in database.changed:
+                    # A packed value is written whole.
+                    self.state.written_bytes += min(content_bytes, value.content_bytes)
             if not value.count:
                 self._change_value(database, key, old, None)
             elif value.changes is None and value.content_bytes > _LONG_RECORD_BYTES:

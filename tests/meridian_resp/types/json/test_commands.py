@@ -259,6 +259,20 @@ def test_transactions_and_scripts() -> None:
     assert "read-only" in client.call("EVAL_RO", script, 1, "d")
 
 
+def with_long_documents() -> Client:
+    """Two of the documents a, b and c fit into a transaction."""
+    client = Client(transaction_size_max_bytes=1 << 20)
+    for key in "abc":
+        assert client.call("JSON.SET", key, "$", f'[0,"{"x" * 400_000}"]') == "OK"
+    return client
+
+
+def test_a_transaction_counts_each_changed_document_once_and_whole() -> None:
+    client, changes = with_long_documents(), [f"JSON.NUMINCRBY {key} $[0] 1" for key in "ababc"]
+    assert "transaction-size-max-bytes" in client.ask("MULTI", *changes, "EXEC")
+    assert client.ask("MULTI", *changes[:-1], "EXEC") == ["[1]", "[1]", "[2]", "[2]"]
+
+
 def test_maxmemory() -> None:
     client = Client()
     client.ask("CONFIG SET maxmemory 1")
