@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from meridian_resp.commands.declarations import KEY, READ_AND_UPDATE, VALUE, word
-from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
+from meridian_resp.errors import SYNTAX, CommandError, queue_too_long, wrong_arguments
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, integer
@@ -179,16 +179,21 @@ def json_mset(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError(wrong_arguments("json.mset"))
     check_json_protocol(context)
     documents = {key: find_document(context, key) for key in arguments[1::3]}
+    bytes_max = context.settings.transaction_size_max_bytes
 
     def steps(work: Work) -> Steps[dict[bytes, Document]]:
         changed: dict[bytes, Document] = {}
+        written_bytes = 0
         for at in range(1, len(arguments), 3):
             key, path, given = arguments[at : at + 3]
             old = changed.get(key, documents[key])
             text = yield from _set(work, old, parse_path(path), given, b"")
             if not text:
                 raise CommandError(NO_PATH)
+            written_bytes += len(text) - (len(changed[key].text) if key in changed else 0)
             changed[key] = Document(text)
+            if written_bytes > bytes_max and len(changed) > 1:
+                raise CommandError(queue_too_long(bytes_max))
             handled_bytes = len(text) + (0 if old is None else len(old.text))
             if work.spend(10 + len(path) + handled_bytes // BYTES_PER_STEP):
                 yield

@@ -273,6 +273,13 @@ def test_a_transaction_counts_each_changed_document_once_and_whole() -> None:
     assert client.ask("MULTI", *changes[:-1], "EXEC") == ["[1]", "[1]", "[2]", "[2]"]
 
 
+def test_mset_writes_no_more_than_a_transaction() -> None:
+    client = with_long_documents()
+    assert "transaction-size-max-bytes" in client.ask("JSON.MSET a $[0] 1 b $[0] 1 c $[0] 1")
+    assert client.ask("JSON.MSET a $[0] 2 b $[0] 2 a $[0] 3") == "OK"
+    assert client.ask("JSON.MGET a b c $[0]") == ["[3]", "[2]", "[0]"]
+
+
 def test_maxmemory() -> None:
     client = Client()
     client.ask("CONFIG SET maxmemory 1")
