@@ -8,7 +8,7 @@ gets a *part*: an object of the same class that reads its elements from storage 
 * One that fits into a quarter of the cache is loaded when it has been used so often that loading
   would have been cheaper.
 * A larger one leaves the cache, unless commands keep needing it whole.
-* With `maxmemory`, and for a hash with expiring fields, opening loads the value.
+* Opening loads the value with `maxmemory`, for a hash with expiring fields, and for a string.
 
 A key has a part or is being loaded, never both. Commands that open it wait for the load, because
 their changes would restart it. See docs/large-collections.md.
@@ -117,6 +117,8 @@ class OnDisk:
     def _should_load(self, unloaded: Unloaded, need: Need) -> bool:
         state, summary = self._state, unloaded.summary
         if state.has_memory_limit or unloaded.expiring or unloaded.value is not None:
+            return True
+        if unloaded.collection.kind == Kind.PAGED_STRING:
             return True
         if unloaded.stored is None:
             job = state.jobs.by_name.get(unloaded)

@@ -210,3 +210,13 @@ def test_records_are_those_of_the_format_document() -> None:
     assert element[len(key) + 8 :] + record == hex_example("keys-and-records.md", "page")
     assert summary == hex_example("keys-and-records.md", "pages-summary")
     assert describe_put(key, summary)[1]["type"] == "paged string"
+
+
+@pytest.mark.parametrize("command", ["OBJECT ENCODING k", "EVAL return(1) 1 k"])
+def test_commands_that_open_a_collection_work_on_a_string_larger_than_the_cache(
+    server: Server, command: str
+) -> None:
+    assert reply(server, "CONFIG SET value-size-max-bytes 2mb", request("APPEND", "k", TEXT * 3))
+    cold = server.restarted()
+    cold.keyspace.cache_bytes_max = len(TEXT)
+    assert reply(cold, command) == reply(server, command)
