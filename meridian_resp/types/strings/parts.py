@@ -122,8 +122,8 @@ def _loaded_text(database: Database, key: bytes, live: Live | None) -> Text | No
 def _point_reader(database: Database, key: bytes, entry: Entry) -> Callable[[int], bytes]:
     """Returns a function that reads the pages of a string that is not loaded.
 
-    Pages change only while they are loaded, so a page in storage is current. A page that is not
-    there may be zeros, lost, or part of a copy that is not applied yet. Loading decides that.
+    Pages change only while they are loaded, but a large string may leave the cache before storage
+    has its changes. Then it is loaded. A missing page may be zeros or lost; loading decides that.
     """
     prefix, reads = element_prefix(database.storage_key(key), entry.generation), 0
 
@@ -133,10 +133,22 @@ def _point_reader(database: Database, key: bytes, entry: Entry) -> Callable[[int
             reads += 1
             record = database.state.store.get(prefix + pages.page_suffix(offset)) or b""
             size = len(record) - HEADER_BYTES
-            if 0 < size <= pages.PAGE_BYTES and record[0] == RecordType.ELEMENT:
+            is_page = 0 < size <= pages.PAGE_BYTES and record[0] == RecordType.ELEMENT
+            if is_page and _is_applied(database, entry, prefix):
                 return record[HEADER_BYTES:]
         value = database.value_of(key, entry)
         assert isinstance(value, PagedString)
         return value.page(offset)
 
     return read_page
+
+
+def _is_applied(database: Database, entry: Entry, prefix: bytes) -> bool:
+    """Returns whether a string is still not loaded, and storage has all its pages."""
+    unloaded = entry.value
+    if not isinstance(unloaded, Unloaded):
+        return False
+    if not unloaded.is_applied:
+        records = database.unapplied().entries
+        unloaded.is_applied = not any(key.startswith(prefix) for key, _ in records)
+    return unloaded.is_applied

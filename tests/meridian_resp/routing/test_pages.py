@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from msgspec.structs import replace
 from trio.abc import Clock
@@ -10,6 +11,7 @@ from storage.keys import SYSTEM_PREFIX, owner_of
 from storage.records import encode_tombstone
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.on_disk import keep_on_disk
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import TAG, follow
 from tests.meridian_resp.routing.test_large_collections import stored_elements
@@ -84,3 +86,18 @@ async def test_strings_stay_whole_until_all_nodes_can_read_pages(
         await trio.sleep(1)
         assert stored_elements(servers[2]) == pages
         assert await servers.ask(4, f"GET {A}") == "a" + TEXT[1:]
+
+
+async def test_a_string_that_leaves_the_cache_keeps_its_uncommitted_pages(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keep_on_disk(monkeypatch)
+    await servers.ask(1, request("SETRANGE", A, 0, TEXT))
+    servers.held = {(1, 2), (1, 3)}
+    clients = [servers.connect(1) for _ in range(6)]
+    commands = [f"SETRANGE {A} 0 new", *["PING"] * 4, f"GETRANGE {A} 0 2"]
+    for client, command in zip(clients, commands, strict=True):
+        client.send(command)
+        await trio.sleep(0.001)
+    servers.heal()
+    assert await clients[-1].replies(1) == ["new"]
