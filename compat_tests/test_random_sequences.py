@@ -74,7 +74,9 @@ def on_disk(pair: Pair, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pa
             server.kill()
 
 
-@pytest.mark.parametrize("group", ["hashes", "lists", "sets", "sorted_sets", "streams", "keys"])
+@pytest.mark.parametrize(
+    "group", ["hashes", "lists", "sets", "sorted_sets", "streams", "keys", "long_strings"]
+)
 def test_collections_on_disk_are_equal(on_disk: Pair, group: str) -> None:
     with closing(Both(on_disk, 2)) as both:
         for seed in seeds():
