@@ -88,7 +88,12 @@ class PinnedTables:
 
 
 class BackupSource:
-    """Pins the tables of one engine. The methods may raise `StorageError` and `OSError`."""
+    """Pins the tables of one engine. The methods may raise `StorageError` and `OSError`.
+
+    Attributes:
+        pinning: the calls of `pin_all` that wait for their tables. Compaction must drop no
+            keyspace meanwhile, because these tables may lack the FLUSHDB that has deleted it.
+    """
 
     def __init__(
         self,
@@ -97,6 +102,7 @@ class BackupSource:
         snapshots: Snapshots,
         flush: Callable[[], Awaitable[None]],
     ) -> None:
+        self.pinning = 0
         self._tables = tables
         self._installer = installer
         self._snapshots = snapshots
@@ -105,8 +111,12 @@ class BackupSource:
     @asynccontextmanager
     async def pin_all(self) -> AsyncIterator[PinnedTables]:
         """Pins all that was logged before the call, on an engine without groups."""
-        await self._flush()
-        pin, _ = await self._installer.pin()
+        self.pinning += 1
+        try:
+            await self._flush()
+            pin, _ = await self._installer.pin()
+        finally:
+            self.pinning -= 1
         try:
             levels = enumerate(pin.version.levels)
             runs = self._runs([InputTable(level, one) for level, run in levels for one in run])

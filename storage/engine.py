@@ -445,7 +445,7 @@ class Engine:
 
     def _live_keyspaces(self) -> LiveKeyspaces | None:
         keyspaces = None if self.live_keyspaces is None else self.live_keyspaces()
-        if keyspaces is None:
+        if keyspaces is None or self.backups.pinning:
             return None
         live = self.store.group_logs.keyspaces(self._table_set.state.values)
         return live | dict.fromkeys(keyspaces, ((0, SLOT_COUNT - 1),))

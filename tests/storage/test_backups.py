@@ -1,0 +1,33 @@
+"""Pinned tables are one point in time."""
+
+from __future__ import annotations
+
+import pytest
+import trio.testing
+
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.storage.test_engine import put, running, versions
+
+
+async def test_a_database_that_is_emptied_during_the_flush_stays_whole(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The tables lack that FLUSHDB, so they must have all keys from before it."""
+    async with running(CrashableFileSystem()) as engine:
+
+        async def compact() -> None:
+            while await engine._compactor.step():
+                pass
+
+        async def slow_flush() -> None:
+            await engine.flush()
+            engine.live_keyspaces = lambda: frozenset({1})
+            await compact()
+
+        monkeypatch.setattr(engine.backups, "_flush", slow_flush)
+        for number in range(10):
+            put(engine, number)
+        async with engine.backups.pin_all() as tables:
+            await compact()
+            assert not versions(engine)
+            assert sum(map(len, tables.slices([0]))) == 10
