@@ -11,6 +11,7 @@ outlives a change of leader. Both restoring commands may be repeated after an un
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +31,7 @@ from meridian_resp.protocol.replies import ONE, ZERO, Reply, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Slices
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.types.sorted_sets.value import SortedSet
 from storage.errors import CorruptionError
 from storage.group_state import Slots
 from storage.keys import DRAFT_MARKER, element_prefix
@@ -55,6 +57,8 @@ BACKUP_COMMANDS: Final = frozenset(
 )
 #: The elements of an abandoned draft keep their disk space for this time.
 _DRAFT_LIFE_MS: Final = 24 * 3600 * 1000
+#: Table indexes keep storage keys in memory. No type has suffixes of more than 262 bytes.
+_SUFFIX_BYTES_MAX: Final = 512
 _OLD_NODES: Final = (
     "ERR Backup and restore are available when all nodes of the cluster are upgraded"
 )
@@ -184,18 +188,30 @@ def _elements(arguments: list[bytes]) -> list[Element]:
     suffixes = arguments[::2]
     if len(arguments) % 2 or (suffixes and min(suffixes)[:1] <= DRAFT_MARKER):
         raise CommandError(SYNTAX)
+    if max(map(len, suffixes), default=0) > _SUFFIX_BYTES_MAX:
+        raise CommandError(SYNTAX)
     return list(zip(suffixes, arguments[1::2], strict=True))
 
 
 def _value(context: Context, record: bytes, generation: int) -> Live:
     try:
         if generation or len(record) < HEADER_BYTES:
-            record = encode_record(attrs.evolve(decode_record(record), generation=generation))
-        if not is_tombstone(record):
-            return live_of(record, context.keyspace.state.collections)
-    except CorruptionError:
-        pass
-    raise CommandError(_BAD_RECORD)
+            decoded = decode_record(record)
+            record = encode_record(attrs.evolve(decoded, generation=generation, vector=()))
+        live = live_of(record, context.keyspace.state.collections)
+    except (CorruptionError, OverflowError):
+        raise CommandError(_BAD_RECORD) from None
+    if is_tombstone(record) or not (isinstance(live, bytes) or _is_possible(live)):
+        raise CommandError(_BAD_RECORD)
+    return live
+
+
+def _is_possible(entry: Entry) -> bool:
+    """Checks what `live_of` takes for granted in the server's own records."""
+    value = entry.value
+    if isinstance(value, SortedSet) and any(map(math.isnan, value.scores.values())):
+        return False
+    return entry.expire_at_ms <= INT64_MAX and (isinstance(value, bytes) or len(value) > 0)
 
 
 def _new_version(context: Context) -> int:

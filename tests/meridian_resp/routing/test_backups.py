@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import struct
 from typing import Any
 
@@ -17,7 +18,7 @@ from cluster.slots import slot_of
 from meridian_resp.server.backups import IDLE_S, OPEN_MAX
 from meridian_resp.transfer.backups import Opened
 from storage.keys import parse_key
-from storage.records import HEADER_BYTES, Record, decode_record, encode_record
+from storage.records import HEADER_BYTES, Record, RecordType, decode_record, encode_record
 from tests.harness.joined_servers import Client, JoinedServers, joined
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import TAG, save
@@ -190,3 +191,24 @@ async def test_a_key_is_not_created_without_its_elements(
         reply = await client.ask(request("MERIDIAN", "RESTORE-KEY", TAG, *arguments))
         assert str(reply).startswith("ERR") and "internal" not in str(reply), arguments
     assert await client.ask(f"EXISTS {TAG}") == 0
+
+
+async def test_a_value_that_no_command_can_create_is_refused(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    def packed(kind: int, elements: object) -> bytes:
+        return encode_record(Record(1, b"\0" + msgspec.msgpack.encode([elements]), kind))
+
+    def large(count: int) -> bytes:
+        summary = msgspec.msgpack.encode([count, 1, [b"\1", b"\xff"], []])
+        return encode_record(Record(1, b"\1" + summary, RecordType.SET, generation=1))
+
+    unsorted_vector = struct.pack(">BQ8B", 0xC2, 1, 1, 2, 2, 0, 0, 1, 0, 0)
+    for arguments in [
+        [packed(RecordType.LIST, [])], [packed(RecordType.HASH, {})],
+        [packed(RecordType.SORTED_SET, {b"m": math.nan})],
+        [encode_record(Record(1, b"text", expiry_ms=1 << 63))],
+        [large(1 << 63), b"\1", b""], [large(1), b"\1" * 1000, b""], [unsorted_vector, b"\1", b""],
+    ]:  # fmt: skip
+        reply = await servers.ask(4, request("MERIDIAN", "RESTORE-KEY", TAG, 0, *arguments))
+        assert str(reply).startswith("ERR") and "internal" not in str(reply), arguments
