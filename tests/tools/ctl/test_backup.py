@@ -299,6 +299,18 @@ def test_the_documented_permissions_suffice_for_a_restore(
     assert ctl(target, "--user", "restorer", "--password", "word", "restore", tmp_path / "b") == 0
 
 
+def test_no_key_goes_to_another_database_if_select_fails(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path
+) -> None:
+    """SELECT may also get BUSY from a script that ends before the next command."""
+    source.select(3)
+    source.set("key", "of database 3")
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    target.execute_command("ACL SETUSER fixed on >word ~* +@all -select +select|0")
+    assert ctl(target, "--user", "fixed", "--password", "word", "restore", tmp_path / "b") == 1
+    assert not target.dbsize()
+
+
 def test_a_damaged_table_fails_the_backup(tmp_path: Path, capsys: Capture) -> None:
     with running(tmp_path / "data") as server, client_of(server.port) as client:
         client.mset({f"key{number}": Random(number).randbytes(500) for number in range(200)})

@@ -79,10 +79,11 @@ class Restoring:
         self._directory = directory
         self._manifest = manifest
         self._ticker = Ticker(server.pace)
-        self._batch: list[Request] = []
-        self._batch_bytes = self._done_bytes = self._keys = self._expired = 0
-        #: The database that the batch has selected; None if it is empty.
-        self._database: int | None = None
+        #: The requests that are not sent yet, by database.
+        self._batch: dict[int, list[Request]] = {}
+        self._batch_requests = self._batch_bytes = 0
+        self._done_bytes = self._keys = self._expired = 0
+        self._selected: int | None = None
 
     def run(self) -> Iterator[Line]:
         """Yields progress and a summary."""
@@ -130,7 +131,7 @@ class Restoring:
     def _add_element(self, key: _Key, suffix: bytes, payload: bytes) -> None:
         if len(key.elements) >= 2 * _COMMAND_ELEMENTS or key.size_bytes >= _COMMAND_BYTES:
             self._queue(key, b"RESTORE-ELEMENTS")
-            key.draft = key.draft or self._flush()
+            key.draft = key.draft or self._flush()[key.database]
         key.elements += suffix, payload
         key.size_bytes += len(suffix) + len(payload)
 
@@ -141,28 +142,31 @@ class Restoring:
         self._queue(key, _KEY, key.record)
 
     def _queue(self, key: _Key, name: bytes, *record: bytes) -> None:
-        if len(self._batch) >= _BATCH_REQUESTS or self._batch_bytes >= _BATCH_BYTES:
+        if self._batch_requests >= _BATCH_REQUESTS or self._batch_bytes >= _BATCH_BYTES:
             self._flush()
-        if key.database != self._database:
-            self._database = key.database
-            self._batch.append(("SELECT", key.database))
-        self._batch.append((b"MERIDIAN", name, key.name, key.draft, *record, *key.elements))
+        request: Request = b"MERIDIAN", name, key.name, key.draft, *record, *key.elements
+        self._batch.setdefault(key.database, []).append(request)
+        self._batch_requests += 1
         self._batch_bytes += len(key.name) + key.size_bytes
         key.elements, key.size_bytes = [], 0
 
-    def _flush(self) -> int:
-        """Sends the batch; returns the reply to its last request."""
-        batch, self._batch, self._batch_bytes, self._database = self._batch, [], 0, None
-        if not batch:
-            return 0
+    def _flush(self) -> dict[int, int]:
+        """Sends the batch; returns the reply to the last request of each database."""
+        batch, self._batch, self._batch_requests, self._batch_bytes = self._batch, {}, 0, 0
+        return {database: self._send(database, batch[database]) for database in batch}
+
+    def _send(self, database: int, requests: list[Request]) -> int:
+        if database != self._selected:
+            # Not in the pipeline: if it failed, the keys would go to another database.
+            self._server.call("SELECT", database)
+            self._selected = database
         number = 0
-        for request, answer in zip(batch, self._server.repeat(batch), strict=True):
+        for request, answer in zip(requests, self._server.repeat(requests), strict=True):
             if isinstance(answer, ErrorReply):
-                name = request[2] if len(request) > 2 else b""
+                name = request[2]
                 assert isinstance(name, bytes)
                 raise Failure(f"the server has refused the key {quoted(name)}: {answer}")
-            if len(request) > 2:
-                number = as_integer(answer)
+            number = as_integer(answer)
             if request[1] == _KEY:
                 self._keys += number
                 self._expired += not number
