@@ -19,7 +19,7 @@ from tests.harness.cluster_processes import (
 )
 from tests.harness.server_process import running
 from tests.process.test_cluster_moves import partitions
-from tests.tools.ctl.test_backup import Bank, back_up
+from tests.tools.ctl.test_backup import Bank, back_up, fill_strings
 from tests.tools.ctl.test_transfer import client_of, contents, ctl, emptied, fill
 from tools.ctl.backup.files import read_manifest
 
@@ -79,6 +79,7 @@ def test_from_a_single_server_into_a_cluster_and_back(
     nodes: list[ClusterProcess], single: redis.Redis, tmp_path: Path
 ) -> None:
     fill(single, (0, 5))
+    fill_strings(single)
     assert ctl(single, "backup", tmp_path / "two") == 0
     single.execute_command("SELECT 5")
     single.flushdb()

@@ -105,6 +105,18 @@ def test_meridian_ctl(port: int, ours: Credentials, capsys: pytest.CaptureFixtur
     assert "cannot use missing.pem" in capsys.readouterr().err
 
 
+def test_backup_and_restore(port: int, ours: Credentials, tmp_path: Path) -> None:
+    server = ["--server", f"127.0.0.1:{port}", *tool_options(ours)]
+    value = bytes(range(251)) * 4000
+    with redis.Redis(port=port, **library_options(ours)) as client:
+        client.flushall()
+        client.set("kept", value)
+        assert ctl([*server, "backup", str(tmp_path / "b")]) == 0
+        client.flushall()
+        assert ctl([*server, "restore", str(tmp_path / "b")]) == 0
+        assert client.get("kept") == value
+
+
 def test_clients_need_a_certificate_of_the_authority(
     port: int, ours: Credentials, stranger: Credentials
 ) -> None:

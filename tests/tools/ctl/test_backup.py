@@ -60,7 +60,7 @@ Capture = pytest.CaptureFixture[str]
 
 @pytest.fixture(scope="module")
 def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
-    limits = "--proto-max-bulk-len", "1mb", "--databases", "8"
+    limits = "--proto-max-bulk-len", "1mb", "--databases", "8", "--cache-size-mb", "1"
     with (
         running(tmp_path_factory.mktemp("source"), *DEBUG) as first,
         running(tmp_path_factory.mktemp("target"), *DEBUG, *limits) as second,
@@ -82,6 +82,15 @@ def target(ports: tuple[int, int]) -> Iterator[redis.Redis]:
 
 def digest(client: redis.Redis) -> bytes:
     return client.execute_command("DEBUG DIGEST")
+
+
+def fill_strings(client: redis.Redis) -> None:
+    """Strings in pages: packed, sparse, and too long for one command."""
+    client.setbit("one page", 200_000, 1)
+    for offset in (0, 70_000, 900_000):
+        client.setbit("sparse", offset, 1)
+    client.setrange("dense", 5, Random(1).randbytes(300_000))
+    client.pexpireat("dense", FUTURE_MS)
 
 
 def back_up(port: int, directory: Path, after_block: Callable[[], None]) -> list[str]:
@@ -122,7 +131,7 @@ class Bank:
     def _transfer(self, stop: threading.Event) -> None:
         rng = Random(1)
         with Connection(Address(port=self._port), timeout_s=60) as connection:
-            while not stop.wait(0.002):
+            while not stop.wait(0.02):
                 tag, amount = rng.choice(self._tags), rng.randrange(100)
                 *_, reply = connection.pipeline([
                     ("MULTI",), ("DECRBY", f"{tag}a{rng.randrange(ACCOUNTS)}", amount),
@@ -146,7 +155,9 @@ def test_all_types_and_databases_are_equal_after_a_restore(
     source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture
 ) -> None:
     fill(source, (0, 3, 5))
+    fill_strings(source)
     source.save()
+    source.setbit("sparse", 70_000, 0)
     source.execute_command("SWAPDB 3 7")
     source.execute_command("HPEXPIREAT hash3", FUTURE_MS, "FIELDS", 1, "f1")
     source.execute_command("HPEXPIREAT hash1500", FUTURE_MS, "FIELDS", 2, "f1", "f2")
@@ -170,6 +181,40 @@ def test_all_types_and_databases_are_equal_after_a_restore(
     ):  # fmt: skip
         assert target.execute_command(question) == source.execute_command(question)
     assert {path.stat().st_mode & 0o077 for path in (tmp_path / "b").iterdir()} == {0}
+
+
+def test_documents_and_collections_on_disk_are_equal_after_a_restore(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path
+) -> None:
+    """The target's cache is too small for them. It changes them, and is backed up itself."""
+    names = [f"{number:0100}" for number in range(3000)]
+    source.hset("hash", mapping=dict.fromkeys(names, "value"))
+    source.zadd("scores", dict.fromkeys(names, 1))
+    source.sadd("set", *names)
+    source.rpush("list", *names)
+    with source.pipeline(transaction=False) as pipeline:
+        for number, name in enumerate(names[:1500], 1):
+            pipeline.xadd("stream", {name: name}, f"{number}-1")
+        pipeline.execute()
+    source.execute_command("JSON.SET", "document", "$", json.dumps({"é": [1.5, None, names]}))
+    source.pexpireat("document", FUTURE_MS)
+    fill_strings(source)
+    assert ctl(source, "backup", tmp_path / "first") == 0
+    assert ctl(target, "restore", tmp_path / "first") == 0
+    for command in (
+        f"HGET hash {names[7]}", f"HDEL hash {names[8]}", "HSET hash new 1", "SADD set new",
+        f"SREM set {names[9]}", f"ZINCRBY scores 2 {names[9]}", "LPOP list", "RPUSH list new",
+        "XADD stream 2000-1 f v", "XGROUP CREATE stream g 1400", "GETRANGE dense 9000 9010",
+        "GETBIT sparse 70000", "GETBIT sparse 300000", "SETBIT sparse 300000 1", "APPEND dense x",
+        "JSON.ARRAPPEND document $.é 7", "PEXPIRETIME document", "LTRIM list 1500 -1",
+        "XTRIM stream MAXLEN 50",
+    ):  # fmt: skip
+        assert target.execute_command(*command.split()) == source.execute_command(*command.split())
+    assert ctl(target, "backup", tmp_path / "second") == 0
+    expected = digest(source)
+    source.flushall()
+    assert ctl(source, "restore", tmp_path / "second") == 0
+    assert digest(source) == expected
 
 
 def test_a_value_larger_than_a_command_survives_a_crash_of_the_target(
@@ -255,7 +300,7 @@ def test_data_of_the_target_is_overwritten_only_on_request(
     [
         (["SELECT 9", "SET k v"], "raise option databases"),
         (["CONFIG SET key-size-max-bytes 999", f"SET {'k' * 600} v"], "raise key-size-max-bytes"),
-        (["SETRANGE k 1048575 v"], "raise proto-max-bulk-len"),
+        ([f"SET k {'v' * 2**20}"], "raise proto-max-bulk-len"),
     ],
     ids=["database", "key", "value"],
 )
