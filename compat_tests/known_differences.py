@@ -86,11 +86,12 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "hyperloglog",
-        "PFCOUNT, GET of a HyperLogLog",
-        "PFCOUNT caches its result in bytes 8 to 15 of the string",
+        "PFADD, PFCOUNT, GET of a HyperLogLog",
+        "PFCOUNT caches its result in bytes 8 to 15 of the string; PFADD may overlook damage",
         "PFCOUNT computes the result each time and changes nothing. Counts and registers are the "
-        "same. Sparse strings may divide runs differently; each server reads those of the other",
-        "A read should not write to the log.",
+        "same. Sparse strings may divide runs differently; each server reads those of the other. "
+        "PFADD refuses a damaged sparse string",
+        "A read should not write to the log, and a damaged value should not be changed.",
     ),
     KnownDifference(
         "negative-zero",
