@@ -12,9 +12,8 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.jobs import Steps
     from meridian_resp.keyspace.kinds import Kind
+    from meridian_resp.keyspace.stored_elements import StoredElements
 
-#: The class of stored_elements.py, which imports this module.
-StoredElements: TypeAlias = Any
 #: Each type defines its changes. The keyspace only passes them on.
 OwnChange: TypeAlias = Any
 #: An element as (key suffix, record payload). The suffix is the end of its storage key, from the

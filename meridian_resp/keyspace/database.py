@@ -215,6 +215,10 @@ class Database:
             raise NotInMemory(self._expiring_fields(key))
         return value
 
+    def load_whole(self, key: bytes) -> None:
+        """Raises NotInMemory until the collection at a key is loaded."""
+        self.value_of(key, self.peek(key))
+
     def expire_fields(self, key: bytes) -> bool:
         """Removes a slice of the expired fields of a loaded hash; returns whether more are due."""
         state, entry = self.state, self.peek(key)
@@ -443,7 +447,7 @@ class KeyspaceState:
         self.pending: list[tuple[Database, bytes, Change]] = []
         self.has_memory_limit = False
         self.cache_bytes_max = 0
-        self.on_disk = OnDisk(self)
+        self.on_disk: OnDisk[Database] = OnDisk(self)
         #: None if there are no observers, so that the write path has a single check.
         self.observers: tuple[Observer, ...] | None = None
         self.now_ms = 0

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Final
 
 from meridian_resp.keyspace.jobs import NotInMemory
-from meridian_resp.keyspace.stored_elements import StoredDict
+from meridian_resp.keyspace.stored_dict import StoredDict
 
 #: Up to this size, iterating to a random position is faster than keeping a list.
 WALK_MAX: Final = 1000

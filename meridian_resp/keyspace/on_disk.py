@@ -18,23 +18,20 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 import attrs
 
 from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
 from meridian_resp.keyspace.kinds import Kind
-from meridian_resp.keyspace.stored_elements import StoredElements
+from meridian_resp.keyspace.stored_elements import Owner, StoredElements
 from meridian_resp.keyspace.values import Entry, Live
 from storage.keys import element_prefix
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.jobs import Steps
-
-#: Classes of database.py, which imports this module.
-Database: TypeAlias = Any
-KeyspaceState: TypeAlias = Any
+    from meridian_resp.keyspace.jobs import Jobs, Steps
+    from meridian_resp.keyspace.store import Store
 
 #: A collection fits into the cache if it takes at most one of this many shares.
 _CACHE_SHARES: Final = 4
@@ -57,14 +54,46 @@ class Need(enum.Enum):
     UNKNOWN = enum.auto()
 
 
+class _Database(Owner, Protocol):
+    """See `Database`, whose module imports this one."""
+
+    cache_bytes: int
+    changed: dict[bytes, None]
+
+    def peek(self, key: bytes) -> Live: ...
+
+    def find_cached(self, key: bytes) -> Live | None: ...
+
+    def may_write(self, key: bytes) -> bool: ...
+
+
+D = TypeVar("D", bound=_Database)
+
+
+class _State(Protocol[D]):
+    """See `KeyspaceState`."""
+
+    store: Store
+    jobs: Jobs[D]
+    all_databases: list[D]
+    now_ms: int
+    cache_bytes_max: int
+    has_memory_limit: bool
+    is_counting: bool
+
+    def note_change(self, database: D, key: bytes) -> None: ...
+
+    def write_changes(self) -> None: ...
+
+
 @attrs.define
-class _Oversized:
-    database: Database
+class _Oversized(Generic[D]):
+    database: D
     key: bytes
     check_at_ms: int
 
 
-class OnDisk:
+class OnDisk(Generic[D]):
     """The collections of a node that are not in memory, or should not stay there.
 
     Attributes:
@@ -72,9 +101,9 @@ class OnDisk:
             whole values that are too large for the cache.
     """
 
-    def __init__(self, state: KeyspaceState) -> None:
+    def __init__(self, state: _State[D]) -> None:
         self._state = state
-        self.watched: dict[Unloaded | Collection, _Oversized | None] = {}
+        self.watched: dict[Unloaded | Collection, _Oversized[D] | None] = {}
 
     def note_read(self, entry: Entry) -> None:
         """Must be called for a placeholder that was just read from storage."""
@@ -83,7 +112,7 @@ class OnDisk:
         if not self._state.has_memory_limit:
             entry.value.weigh(_CLOSED_BYTES)
 
-    def value_of(self, database: Database, key: bytes, entry: Entry, need: Need) -> Collection:
+    def value_of(self, database: D, key: bytes, entry: Entry, need: Need) -> Collection:
         """Returns the whole value of a placeholder, or its part if `need` allows that.
 
         Raises:
@@ -98,9 +127,7 @@ class OnDisk:
 
     # --- opening ---
 
-    def _open(
-        self, database: Database, key: bytes, generation: int, unloaded: Unloaded
-    ) -> Collection:
+    def _open(self, database: D, key: bytes, generation: int, unloaded: Unloaded) -> Collection:
         if unloaded.stored is not None:
             unloaded.stored.database = database
             unloaded.stored.seen.clear()
@@ -135,16 +162,19 @@ class OnDisk:
         # A running transaction would stall all clients with the load.
         if unloaded.stored is None or state.is_counting:
             return False
-        return bool(_ELEMENTS_PER_USE * unloaded.uses + unloaded.stored.scanned > summary.count)
+        return _ELEMENTS_PER_USE * unloaded.uses + unloaded.stored.scanned > summary.count
 
     def _fits(self, memory_bytes: int) -> bool:
-        return bool(_CACHE_SHARES * memory_bytes <= self._state.cache_bytes_max)
+        return _CACHE_SHARES * memory_bytes <= self._state.cache_bytes_max
 
     def _opening(
-        self, database: Database, key: bytes, generation: int, unloaded: Unloaded
+        self, database: D, key: bytes, generation: int, unloaded: Unloaded
     ) -> Steps[None]:
         if unloaded.part is None:
-            stored = unloaded.stored = StoredElements(database, key, generation, unloaded.summary)
+            state = self._state
+            length = slices.slice_length(unloaded.count, unloaded.content_bytes)
+            stored = StoredElements(state.store, state.jobs, database, key, generation, length)
+            unloaded.stored = stored
             if not unloaded.is_applied:
                 stored.record_unapplied()
             unloaded.is_applied = False
@@ -158,7 +188,7 @@ class OnDisk:
             self._note_removal(database, key)
             yield
 
-    def _note_removal(self, database: Database, key: bytes) -> None:
+    def _note_removal(self, database: D, key: bytes) -> None:
         # If the key cannot be written now, storage keeps the removed elements until the next
         # change of the key deletes them.
         if database.may_write(key):
@@ -167,9 +197,7 @@ class OnDisk:
 
     # --- loading ---
 
-    def _load(
-        self, database: Database, key: bytes, generation: int, unloaded: Unloaded
-    ) -> Collection:
+    def _load(self, database: D, key: bytes, generation: int, unloaded: Unloaded) -> Collection:
         jobs = self._state.jobs
         if unloaded.stored is not None:
             if key in database.changed:
@@ -182,7 +210,7 @@ class OnDisk:
         return value
 
     def _loading(
-        self, database: Database, key: bytes, generation: int, unloaded: Unloaded
+        self, database: D, key: bytes, generation: int, unloaded: Unloaded
     ) -> Steps[Collection]:
         if unloaded.value is None:
             prefix = element_prefix(database.storage_key(key), generation)
@@ -203,7 +231,7 @@ class OnDisk:
 
     # --- between ticks ---
 
-    def check_size(self, database: Database, key: bytes, entry: Entry) -> None:
+    def check_size(self, database: D, key: bytes, entry: Entry) -> None:
         """Must be called when a value with one record per element was loaded or has changed."""
         value = entry.value
         if isinstance(value, (bytes, Unloaded)) or self._fits(value.memory_bytes()):
@@ -237,7 +265,7 @@ class OnDisk:
         return stored.forget_applied() and stored.database in self._state.all_databases
 
     def _check(
-        self, value: Collection, oversized: _Oversized, discard: Callable[[Live], None]
+        self, value: Collection, oversized: _Oversized[D], discard: Callable[[Live], None]
     ) -> bool:
         """Replaces the value by a placeholder if it is due; returns whether to check again."""
         state, database, key = self._state, oversized.database, oversized.key

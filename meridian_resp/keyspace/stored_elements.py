@@ -9,33 +9,27 @@ change, and these stay in memory until the next command.
 
 from __future__ import annotations
 
-import heapq
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, MutableMapping
+from collections.abc import Hashable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar
 
 from sortedcontainers import SortedDict
 
-from meridian_resp.keyspace.collection import ChangedElement, Element, Summary
 from meridian_resp.keyspace.jobs import Jobs, NotInMemory, Steps, finish
-from meridian_resp.keyspace.slices import slice_length
-from meridian_resp.keyspace.value_records import (
-    NAME_KINDS,
-    named_element,
-    payloads_by_name,
-    plain_header,
-)
 from storage.errors import CorruptionError
 from storage.keys import element_prefix
 from storage.read_view import merge_newest
-from storage.records import HEADER_BYTES, RecordType, encode_tombstone
+from storage.records import HEADER_BYTES, Record, RecordType, encode_record, encode_tombstone
 
-#: The class of database.py, which depends on this module.
-Database: TypeAlias = Any
+if TYPE_CHECKING:
+    from meridian_resp.keyspace.store import Store
+    from storage.group_log import GroupLog
+    from storage.records import WriteBatch
 
 T = TypeVar("T")
-V = TypeVar("V")
+#: (key suffix, payload). The payload is None if the element was removed.
+_Change = tuple[bytes, bytes | None]
 #: An element whose key suffix is a number of fixed length: (number, payload).
 Numbered = tuple[int, bytes]
 
@@ -48,15 +42,21 @@ _SURPLUS_MAX = 64
 #: After this many restarts, a job runs to its end at once.
 _RESTARTS_MAX: Final = 3
 _ELEMENT: Final = int(RecordType.ELEMENT)
-_HEADER: Final = plain_header(_ELEMENT, 0)
+_HEADER: Final = encode_record(Record(0, type=RecordType.ELEMENT))
 _TOMBSTONE: Final = encode_tombstone(0)
-#: A part has this peak size, which is above all settings for compact encodings.
-PART_COUNT_PEAK: Final = 1 << 64
-#: HSCAN and its relatives read at most this many records for each name that they may return.
-_PASSED_PER_NAME: Final = 10
-#: Where the key suffix of a name has its CRC.
-_CRC: Final = slice(1, 5)
-_CRC_MAX: Final = 0xFFFFFFFF
+
+
+class Owner(Protocol):
+    """The database that has the collection; see `Database`."""
+
+    batch: WriteBatch
+    log: GroupLog | None
+
+    def storage_key(self, key: bytes) -> bytes: ...
+
+    def unapplied(self) -> WriteBatch: ...
+
+    def load_whole(self, key: bytes) -> None: ...
 
 
 class StoredElements:
@@ -68,12 +68,21 @@ class StoredElements:
         scanned: the number of records that scans have read.
     """
 
-    def __init__(self, database: Database, key: bytes, generation: int, summary: Summary) -> None:
+    def __init__(
+        self,
+        store: Store,
+        jobs: Jobs[Any],
+        database: Owner,
+        key: bytes,
+        generation: int,
+        slice_length: int,
+    ) -> None:
         self.database = database
         self._key = key
-        self._store = database.state.store
+        self._store = store
+        self._jobs = jobs
         self._prefix = element_prefix(database.storage_key(key), generation)
-        self.slice_length = slice_length(summary.count, summary.content_bytes)
+        self.slice_length = slice_length
         self.read_ahead = min(READ_AHEAD_MAX, self.slice_length)
         self.scanned = 0
         #: For each changed suffix, the newest group of changes that has it.
@@ -89,7 +98,7 @@ class StoredElements:
 
     # --- changes ---
 
-    def record(self, changes: Iterable[ChangedElement]) -> None:
+    def record(self, changes: Iterable[_Change]) -> None:
         for suffix, payload in changes:
             self._unwritten[suffix] = payload
             self._overlay[suffix] = self._unwritten
@@ -106,7 +115,7 @@ class StoredElements:
         )
         self.take_changes()
 
-    def take_changes(self) -> list[ChangedElement]:
+    def take_changes(self) -> list[_Change]:
         """Returns the changes since the last call. The caller adds them to the batch."""
         changes = self._unwritten
         if changes:
@@ -147,7 +156,7 @@ class StoredElements:
             self.seen[suffix] = None if record is None else _payload_of(record)
         return self.seen[suffix]
 
-    def scan(self, start: bytes, end: bytes) -> Iterator[ChangedElement]:
+    def scan(self, start: bytes, end: bytes) -> Iterator[_Change]:
         """Yields the records in [start, end), also those of removed elements.
 
         Must not be kept across slices or commands.
@@ -218,11 +227,10 @@ class StoredElements:
 
     def compute(self, name: Hashable, steps: Steps[T]) -> T:
         """Runs a job that locks the key; returns its result. Raises NotInMemory."""
-        jobs: Jobs[Database] = self.database.state.jobs
         places = [(self.database, self._key)]
         while True:
             try:
-                return jobs.result((self, name), places, steps, locks=True)
+                return self._jobs.result((self, name), places, steps, locks=True)
             except NotInMemory as missing:
                 if missing.job is None or missing.job.restarts <= _RESTARTS_MAX:
                     raise
@@ -230,11 +238,11 @@ class StoredElements:
 
     def load_whole(self) -> NoReturn:
         """Raises NotInMemory, so that the command runs again with the whole collection."""
-        self.database.value_of(self._key, self.database.peek(self._key))
+        self.database.load_whole(self._key)
         raise NotInMemory(self.sorting())
 
 
-def existing(records: Iterable[ChangedElement]) -> Iterator[Element]:
+def existing(records: Iterable[_Change]) -> Iterator[tuple[bytes, bytes]]:
     return ((suffix, payload) for suffix, payload in records if payload is not None)
 
 
@@ -244,73 +252,3 @@ def _payload_of(record: bytes) -> bytes | None:
 
 def _record_of(payload: bytes | None) -> bytes:
     return _TOMBSTONE if payload is None else _HEADER + payload
-
-
-class StoredDict(MutableMapping[bytes, V]):
-    """Stands for the dictionary of a hash, set or sorted set on disk. It cannot be iterated.
-
-    Setting and deleting only count the names. The collection records the changes themselves.
-    """
-
-    __slots__ = ("_count", "_decode", "_stored")
-
-    def __init__(self, stored: StoredElements, count: int, decode: Callable[[bytes], V]) -> None:
-        self._stored = stored
-        self._count = count
-        self._decode = decode
-
-    def __len__(self) -> int:
-        return self._count
-
-    def __iter__(self) -> Iterator[bytes]:
-        raise TypeError("commands that iterate must load the collection")
-
-    def __contains__(self, name: object) -> bool:
-        assert isinstance(name, bytes)
-        return self._stored.get(named_element(name, b"")[0]) is not None
-
-    def __getitem__(self, name: bytes) -> V:
-        suffix, head = named_element(name, b"")
-        payload = self._stored.get(suffix)
-        if payload is None:
-            raise KeyError(name)
-        if not payload.startswith(head):
-            raise CorruptionError("", None, "a long field or member does not match its key")
-        return self._decode(payload[len(head) :])
-
-    def __setitem__(self, name: bytes, value: V) -> None:
-        self._count += name not in self
-
-    def __delitem__(self, name: bytes) -> None:
-        self._count -= 1
-
-    def copy(self) -> StoredDict[V]:
-        """Collections copy their dictionary to remove its holes. This one has none."""
-        return self
-
-    def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """Like `ScanBuckets.take`, with the same cursors: storage is ordered by the CRC, too."""
-        if cursor > _CRC_MAX:
-            return 0, []
-        stored = self._stored
-        stored.wait_until_sorted()
-        scans = [
-            stored.scan(bytes([kind]) + cursor.to_bytes(4), bytes([kind + 1]))
-            for kind in NAME_KINDS
-        ]
-        taken: list[Element] = []
-        following, previous = 0, b""
-        for passed, (suffix, payload) in enumerate(heapq.merge(*scans, key=_crc_of)):
-            crc = suffix[_CRC]
-            if crc != previous and (len(taken) >= count or passed >= _PASSED_PER_NAME * count):
-                following = int.from_bytes(crc)
-                break
-            previous = crc
-            if payload is not None:
-                taken.append((suffix, payload))
-        stored.seen.update(taken)
-        return following, list(payloads_by_name(taken))
-
-
-def _crc_of(element: ChangedElement) -> bytes:
-    return element[0][_CRC]

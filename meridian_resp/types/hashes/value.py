@@ -16,7 +16,7 @@ from meridian_resp.keyspace.digests import EMPTY, joined, mixed
 from meridian_resp.keyspace.element_access import ElementAccess, has_holes
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items, plain
-from meridian_resp.keyspace.stored_elements import PART_COUNT_PEAK, StoredDict
+from meridian_resp.keyspace.stored_dict import PART_COUNT_PEAK, StoredDict
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.types.hashes.expiries import (
     EXPIRY_KIND,
