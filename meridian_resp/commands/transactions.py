@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.consistency import split_level
 from meridian_resp.commands.declarations import KEYS
 from meridian_resp.commands.key_extraction import keys_of
+from meridian_resp.commands.needs import need_of, uses_elements
 from meridian_resp.errors import (
     DISCARD_WITHOUT_MULTI,
     EXEC_ABORT,
@@ -19,7 +20,6 @@ from meridian_resp.errors import (
     WATCH_IN_MULTI,
     CommandError,
 )
-from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
@@ -29,22 +29,6 @@ if TYPE_CHECKING:
 
 FRAME: Final = Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
 QUICK: Final = FRAME | Flag.FAST | Flag.ALLOW_BUSY
-#: Commands that need the elements of their keys.
-_ELEMENT_GROUPS: Final = (
-    Group.HASH, Group.LIST, Group.SET, Group.SORTED_SET, Group.GEO, Group.STREAM, Group.SCRIPTING,
-    Group.JSON,
-)  # fmt: skip
-_ELEMENT_COMMANDS: Final = frozenset({"copy", "move", "rename", "renamenx", "sort", "sort_ro"})
-#: Commands that do not load a large collection, besides those of streams (keyspace/on_disk.py).
-_OPENING_COMMANDS: Final = frozenset({
-    "hdel", "hexists", "hget", "hincrby", "hincrbyfloat", "hlen", "hmget", "hmset", "hscan",
-    "hset", "hsetnx", "hstrlen", "sadd", "scard", "sismember", "smismember", "smove", "srem",
-    "sscan", "zadd", "zcard", "zincrby", "zmscore", "zrem", "zscan", "zscore", "blmove", "blmpop",
-    "blpop", "brpop", "brpoplpush", "llen", "lmove", "lmpop", "lpop", "lpush", "lpushx",
-    "ltrim", "rpop", "rpoplpush", "rpush", "rpushx",
-})  # fmt: skip
-#: Commands that load a collection only if their range is long or far from its ends.
-_RANGE_COMMANDS: Final = frozenset({"lindex", "lrange", "xrange", "xread", "xrevrange"})
 
 
 @command(
@@ -97,20 +81,13 @@ def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
     for spec, given in queue:
         if spec.name == "select":
             return
-        if spec.group in _ELEMENT_GROUPS or spec.name in _ELEMENT_COMMANDS:
-            for key in keys_of(spec, split_level(given)[1]):
+        if uses_elements(spec):
+            arguments = split_level(given)[1]
+            need = need_of(spec, arguments)
+            for key in keys_of(spec, arguments):
                 database = context.keyspace.state.find_database(context.database.index, key)
                 if database is not None:
-                    database.prepare(
-                        key, need_of(spec), is_written=Flag.READONLY not in spec.flags
-                    )
-
-
-def need_of(spec: CommandSpec) -> Need:
-    if spec.group is Group.SCRIPTING or spec.name in _RANGE_COMMANDS:
-        return Need.UNKNOWN
-    is_opening = spec.group is Group.STREAM or spec.name in _OPENING_COMMANDS
-    return Need.FEW_ELEMENTS if is_opening else Need.WHOLE
+                    database.prepare(key, need, is_written=Flag.READONLY not in spec.flags)
 
 
 @command(

@@ -18,7 +18,7 @@ leave only the cached value. `Entry.fields_due_ms` then stays due, so the remova
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
@@ -256,7 +256,9 @@ class Database:
         if after and (not before or after // BUCKET_MS != before // BUCKET_MS):
             self.state.field_index.add(after, self.keyspace_id, key)
 
-    def prepare(self, key: bytes, need: Need, *, is_written: bool) -> None:
+    def prepare(
+        self, key: bytes, need: Need, whole_kinds: Container[int] = (), *, is_written: bool
+    ) -> None:
         """Raises NotInMemory if commands on a key would have to wait.
 
         Transactions and scripts call it before their first command, because they cannot wait
@@ -269,8 +271,9 @@ class Database:
             live = self.peek(key)
             if isinstance(live, bytes) or isinstance(live.value, bytes):
                 return
-            if need is Need.UNKNOWN and live.kind == Kind.SORTED_SET:
-                need = Need.WHOLE  # most of their commands need the order
+            # Most commands on sorted sets need the order.
+            if need is Need.UNKNOWN and (live.kind == Kind.SORTED_SET or live.kind in whole_kinds):
+                need = Need.WHOLE
             value = self.value_of(key, live, need) if is_living(live, self.state.now_ms) else b""
         except StorageError:
             return

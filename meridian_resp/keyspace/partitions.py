@@ -11,7 +11,7 @@ with the engine's records. A node that stops leading a partition drops its `Data
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Collection
@@ -103,10 +103,12 @@ class NodeDatabase(Database):
         part = self._partitions.here[slot_of(key)]
         return None if part is None else part.get(key)
 
-    def prepare(self, key: bytes, need: Need, *, is_written: bool) -> None:
+    def prepare(
+        self, key: bytes, need: Need, whole_kinds: Container[int] = (), *, is_written: bool
+    ) -> None:
         part = self._partitions.here[slot_of(key)]
         if part is not None:
-            part.prepare(key, need, is_written=is_written)
+            part.prepare(key, need, whole_kinds, is_written=is_written)
 
     def value_of(self, key: bytes, live: Live, need: Need = Need.WHOLE) -> bytes | Collection:
         part = self._partitions.here[slot_of(key)]

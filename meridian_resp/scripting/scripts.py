@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import attrs
 
 from meridian_resp.commands.arguments import integer_argument, shown
+from meridian_resp.commands.needs import kinds_needed_whole
 from meridian_resp.errors import BUSY, BUSY_FUNCTION, OUT_OF_MEMORY, CommandError, writes_refused
 from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.protocol.inline import split_inline
@@ -73,6 +74,7 @@ class Script:
         name: for a script, its SHA-1 digest.
         flags: None for a script without a `#!lua` line.
         function: belongs to one interpreter; None if it must be compiled again.
+        whole_kinds: see `kinds_needed_whole`; None before the first run.
     """
 
     name: str
@@ -80,6 +82,7 @@ class Script:
     flags: ScriptFlag | None
     function: object | None = None
     is_function: bool = False
+    whole_kinds: frozenset[int] | None = None
 
     @property
     def busy_error(self) -> str:
@@ -306,8 +309,13 @@ class Scripts:
         """Runs a script or function for the current client. Raises CommandError or NotInMemory."""
         if script.flags is not None:
             is_read_only = self._check_flags(script.flags, is_read_only=is_read_only)
+        context = self._context
+        if script.whole_kinds is None:
+            script.whole_kinds = kinds_needed_whole(script.source, context.commands)
+        # In a transaction, a load stalls all clients, so it is left to the command that needs it.
+        whole = () if context.server.is_in_transaction else script.whole_kinds
         for key in command[3 : 3 + key_count]:
-            self._context.database.prepare(key, Need.UNKNOWN, is_written=not is_read_only)
+            context.database.prepare(key, Need.UNKNOWN, whole, is_written=not is_read_only)
         threshold_ms = self._settings.busy_reply_threshold_ms
         now_s = self._monotonic()
         busy_at_s = now_s + threshold_ms / 1000 if threshold_ms else math.inf

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from meridian_resp.config.choices import Permission
-from meridian_resp.keyspace import slices
+from meridian_resp.keyspace import slices, stored_elements
 from meridian_resp.keyspace.collection import Collection, Unloaded
 from meridian_resp.keyspace.stored_elements import StoredElements
 from meridian_resp.keyspace.values import Entry, live_bytes
@@ -182,6 +182,28 @@ def test_an_oversized_collection_stays_while_commands_need_it_whole(
         server.pass_s(40)
         assert server.reply("ZSCORE z new") == "1"
     assert len(loads) == 1 and not is_whole(server, "z")
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["EVAL return#redis.call('HKEYS',KEYS[1]) 2 h l"],
+        ["EVAL return#redis.call('lrange',KEYS[1],0,-1) 2 l h"],
+        ["MULTI", "HGET h e20", "LRANGE l 0 -1", "EXEC"],
+        ["MULTI", "LINDEX m 3", "LINDEX l 30", "EXEC"],
+        ["MULTI", "LRANGE l 0 3", "XREVRANGE x + -", "EXEC"],
+    ],
+)
+def test_a_script_or_transaction_waits_for_the_load_that_it_needs(
+    server: Server,
+    loads: list[type[Collection]],
+    monkeypatch: pytest.MonkeyPatch,
+    commands: list[str],
+) -> None:
+    monkeypatch.setattr(stored_elements, "RANGE_ELEMENTS_MAX", 20)
+    assert len(server.begin(server.slow, *commands)) == len(commands) - 1
+    assert server.finish(server.slow) == parsed(server.ask(server.client, *commands))[-1:]
+    assert len(loads) == 1
 
 
 def test_writers_do_not_restart_a_load(server: Server, loads: list[type[Collection]]) -> None:
