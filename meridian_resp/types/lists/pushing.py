@@ -160,6 +160,7 @@ def take(context: Context, key: bytes, current: List, count: int, is_left: bool)
     length = len(current)
     count = min(count, length)
     start = 0 if is_left else length - count
+    current.note_range(start, start + count)
     taken = current.elements.part(start, start + count)
     if count == 1:
         context.effects.pending.append((context.database, key, _POPS[is_left]))

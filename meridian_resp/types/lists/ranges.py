@@ -70,6 +70,7 @@ def lrange(context: Context, arguments: list[bytes]) -> Outcome:
     if current is None:
         return EMPTY_ARRAY
     start, stop = index_range(first, last, len(current))
+    current.note_range(start, stop)
     count = stop - start
     if count <= SLICE_ITEMS:
         return bulks(current.elements.part(start, stop))
@@ -89,7 +90,10 @@ def lindex(context: Context, arguments: list[bytes]) -> Reply:
     if current is None:
         return None
     index = _index_argument(arguments[2], len(current))
-    return None if index is None else bulk(current.elements[index])
+    if index is None:
+        return None
+    current.note_range(index, index + 1)
+    return bulk(current.elements[index])
 
 
 def _index_argument(text: bytes, length: int) -> int | None:

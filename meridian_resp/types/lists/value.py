@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, cast
 import attrs
 import msgspec
 
+from meridian_resp.keyspace import stored_elements
 from meridian_resp.keyspace.collection import ChangedElement, Collection, Element
 from meridian_resp.keyspace.digests import mixed
 from meridian_resp.keyspace.kinds import Kind
@@ -207,6 +208,11 @@ class List(Collection):
         """Returns the range from head to tail, so loading skips the tombstones of earlier pops."""
         positions = self._stored_positions
         return positions[0].to_bytes(POSITION_BYTES), (positions[-1] + 1).to_bytes(POSITION_BYTES)
+
+    def note_range(self, start: int, stop: int) -> None:
+        """Keeps the list in memory if reading this range from disk would load it."""
+        if start < stop and min(stop, self.count - start) > stored_elements.RANGE_ELEMENTS_MAX:
+            self.is_needed_whole = True
 
     @property
     def _stored_positions(self) -> Sequence[int]:

@@ -158,7 +158,7 @@ def xinfo_stream(context: Context, arguments: list[bytes]) -> Reply:
             fields[name] = None if item is None else entry_reply(item)
         return _map(fields)
     limit = _listed_count(arguments)
-    fields["entries"] = array(map(entry_reply, entries.between(0, limit=limit or 0)[1]))
+    fields["entries"] = array(map(entry_reply, stream.between(0, limit=limit or 0)[1]))
     fields["groups"] = Array([_whole_group(stream, one, limit) for one in _by_name(stream.groups)])
     return _map(fields)
 

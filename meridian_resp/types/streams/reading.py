@@ -134,7 +134,7 @@ def _range(
         return EMPTY_ARRAY
     if limit <= 0:
         return NULL_ARRAY
-    count, items = stream.entries.between(start, end, limit, backwards=backwards)
+    count, items = stream.between(start, end, limit, backwards=backwards)
     head = b"*%d\r\n" % count
     if count > SLICE_ITEMS:
         return long_reply(context, arguments, head, items, count, _joined_entries)
@@ -229,7 +229,7 @@ def xread(context: Context, arguments: list[bytes]) -> Outcome:
         ids.append(_start_of(stream, text))
         if stream is not None and stream.entries.has_above(ids[-1]):
             keys.append(key)
-            ranges.append(stream.entries.between(ids[-1] + 1, limit=read.limit))
+            ranges.append(stream.between(ids[-1] + 1, limit=read.limit))
     if not keys:
         if read.until_ms is None:
             return NULL_ARRAY
@@ -327,7 +327,7 @@ def _deliver_new(
     context: Context, read: _Read, key: bytes, stream: Stream, group: ConsumerGroup
 ) -> bytes:
     """Advances a group; returns the array of the delivered entries."""
-    items = list(stream.entries.between(group.last_id + 1, limit=read.limit)[1])
+    items = list(stream.between(group.last_id + 1, limit=read.limit)[1])
     ids, entries_read = [*map(id_of, items)], group.entries_read
     for entry_id in ids:
         if entries_read == UNKNOWN or stream.has_gap_from(entry_id):

@@ -19,12 +19,13 @@ from typing import TYPE_CHECKING, ClassVar, Final, cast
 import attrs
 import msgspec
 
+from meridian_resp.keyspace import stored_elements
 from meridian_resp.keyspace.collection import ALL_ELEMENTS, ChangedElement, Collection, Element
 from meridian_resp.keyspace.digests import mixed
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.stored_elements import existing
 from meridian_resp.protocol.numbers import INT64_MAX
-from meridian_resp.types.streams.ids import ID_BYTES, Timeline, format_id, id_of
+from meridian_resp.types.streams.ids import ID_BYTES, ID_MAX, Timeline, format_id, id_of
 from meridian_resp.types.streams.stored_entries import StoredEntries
 from storage.errors import CorruptionError
 
@@ -161,6 +162,15 @@ class Stream(Collection):
 
     def find_group(self, name: bytes) -> ConsumerGroup | None:
         return self.groups.get(tag_of(name))
+
+    def between(
+        self, start: int, end: int = ID_MAX, limit: int = 0, *, backwards: bool = False
+    ) -> tuple[int, Iterator[bytes]]:
+        """See `Timeline.between`. A range that is too long for a part keeps the stream loaded."""
+        count, items = self.entries.between(start, end, limit, backwards=backwards)
+        if count > stored_elements.RANGE_ELEMENTS_MAX:
+            self.is_needed_whole = True
+        return count, items
 
     # --- the progress of groups ---
 

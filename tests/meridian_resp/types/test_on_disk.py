@@ -206,6 +206,27 @@ def test_a_script_or_transaction_waits_for_the_load_that_it_needs(
     assert len(loads) == 1
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        "LRANGE l 0 -1",
+        "LINDEX l 30",
+        "XRANGE x - +",
+        "XREAD STREAMS x 0",
+        "XINFO STREAM x FULL COUNT 0",
+    ],
+)
+def test_long_ranges_keep_an_oversized_collection_loaded(
+    server: Server, loads: list[type[Collection]], monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    monkeypatch.setattr(stored_elements, "RANGE_ELEMENTS_MAX", 20)
+    for _ in range(5):
+        server.reply(command)
+        server.pass_s(20)
+        server.reply("PING")
+    assert len(loads) == 1
+
+
 def test_writers_do_not_restart_a_load(server: Server, loads: list[type[Collection]]) -> None:
     server.reply("HSET h first v")
     assert server.begin(server.slow, "HKEYS h") == []
