@@ -68,8 +68,8 @@ class ControlPlane:
         self._old_copies = OldCopies(state, records)
         self._duplicates = Duplicates(state)
         self._others = OtherClusters(state)
-        self._recovery = Recovery(state, self._old_copies)
         self._reporting = Reporting(state)
+        self._recovery = Recovery(state, self._old_copies, self._reporting)
         self._rebalancing = Rebalancing(state, self._reporting)
         self._announcements = Announcements(state)
         self._timers = (
@@ -256,7 +256,7 @@ class ControlPlane:
             self._on_gossip(node, event.start, endpoint, message.packet, is_stream=True)
         elif isinstance(message, BootstrapMessage):
             state.bootstrap.receive(node, endpoint, message, state.now)
-        elif isinstance(message, wire.ReportRequest | wire.ReportReply):
+        elif isinstance(message, wire.ReportRequest | wire.ReportReply | wire.CopiesReply):
             self._reporting.receive(node, endpoint, message)
         elif isinstance(message, wire.NodeStateRequest):
             state.outbox.send(endpoint, self.node_state(message.token))

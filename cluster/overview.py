@@ -15,9 +15,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
+from cluster.metadata.failover import awaited_members
+from cluster.metadata.partition_changes import is_changing_home
 from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.placement.planning import awaited_nodes, new_voters
-from cluster.reports import NodeReport, PartitionReport
+from cluster.replication.remote import extend_report
+from cluster.replication.state import NodeState
+from cluster.reports import CopiesReport, NodeReport, PartitionReport
 from cluster.slots import SlotSet
 
 #: Assumed for estimates: what one node receives per second, and the fixed cost of a copy.
@@ -41,6 +45,24 @@ class PartitionState(Struct, frozen=True, kw_only=True):
     keys: int
     size_bytes: int
     is_pinned: bool
+    remote: Sequence[str] = ()
+    remote_in_sync: Sequence[str] = ()
+
+
+class Datacenter(Struct, frozen=True, kw_only=True):
+    """The copies in a datacenter other than the home.
+
+    Attributes:
+        copies: how many are placed there, of all partitions together.
+        partitions_behind: those without a copy in sync there. Their lag is unknown.
+        lag_ms: the largest lag of a copy in sync.
+    """
+
+    name: str
+    copies: int
+    in_sync: int
+    partitions_behind: int
+    lag_ms: int
 
 
 class Move(Struct, frozen=True, kw_only=True):
@@ -78,6 +100,41 @@ class Event(Struct, frozen=True):
     text: str
 
 
+def own_datacenters(state: NodeState) -> list[Datacenter]:
+    """Returns the state of the remote copies of the partitions that a node leads."""
+    if state.layout is None:
+        return []
+    current = state.layout.map
+    led = [p for n, p in current.partitions.items() if n in state.copies and state.copies[n].first]
+    return _datacenters(current, led, [extend_report(state, NodeReport())])
+
+
+def _datacenters(
+    current: ClusterMap, partitions: Collection[MapPartition], reports: Collection[NodeReport]
+) -> list[Datacenter]:
+    """Returns the state of these partitions' remote copies, from the reports of their leaders."""
+    lags, found = _lags(reports), []
+    for name in sorted(current.copies.keys() - {current.home_datacenter}):
+        placed = [[(p.number, node) for node in p.replicas(name)] for p in partitions]
+        known = [[lags[copy] for copy in copies if copy in lags] for copies in placed]
+        found.append(
+            Datacenter(
+                name=name,
+                copies=sum(map(len, placed)),
+                in_sync=sum(map(len, known)),
+                partitions_behind=known.count([]),
+                lag_ms=max([lag for some in known for lag in some], default=0),
+            )
+        )
+    return found
+
+
+def _lags(reports: Collection[NodeReport]) -> dict[tuple[int, NodeId], int]:
+    """Returns the lag of each remote copy that is in sync, by partition and node."""
+    remote = [copy for it in reports if isinstance(it, CopiesReport) for copy in it.remote]
+    return {(copy.number, copy.node): copy.lag_ms for copy in remote}
+
+
 class Overview:
     """Combines a map with the live members and their reports.
 
@@ -93,6 +150,8 @@ class Overview:
         self._map = current
         self._live = live
         self._has_reports = reports is not None
+        self._reports = reports or {}
+        self._lags = _lags(self._reports.values())
         self._led: dict[int, tuple[NodeId, PartitionReport]] = {}
         led = [(node, p) for node, report in (reports or {}).items() for p in report.partitions]
         # A deposed leader may still report. Its successor has more followers.
@@ -106,6 +165,10 @@ class Overview:
         reasons = []
         if leaderless := [state for state in self.partitions if state.leader is None]:
             reasons.append(self._sentence(leaderless, "have no leader and are not served"))
+        if self._map.orphans():
+            awaited = awaited_members(self._map, self._reports) if self._has_reports else []
+            labels = ", ".join(self._map.members[node].label for node in awaited)
+            reasons.append(f"the failover waits for the copies of {labels or 'the other nodes'}")
         if unassigned := self._map.unassigned_slots():
             reasons.append(f"{len(unassigned)} slots have no owner, so their keys are not served")
         return reasons
@@ -120,12 +183,21 @@ class Overview:
             for count in range(wanted)
             if (states := [s for s in self.partitions if s.leader and len(s.in_sync) == count])
         ]
-        if 0 < wanted < min(current.replicas, len(storing)):
+        for it in self.datacenters() if self._has_reports else ():
+            if it.name in storing and (it.in_sync < it.copies or it.partitions_behind):
+                reasons.append(
+                    f"datacenter {it.name} has {it.in_sync} of {it.copies} copies in sync, and "
+                    f"none of {it.partitions_behind} partitions"
+                )
+        if 0 < wanted < min(current.replicas, len(storing)) and not current.copies:
             reasons.append(
                 f"keys have only {wanted} of {current.replicas} copies, because only the nodes in "
                 f"datacenter {current.home_datacenter} hold data. Add nodes with this `datacenter`"
             )
         return reasons
+
+    def datacenters(self) -> list[Datacenter]:
+        return _datacenters(self._map, self._map.partitions.values(), self._reports.values())
 
     def moves(self, throttle_bytes_per_s: int = 0) -> Moves:
         """Returns the unfinished moves, the running ones first. A throttle of 0 means none."""
@@ -172,6 +244,7 @@ class Overview:
         live = tuple(node for node in voters if node in self._live)
         if not self._has_reports and 2 * len(live) > len(voters):
             leader, report = live[0], replace(unknown, in_sync=live)
+        remote = self._map.remote_of(partition.placements)
         return PartitionState(
             partition=partition.number,
             slots=str(partition.slots),
@@ -182,10 +255,15 @@ class Overview:
             keys=report.keys,
             size_bytes=report.size_bytes,
             is_pinned=partition.is_pinned,
+            remote=remote,
+            remote_in_sync=[n for n in remote if (partition.number, n) in self._lags],
         )
 
     def _move(self, partition: MapPartition, state: PartitionState, step: MoveState) -> Move:
         sent = self._led[partition.number][1].sent_bytes if partition.number in self._led else 0
+        missing = new_voters(self._map, partition)
+        if is_changing_home(self._map, partition):
+            missing = []  # the new voters have remote copies
         return Move(
             partition=partition.number,
             state=step,
@@ -193,7 +271,7 @@ class Overview:
             new=state.wanted,
             keys=state.keys,
             size_bytes=state.size_bytes,
-            bytes_left=max(0, state.size_bytes * len(new_voters(self._map, partition)) - sent),
+            bytes_left=max(0, state.size_bytes * len(missing) - sent),
             waits_for=awaited_nodes(self._map, partition, self._live),
         )
 
@@ -211,5 +289,5 @@ def _estimate_s(moves: Sequence[Move], throttle_bytes_per_s: int) -> int:
         for receiver in move.receivers:
             sending_s = move.bytes_left / len(move.receivers) / bytes_per_s
             copy_ms = round(1000 * (COPY_SETUP_S + max(sending_s, move.keys / COPY_KEYS_PER_S)))
-            busy_ms.update({receiver: copy_ms, move.old[0]: copy_ms})
+            busy_ms.update(dict.fromkeys((receiver, *move.old[:1]), copy_ms))
     return math.ceil(max(busy_ms.values(), default=0) / 1000)

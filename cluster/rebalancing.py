@@ -4,21 +4,32 @@ The leader of the metadata log starts queued moves, applies the slot owners requ
 SETSLOT, and removes decommissioned members. With `auto-rebalance` it also commits plans, after the
 members have been stable for a while. Every node proposes to split the oversized partitions that it
 leads.
+
+The leader also finishes moves of remote copies and failovers, for which it needs reports.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Mapping
 
 from cluster import requests as r
 from cluster.control_state import ControlState
 from cluster.identity import NodeId
-from cluster.metadata import commands
+from cluster.metadata import commands, failover
 from cluster.metadata.partition_changes import apply_wanted_owners, splittable
 from cluster.metadata.values import ClusterMap, MemberState
-from cluster.placement.planning import live_members, make_cluster_plan, moves_to_start, replacement
+from cluster.placement.planning import (
+    awaiting_copies,
+    copies_to_drop,
+    live_members,
+    make_cluster_plan,
+    moves_to_start,
+    replacement,
+)
 from cluster.reporting import Reporting
+from cluster.reports import NodeReport
 
 #: Cluster-wide setting, `yes` or `no`; overrides the option of the node.
 AUTO_REBALANCE = "auto-rebalance"
@@ -87,10 +98,18 @@ class Rebalancing:
         live = live_members(current, self._state.swim.members())
         members_stable_s = self._members.observe((current.members, live), now)
         owners_stable_s = self._owners.observe(current.wanted_owners, now)
+        if current.orphans():
+            return self._failover(current)
         if removal := self._removal(current, live):
             return removal
+        if is_copying := bool(awaiting_copies(current)):
+            numbers = copies_to_drop(current, self._fresh_reports(current))
+            if numbers:
+                return commands.DropCopies(numbers, current.epoch)
         if self._idle_for == (current.epoch, live):
-            if all(m.state is not MemberState.LEAVING for m in current.members.values()):
+            if not is_copying and all(
+                m.state is not MemberState.LEAVING for m in current.members.values()
+            ):
                 self._check_at = math.inf
             return None
         if numbers := moves_to_start(current, live, options.moves_max):
@@ -106,6 +125,23 @@ class Rebalancing:
         chosen = current.settings.get(AUTO_REBALANCE)
         is_automatic = options.is_auto_rebalance if chosen is None else chosen == "yes"
         return self._plan(current, live) if is_automatic else None
+
+    def _fresh_reports(self, current: ClusterMap) -> Mapping[NodeId, NodeReport]:
+        """Returns the reports that were collected under this map, and asks for new ones."""
+        reports = self._reporting.reports if self._reporting.epoch == current.epoch else {}
+        self._reporting.collect()
+        return reports
+
+    def _failover(self, current: ClusterMap) -> commands.MapCommand | None:
+        reports, orphans = self._fresh_reports(current), current.orphans()
+        if failover.awaited_members(current, reports):
+            return None
+        command = failover.choose_sources(current, orphans, reports)
+        text = f"Failover: {len(command.sources)} partitions continue from their remaining copies"
+        if empty := failover.slots_without_source(orphans, command):
+            text += f". No copy is left of the slots {empty}, which are now empty"
+        self._state.outbox.log(logging.WARNING, text)
+        return command
 
     def _plan(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
         if swap := replacement(current, live):

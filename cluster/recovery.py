@@ -19,6 +19,7 @@ cluster id, terms and epochs.
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from functools import partial
 
 from attrs import define, field
@@ -37,6 +38,8 @@ from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import ClusterMap, Predecessor
 from cluster.old_copies import OldCopies
+from cluster.reporting import Reporting
+from cluster.reports import NodeReport
 from cluster.requests import (
     AcceptOldCopies,
     Answer,
@@ -66,8 +69,9 @@ class _Survey:
 
 
 class Recovery:
-    def __init__(self, state: ControlState, old_copies: OldCopies) -> None:
+    def __init__(self, state: ControlState, old_copies: OldCopies, reporting: Reporting) -> None:
         self._state = state
+        self._reporting = reporting
         self._old_copies = old_copies
         self._surveys: dict[int, _Survey] = {}
         #: A received map of a successor cluster. It is kept until its sender confirms it by
@@ -216,7 +220,7 @@ class Recovery:
             else:
                 self._continue_with_old_copies(request_id, survey.lost, current)
         elif isinstance(survey.request, ShowLoss):
-            text = _describe(survey.lost, current, has_leader=has_leader)
+            text = _describe(survey.lost, current, self._reporting.reports, has_leader=has_leader)
             state.outbox.answer(request_id, Done(text, current.epoch))
         elif any(
             partition.epoch > survey.request.at_epoch
@@ -334,9 +338,15 @@ class Recovery:
         state.restart(Restart(records, is_same_node=True, answers=answers))
 
 
-def _describe(lost: tuple[NodeId, ...], current: ClusterMap, *, has_leader: bool) -> str:
+def _describe(
+    lost: tuple[NodeId, ...],
+    current: ClusterMap,
+    reports: Mapping[NodeId, NodeReport],
+    *,
+    has_leader: bool,
+) -> str:
     lines = [f"{node} at {current.members[node].endpoint} will be removed." for node in lost]
-    lines += describe_loss(current, lost)
+    lines += describe_loss(current, lost, reports)
     if not has_leader:
         lines.append(
             "Most voters of the metadata log are lost. A new cluster continues with the "

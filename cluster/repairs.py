@@ -205,9 +205,10 @@ class Repairs:
             if group is None or not group.is_settled:
                 return Comparison()
             log, voters = group.log, group.replicas
+            remote = [name for name in group.target.remote if name not in voters]
             digests = await self._collect(group)
         self.compared += 1
-        comparison = judge(voters, digests)
+        comparison = judge(voters, digests, remote)
         if comparison.disputed:
             names = ", ".join(comparison.disputed)
             logger.error(
@@ -228,11 +229,11 @@ class Repairs:
         return comparison
 
     async def _collect(self, group: Group) -> dict[str, Digest]:
-        """Returns the digests of the voters in sync. No voter is ahead of the leader."""
+        """Returns the digests of the copies in sync. No copy is ahead of the leader."""
         index = group.log.applied
         asked = {
             link.peer: self._ask(link, lambda number: DigestRequest(number, group.number, index))
-            for link in group.in_sync
+            for link in dict.fromkeys(group.in_sync + group.remote_in_sync)
         }
         try:
             digests = {self._state.name: await self._hash(0, self._snapshots.freeze(group.log))}
@@ -246,14 +247,17 @@ class Repairs:
         return digests
 
 
-def judge(voters: Sequence[str], digests: Mapping[str, Digest]) -> Comparison:
-    """Classifies the copies: those that agree with the majority are correct."""
+def judge(
+    voters: Sequence[str], digests: Mapping[str, Digest], remote: Sequence[str] = ()
+) -> Comparison:
+    """Classifies the copies: those that agree with the majority of the voters are correct."""
     damaged = tuple([name for name, digest in digests.items() if digest.is_damaged])
     hashes = {n: d.hashes for n, d in digests.items() if d.hashes is not None and not d.is_damaged}
-    missing = tuple([name for name in voters if name not in hashes and name not in damaged])
-    for own in hashes.values():
-        equal = tuple([name for name, other in hashes.items() if other == own])
-        if len(equal) >= min(majority_of(len(voters)), len(hashes)):
+    missing = tuple([n for n in (*voters, *remote) if n not in hashes and n not in damaged])
+    votes = [own for name, own in hashes.items() if name not in remote]
+    for own in votes:
+        if votes.count(own) >= min(majority_of(len(voters)), len(votes)):
+            equal = tuple([name for name, other in hashes.items() if other == own])
             wrong = damaged + tuple([name for name in hashes if name not in equal])
             return Comparison(equal=equal, wrong=wrong, missing=missing)
     return Comparison(wrong=damaged, disputed=tuple(hashes), missing=missing)

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from cluster.control_state import ControlState
 from cluster.identity import Endpoint, NodeId
-from cluster.reports import NodeReport
+from cluster.reports import CopiesReport, NodeReport
 from cluster.requests import Done
-from cluster.transport.messages import ReportReply, ReportRequest
+from cluster.transport.messages import CopiesReply, ReportReply, ReportRequest
 
 TIMEOUT_S = 2.0
 
@@ -49,11 +49,15 @@ class Reporting:
             self._finish()
 
     def receive(
-        self, node: NodeId, endpoint: Endpoint, message: ReportRequest | ReportReply
+        self, node: NodeId, endpoint: Endpoint, message: ReportRequest | ReportReply | CopiesReply
     ) -> None:
         if isinstance(message, ReportRequest):
             if self._is_member(node):
-                self._state.outbox.send(endpoint, ReportReply(message.token, self._own_report()))
+                token, report = message.token, self._own_report()
+                if isinstance(report, CopiesReport):
+                    self._state.outbox.send(endpoint, CopiesReply(token, report))
+                else:
+                    self._state.outbox.send(endpoint, ReportReply(token, report))
         elif message.token == self._round and node in self._awaited:
             self._received[node] = message.report
             self._awaited.remove(node)

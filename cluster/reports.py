@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cluster.encoding import Number, Value
 from cluster.identity import NodeId
+from cluster.slots import SlotSet
 
 
 class PartitionReport(Value, frozen=True):
@@ -30,3 +31,47 @@ class NodeReport(Value, frozen=True):
     commands_per_s: Number = 0
     #: Set by the control plane.
     is_metadata_voter: bool = False
+
+
+class CopyReport(Value, frozen=True):
+    """A copy on the node.
+
+    Attributes:
+        term, index: of the last entry of its log.
+        configuration: the number of the newest configuration in its log.
+        parent: the copy does not exist yet. A split that waits in the log of this group makes it.
+    """
+
+    slots: SlotSet
+    number: Number
+    term: Number
+    index: Number
+    configuration: Number
+    is_damaged: bool = False
+    parent: Number | None = None
+
+
+class RemoteReport(Value, frozen=True):
+    """A copy in another datacenter that is in sync with the reporting leader.
+
+    Attributes:
+        lag_ms: the age of the oldest sampled tick that its node has not acknowledged.
+    """
+
+    number: Number
+    node: NodeId
+    lag_ms: Number
+
+
+class CopiesReport(NodeReport, frozen=True):
+    """The report of a node whose cluster has copies in other datacenters.
+
+    Attributes:
+        epoch: of the map that the node's groups follow.
+        is_frozen: that map has orphans, and their copies in `held` are final.
+    """
+
+    epoch: Number = 0
+    is_frozen: bool = False
+    held: tuple[CopyReport, ...] = ()
+    remote: tuple[RemoteReport, ...] = ()

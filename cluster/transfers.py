@@ -130,6 +130,8 @@ class Transfers:
         self._bytes_per_s = bytes_per_s
         self._free_at = float("-inf")
         self._senders = trio.Semaphore(TRANSFERS_MAX)
+        #: Separate, so that a slow link to another datacenter delays no transfer at home.
+        self._remote_senders = trio.Semaphore(1)
         self._has_transfer_failed = False
         self._retry_at: dict[int, float] = {}
         self._count_wakeup = Wakeup()
@@ -221,7 +223,8 @@ class Transfers:
         with self._engine.groups.backlog.hold():
             try:
                 with transfer.scope:
-                    async with self._senders:
+                    is_remote = peer in group.target.remote
+                    async with self._remote_senders if is_remote else self._senders:
                         index = copies.snapshot_index_min(self._state, peer, group)
                         await self._serve(transfer, await self._snapshots.make(group.log, index))
             except (StorageError, OSError) as error:

@@ -64,6 +64,11 @@ class Groups:
         """Up to where the write-ahead log is known to be fsynced."""
         return self._store.log.synced_offset
 
+    @property
+    def reshaped_offset(self) -> int:
+        """Up to where the log must be fsynced to keep all creations, splits and drops."""
+        return self._store.group_logs.reshaped_offset
+
     def create(self, states: Mapping[int, GroupState], replaced: Sequence[GroupLog] = ()) -> None:
         """Adds groups without entries, by number, with one record in the log.
 

@@ -14,7 +14,7 @@ from msgspec import Meta
 
 from cluster.encoding import EncodingError, Number, Value, decode
 from cluster.identity import NodeId
-from cluster.membership.node_metadata import WEIGHT_MAX
+from cluster.membership.node_metadata import WEIGHT_MAX, Name
 from cluster.metadata.values import (
     ConfigEpoch,
     MapMember,
@@ -198,6 +198,45 @@ class ChangeLibraries(Value, frozen=True, tag=27):
     changes: Mapping[str, bytes]
 
 
+class SetCopies(Value, frozen=True, tag=30):
+    """Sets how many copies a datacenter has while it is not the home; 0 for none.
+
+    This command and the next three need protocol version 5.
+    """
+
+    datacenter: Name
+    count: Number
+
+
+class SetHome(Value, frozen=True, tag=31):
+    """Makes a datacenter that has copies the home of all voters."""
+
+    datacenter: Name
+
+
+class DropCopies(Value, frozen=True, tag=32):
+    """Drops the remote copies that moves have replaced, as reported at `at_epoch`."""
+
+    partitions: tuple[Number, ...]
+    at_epoch: Number
+
+
+class Source(Value, frozen=True):
+    """The copy from which a partition continues, and the slots that it keeps."""
+
+    partition: Number
+    slots: SlotSet
+    node: NodeId
+
+
+class ContinueFromCopies(Value, frozen=True, tag=33):
+    """Replaces the partitions that have lost all voters; see failover.py."""
+
+    sources: tuple[Source, ...]
+    era: Number
+    at_epoch: Number
+
+
 MapCommand = Union[
     AddMember,
     UpdateMember,
@@ -221,6 +260,10 @@ MapCommand = Union[
     Unpin,
     SetSetting,
     ChangeLibraries,
+    SetCopies,
+    SetHome,
+    DropCopies,
+    ContinueFromCopies,
 ]
 
 ID_BITS = 62

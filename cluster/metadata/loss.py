@@ -2,25 +2,38 @@
 
 A partition with a surviving voter continues: its group counts majorities without the removed
 nodes, and the next plan restores the number of replicas. A partition without one is replaced by an
-empty partition with a new number.
+empty partition with a new number. If the cluster has copies in other datacenters, it becomes an
+orphan instead, and continues from one of them (failover.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections import Counter
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
 from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.datacenters import with_home
+from cluster.metadata.failover import choose_sources, slots_without_source
 from cluster.metadata.member_changes import without_members
 from cluster.metadata.partition_changes import (
+    is_changing_home,
     placed_on_voters,
     with_empty_partitions,
     with_partitions,
 )
 from cluster.metadata.rejection import known_member, require
-from cluster.metadata.values import ClusterMap, MapPartition, leader_in, without_nodes
+from cluster.metadata.spreading import spread_partitions
+from cluster.metadata.values import (
+    ClusterMap,
+    MapPartition,
+    leader_in,
+    voters_wanted,
+    without_nodes,
+)
+from cluster.reports import NodeReport
 from cluster.slots import SlotSet
 
 
@@ -37,17 +50,39 @@ def partitions_at_risk(current: ClusterMap, nodes: Collection[NodeId]) -> list[M
     return [p for p, voters in pairs if 0 < 2 * len(voters.difference(nodes)) < len(voters)]
 
 
-def describe_loss(current: ClusterMap, nodes: Collection[NodeId]) -> list[str]:
-    """Returns what happens to the data if these nodes are given up, in sentences."""
+def describe_loss(
+    current: ClusterMap,
+    nodes: Collection[NodeId],
+    reports: Mapping[NodeId, NodeReport] | None = None,
+) -> list[str]:
+    """Returns what happens to the data if these nodes are given up, in sentences.
+
+    Args:
+        reports: of the remaining members; needed if there are copies in other datacenters.
+    """
     lost, total = partitions_lost_with(current, nodes), len(current.partitions)
     at_risk = len(partitions_at_risk(current, nodes))
     lines = []
-    if lost:
+    if (home := _next_home(current, nodes)) != current.home_datacenter:
+        lines.append(f"Datacenter {home} becomes the home.")
+    if lost and current.copies:
+        lines += _describe_failover(current, nodes, reports or {})
+    elif lost:
         lines.append(
             f"All keys in {len(lost)} of {total} partitions are lost, because no copy is left. "
             f"These partitions are replaced by empty ones: "
             f"{', '.join(str(p.number) for p in lost)} "
             f"(slots {SlotSet.union(p.slots for p in lost)})."
+        )
+    if switching := sum(
+        is_changing_home(current, p)
+        and not set(nodes).isdisjoint(p.replicas(current.home_datacenter))
+        for p in current.partitions.values()
+        if not set(nodes).issuperset(current.voters_of(p))
+    ):
+        lines.append(
+            f"{switching} of {total} partitions were switching over to these nodes. Writes that "
+            "had reached only them are lost."
         )
     if at_risk:
         lines.append(
@@ -55,6 +90,38 @@ def describe_loss(current: ClusterMap, nodes: Collection[NodeId]) -> list[str]:
             "that had not reached these copies are lost."
         )
     return lines or ["Every partition has enough copies on other nodes, so no key is lost."]
+
+
+def _describe_failover(
+    current: ClusterMap, nodes: Collection[NodeId], reports: Mapping[NodeId, NodeReport]
+) -> list[str]:
+    lost = partitions_lost_with(current, nodes)
+    command = choose_sources(current, lost, {n: r for n, r in reports.items() if n not in nodes})
+    lines = [
+        f"{len(lost)} of {len(current.partitions)} partitions have lost all voters. They continue "
+        "from their most advanced remaining copy. Writes that had not reached it are lost, even "
+        "if they were acknowledged."
+    ]
+    if empty := slots_without_source(lost, command):
+        lines.append(f"All keys in the slots {empty} are lost, because no node reports a copy.")
+    lines += [
+        f"Node {member.label} does not answer. These partitions are not served until it does, or "
+        "until its loss is accepted too."
+        for node, member in current.members.items()
+        if member.is_storage and node not in nodes and node not in reports
+    ]
+    return lines
+
+
+def _next_home(current: ClusterMap, nodes: Collection[NodeId]) -> str:
+    """Returns the home after a loss. If it is lost, that is the largest datacenter with copies."""
+    left = Counter(
+        m.datacenter for n, m in current.members.items() if m.is_storage and n not in nodes
+    )
+    names = [name for name in current.copies if left[name]]
+    if left[current.home_datacenter] or not names:
+        return current.home_datacenter
+    return min(names, key=lambda name: (-left[name], name))
 
 
 def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
@@ -68,6 +135,8 @@ def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
             f"the last copy of partition {number} would be lost, too: look again at what would "
             "be lost",
         )
+    if current.copies and any(member.is_storage for member in left.members.values()):
+        return _with_orphans(current, left, nodes)
     left = replace(left, partitions={n: p for n, p in left.partitions.items() if n not in lost})
     affected = [p for p in left.partitions.values() if p.nodes() & nodes]
     left = with_partitions(left, *(_without(left, partition, nodes) for partition in affected))
@@ -75,6 +144,27 @@ def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
     moving = [left.partitions[partition.number] for partition in affected]
     left = with_partitions(left, *(placed_on_voters(left, p) for p in moving if left.is_moving(p)))
     return with_empty_partitions(left, [partition.slots for partition in lost.values()])
+
+
+def _with_orphans(current: ClusterMap, left: ClusterMap, nodes: set[NodeId]) -> ClusterMap:
+    """Like the rest of `accept_loss`, but keeps the partitions without voters."""
+    if (home := _next_home(current, nodes)) != current.home_datacenter:
+        left = with_home(left, home)
+    orphans = {partition.number for partition in left.orphans()}
+    changed = {
+        number: replace(_without(current, partition, nodes), epoch=current.epoch + 1)
+        for number, partition in left.partitions.items()
+        if number in orphans or partition.nodes() & nodes
+    }
+    for number, partition in changed.items():
+        wanted, voters = voters_wanted(partition.placements, home), left.voters_of(partition)
+        if len(wanted) < len(voters) and not is_changing_home(left, partition):
+            changed[number] = placed_on_voters(left, partition)
+    if unplaced := {number: () for number, p in changed.items() if not p.placements}:
+        storing = [member for member in left.members.values() if member.is_storage]
+        for number, placed in spread_partitions(left, storing, old=unplaced, pinned={}).items():
+            changed[number] = replace(changed[number], placements=placed)
+    return with_partitions(left, *changed.values())
 
 
 def _without(current: ClusterMap, partition: MapPartition, nodes: set[NodeId]) -> MapPartition:

@@ -107,16 +107,38 @@ def plan_moves(current: ClusterMap, command: commands.PlanMoves) -> ClusterMap:
 def start_moves(current: ClusterMap, command: commands.StartMoves) -> ClusterMap:
     numbers = set(command.partitions) - current.splitting()
     queued = [p for number, p in current.partitions.items() if number in numbers]
-    return with_partitions(current, *(replace(p, placements=p.target, planned=()) for p in queued))
+    return with_partitions(current, *(started(current, p) for p in queued))
+
+
+def started(current: ClusterMap, partition: MapPartition) -> MapPartition:
+    """Returns the partition with its queued move started.
+
+    Remote copies that the move replaces stay placed, and the move queued, until `DropCopies`.
+    """
+    target = partition.target
+    leaving = set(current.remote_of(partition.placements)).difference(nodes_in(target))
+    lists = dict(target)
+    for name, replicas in partition.placements:
+        if kept := tuple(node for node in replicas if node in leaving):
+            lists[name] = lists.get(name, ()) + kept
+    return with_target(replace(partition, placements=tuple(sorted(lists.items()))), target)
 
 
 def cancel_move(current: ClusterMap, command: commands.CancelMove) -> ClusterMap:
     partition = known_partition(current, command.partition)
     if current.is_moving(partition):
+        is_local = not is_changing_home(current, partition)
+        require(is_local, f"partition {partition.number} follows a change of the home datacenter")
         partition = placed_on_voters(current, partition)
     else:
         require(bool(partition.planned), f"partition {partition.number} is not moving")
     return with_partitions(current, replace(partition, planned=()))
+
+
+def is_changing_home(current: ClusterMap, partition: MapPartition) -> bool:
+    """Returns whether a switchover or a failover has yet to bring the voters home."""
+    places = {current.members[node].datacenter for node in current.voters_of(partition)}
+    return bool(current.copies) and places != {current.home_datacenter}
 
 
 def placed_on_voters(current: ClusterMap, partition: MapPartition) -> MapPartition:
@@ -134,6 +156,8 @@ def report_voters(current: ClusterMap, command: commands.ReportVoters) -> Cluste
         voters = tuple(dict.fromkeys(report.voters))
         if partition is None or current.members.keys().isdisjoint(voters):
             continue
+        if not current.voters_of(partition):
+            continue  # an orphan, whose copies are frozen
         if not partition.voters or report.configuration > partition.configuration:
             changed.append(replace(partition, voters=voters, configuration=report.configuration))
     return with_partitions(current, *changed)
@@ -270,7 +294,10 @@ def unpin(current: ClusterMap, command: commands.Unpin) -> ClusterMap:
 
 
 def _check_owner(current: ClusterMap, node: NodeId) -> None:
-    require(taking_member(current, node).replicates is None, "Target node is not a master")
+    member, home = taking_member(current, node), current.home_datacenter
+    require(member.replicates is None, "Target node is not a master")
+    is_at_home = member.datacenter == home or not current.copies
+    require(is_at_home, f"Target node is not in the home datacenter {home}")
 
 
 def _with_wanted_owner(current: ClusterMap, slots: SlotSet, node: NodeId) -> ClusterMap:

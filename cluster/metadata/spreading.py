@@ -39,7 +39,7 @@ def spread_partitions(
                 if number not in pinned
                 or not would_lead(name, datacenter_of[pinned[number]], home)
             },
-            current.replicas,
+            current.replicas if name == home else current.copies.get(name, current.replicas),
             pinned=pinned,
             followers={member.node for member in local if member.replicates is not None},
         )

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 
 from cluster.metadata import (
     commands,
+    datacenters,
+    failover,
     libraries,
     loss,
     member_changes,
@@ -113,4 +115,8 @@ _HANDLERS: dict[type[MapCommand], Callable[[ClusterMap, Any], ClusterMap]] = {
     commands.ReportVoters: partition_changes.report_voters,
     commands.SetSetting: _set_setting,
     commands.ChangeLibraries: libraries.change_libraries,
+    commands.SetCopies: datacenters.set_copies,
+    commands.SetHome: datacenters.set_home,
+    commands.DropCopies: datacenters.drop_copies,
+    commands.ContinueFromCopies: failover.continue_from_copies,
 }

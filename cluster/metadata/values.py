@@ -38,6 +38,11 @@ REPLICAS_DEFAULT = 3
 REPLICAS_MAX = 7
 COUNTER_MAX = (1 << 63) - 1
 DIGEST_BYTES = 16
+#: A setting with this prefix and the name of a datacenter is its number of copies. `SetSetting`
+#: rejects names with spaces.
+COPIES_PREFIX = "copies "
+#: A failover raises a partition's `configuration` to the next multiple of this.
+ERA = 1 << 32
 
 ConfigEpoch = Annotated[int, Meta(ge=0, le=COUNTER_MAX)]
 Replicas = tuple[NodeId, ...]
@@ -226,7 +231,7 @@ class ClusterMap(Value, frozen=True):
     Attributes:
         replicas: how many per datacenter a partition should have.
         next_partition: the number that the next new partition gets.
-        settings: cluster-wide settings by name, and function libraries (libraries.py).
+        settings: cluster-wide settings by name, function libraries (libraries.py), and `copies`.
         removed: former members; their ids are never accepted again.
         continues: clusters that this one was recovered from, oldest first.
         results: cached results of the newest commands, oldest first. Only members of the metadata
@@ -297,6 +302,33 @@ class ClusterMap(Value, frozen=True):
             partition = self.partitions.get(partition.parent, partition)
         return tuple(filter(self.members.__contains__, partition.voters))
 
+    @property
+    def copies(self) -> dict[str, int]:
+        """The datacenters that have copies while they are not the home, and how many."""
+        return {
+            name.removeprefix(COPIES_PREFIX): int(count)
+            for name, count in self.settings.items()
+            if name.startswith(COPIES_PREFIX)
+        }
+
+    def remote_of(self, placements: Placements) -> Replicas:
+        """Returns the replicas that get data, but should not vote."""
+        if len(placements) < 2:
+            return ()
+        voters = voters_wanted(placements, self.home_datacenter)
+        return tuple(
+            node
+            for name, replicas in placements
+            if replicas != voters and COPIES_PREFIX + name in self.settings
+            for node in replicas
+        )
+
+    def orphans(self) -> list[MapPartition]:
+        """Returns the partitions whose voters were all lost, during a failover (failover.py)."""
+        if not (self.removed and self.copies):
+            return []
+        return [p for p in self.partitions.values() if not self.voters_of(p)]
+
     def is_moving(self, partition: MapPartition) -> bool:
         """Whether the partition's group is changing its voters."""
         wanted = voters_wanted(partition.placements, self.home_datacenter)
@@ -357,6 +389,10 @@ class ClusterMap(Value, frozen=True):
             yield f"replicas are not 1 to {REPLICAS_MAX}"
         if len(self.results) > RESULTS_MAX or len(set(self.applied_ids)) != len(self.results):
             yield "results are too many, or remembered twice"
+        counts = {n for name, n in self.settings.items() if name.startswith(COPIES_PREFIX)}
+        if not counts <= {str(count + 1) for count in range(REPLICAS_MAX)}:
+            yield f"the copies of a datacenter are not 1 to {REPLICAS_MAX}"
+            return
         yield from self._flaws_of_slots()
         for number, partition in self.partitions.items():
             if number != partition.number:
@@ -400,7 +436,7 @@ class ClusterMap(Value, frozen=True):
             yield f"{what} has a wrong epoch"
         if len(partition.voters) != len(set(partition.voters)):
             yield f"{what} has a voter twice"
-        if not self.voters_of(partition):
+        if not self.voters_of(partition) and not self.copies:
             yield f"{what} has no voter that is a member"
         for placements in (partition.placements, partition.target):
             names = [name for name, _ in placements]

@@ -60,11 +60,15 @@ class VoterView:
 def eligible_members(current: ClusterMap) -> frozenset[NodeId]:
     """Returns the active members with the rebalancer role.
 
+    If other datacenters have copies, only members at home vote, so that the home needs no other.
     If there are none, the conditions are relaxed, because the log always needs a voter.
     """
     intact = [member for member in current.members.values() if not member.is_set_back]
     with_role = [member for member in intact if Role.REBALANCER in member.roles]
     staying = [member for member in with_role if member.state is MemberState.ACTIVE]
+    at_home = [m for m in staying if m.datacenter == current.home_datacenter]
+    if at_home and current.copies:
+        staying = at_home
     return frozenset(m.node for m in staying or with_role or intact)
 
 

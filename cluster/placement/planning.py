@@ -9,25 +9,28 @@ may return, but gets no new ones.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 
 from attrs import frozen
 
 from cluster.identity import NodeId
 from cluster.membership.events import MemberView
 from cluster.metadata.commands import PlanMoves, PlannedChange, ReplaceMember
-from cluster.metadata.partition_changes import halve, splittable
+from cluster.metadata.partition_changes import halve, splittable, started
 from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
     ClusterMap,
     MapMember,
     MapPartition,
     MemberState,
+    Placements,
     leader_in,
     nodes_in,
+    replicas_in,
     voters_wanted,
 )
 from cluster.placement.planner import partitions_wanted
+from cluster.reports import CopiesReport, NodeReport
 from cluster.slots import SLOT_COUNT
 
 
@@ -82,12 +85,57 @@ def make_cluster_plan(
         awaited |= down
         if not down:
             changes.append(PlannedChange(number, new))
+        elif down <= set(current.remote_of(new)):
+            possible = _without_remote_moves(current, old[number], new)
+            if possible != old[number]:
+                changes.append(PlannedChange(number, possible))
     notes = [
         f"Node {node} is down, so moves to it are left out. Start it, or decommission it."
         for node in sorted(awaited)
     ]
     notes += _notes(current, takers, len(pinned))
     return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), tuple(notes))
+
+
+def _without_remote_moves(current: ClusterMap, old: Placements, new: Placements) -> Placements:
+    """Returns only the change at home, which must not wait for another datacenter."""
+    home = current.home_datacenter
+    nodes = replicas_in(new, home)
+    return tuple(sorted({**dict(old), home: nodes}.items())) if nodes else old
+
+
+def copies_to_drop(current: ClusterMap, reports: Mapping[NodeId, NodeReport]) -> tuple[int, ...]:
+    """Returns the partitions whose moves no longer need the remote copies that they replace.
+
+    That is the case when all new copies are in sync, or if one is and none of the old ones is.
+    """
+    known = {node: it for node, it in reports.items() if isinstance(it, CopiesReport)}
+    in_sync = {(copy.number, copy.node) for report in known.values() for copy in report.remote}
+    in_sync |= {(p.number, n) for it in known.values() for p in it.partitions for n in p.in_sync}
+    slots = {(c.number, node): c.slots for node, report in known.items() for c in report.held}
+
+    def is_done(partition: MapPartition, name: str, placed: Collection[NodeId]) -> bool:
+        number, staying = partition.number, set(replicas_in(partition.planned, name))
+        leaving = set(placed) - staying
+        if any(slots.get((number, node), partition.slots) != partition.slots for node in leaving):
+            return False  # it has yet to apply a split, and has the data of another partition
+        # A node with an older map would drop its new copy when it loses its leader.
+        ready = {n for n in placed if n in known and known[n].epoch >= partition.epoch}
+        ready = {node for node in ready if (number, node) in in_sync}
+        return not leaving or staying <= ready or (bool(ready) and ready.isdisjoint(leaving))
+
+    splitting = current.splitting()
+    return tuple(
+        partition.number
+        for partition in awaiting_copies(current)
+        if partition.number not in splitting
+        if all(is_done(partition, name, placed) for name, placed in partition.placements)
+    )
+
+
+def awaiting_copies(current: ClusterMap) -> list[MapPartition]:
+    """Returns the partitions whose started move waits for new remote copies."""
+    return [p for p in current.partitions.values() if p.planned and started(current, p) == p]
 
 
 def moves_to_start(
@@ -101,12 +149,12 @@ def moves_to_start(
     partitions = current.partitions.values()
     if not any(p.planned for p in partitions):
         return ()
-    splitting = current.splitting()
     running = [p for p in partitions if current.is_moving(p)]
     room = moves_max - sum(not awaited_nodes(current, p, live) for p in running)
     if 4 * room < moves_max:
         room = 0  # start them in batches, because every node must process each new map
-    queued = [p for p in partitions if p.planned and p.number not in splitting]
+    skipped = current.splitting() | {p.number for p in awaiting_copies(current)}
+    queued = [p for p in partitions if p.planned and p.number not in skipped]
     numbers = []
     for partition in sorted(queued, key=lambda p: sum(node in live for node in p.voters)):
         wanted = voters_wanted(partition.planned, current.home_datacenter)

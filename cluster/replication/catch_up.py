@@ -135,7 +135,8 @@ def take_in_sync(state: NodeState, link: Link, number: int, term: int) -> None:
     links = group.in_sync if link.peer in group.replicas else group.learners_in_sync
     if link in group.receivers and link not in links:
         links.append(link)
-        group.in_sync_at = state.now
+        if link.peer not in group.target.remote:
+            group.in_sync_at = state.now
         state.review()
 
 
@@ -155,7 +156,7 @@ def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> No
 def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     """Accepts the leader of this term, and replies with the last matching index."""
     group = state.find(probe.group)
-    if group is None:
+    if group is None or group.target.is_frozen or link.peer in group.target.removed:
         return
     state.append_received()
     if probe.term < group.term:

@@ -145,7 +145,8 @@ def drop_copies(state: NodeState, layout: Layout) -> None:
     """Gives up the copies that neither the map nor their group needs."""
     for number, group in state.groups.items():
         target = group.target
-        is_unlisted = bool(target.reported) and state.name not in target.wanted + target.reported
+        listed = target.wanted + target.reported + target.remote
+        is_unlisted = bool(target.reported) and state.name not in listed and not target.is_frozen
         if is_unlisted and group.leader not in (None, state.name) and group.probed_by is None:
             state.lose_leader(group)  # its `Release` may have been lost with the connection
         if not group.has_copy or number in state.installing:

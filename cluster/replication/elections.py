@@ -44,6 +44,8 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
     log = group.log
     if not group.has_copy or group.number in state.installing or state.is_resigning:
         return False
+    if group.target.is_frozen or group.is_void:
+        return group.is_source and not group.target.is_frozen
     if group.end > (log.last_term, log.last):
         return False
     # A removed voter may be the only node that has the entry which removes it.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import attrs
 
+from cluster.metadata.values import ERA
 from cluster.raft import Role
 from cluster.replication.configuration import Configuration, Quorum, decode_configuration
 from cluster.replication.layout import Target
@@ -41,7 +42,7 @@ class Group:
     replicas: tuple[str, ...] = ()
     """All voters, the preferred leader first."""
     members: tuple[str, ...] = ()
-    """The voters and the learners."""
+    """The voters and the learners, including the remote copies."""
     majority: int = 0
     """How many voters a reply at QUORUM waits for. At least 2 while `is_joint`."""
     term: int = 0
@@ -116,7 +117,9 @@ class Group:
         self.configuration = decode_configuration(data) if data else Configuration(())
         self.configuration_index = index
         quorum = self.quorum = self._find_quorum()
-        self.members = tuple(dict.fromkeys(self.target.wanted + quorum.voters))
+        self.members = tuple(
+            dict.fromkeys(self.target.wanted + quorum.voters + self.target.remote)
+        )
         self.replicas = tuple([name for name in self.members if name in quorum.voters])
         self.is_joint = (
             len(quorum.sets) > 1 or index > self.log.applied or self.name not in self.replicas
@@ -128,7 +131,9 @@ class Group:
 
     def _find_quorum(self) -> Quorum:
         target = self.target
-        if self.is_outdated:
+        if self.is_void:
+            quorum = Quorum.of(Configuration(target.reported), target.removed)
+        elif self.is_outdated:
             quorum = Quorum.of(Configuration(target.reported), target.removed)
             if not quorum.has_lost_majority:
                 # The removed voters may have left by a regular move, so keep the full quorum.
@@ -141,6 +146,23 @@ class Group:
     def is_outdated(self) -> bool:
         """Whether the map has a newer configuration than the log."""
         return self.configuration.number < self.target.configuration
+
+    @property
+    def is_void(self) -> bool:
+        """Whether the log's configuration is from before a failover, and no longer counts."""
+        return self.configuration.number // ERA < self.target.configuration // ERA
+
+    @property
+    def is_source(self) -> bool:
+        """Whether a failover has chosen this copy, which has yet to append its configuration."""
+        target = self.target
+        return self.is_void and target.reported == (self.name,) and not target.configuration % ERA
+
+    @property
+    def remote_in_sync(self) -> list[Link]:
+        """The remote copies that are in sync. During a switchover, they may still be voters."""
+        links = self.in_sync + self.learners_in_sync
+        return [link for link in links if link.peer in self.target.remote]
 
     @property
     def is_settled(self) -> bool:

@@ -23,6 +23,10 @@ class Target:
     """The number of the reported configuration."""
     removed: frozenset[str] = frozenset()
     """Nodes that have left the cluster and never return."""
+    remote: tuple[str, ...] = ()
+    """The nodes in other datacenters that should have a copy, but no vote."""
+    is_frozen: bool = False
+    """All voters were lost. The copies must not change until the map has chosen one."""
 
 
 class Layout:
@@ -30,7 +34,9 @@ class Layout:
 
     Attributes:
         cluster: the original cluster id, which a recovery does not change.
-        own: the partitions in which the node votes or should vote.
+        own: the partitions in which the node votes, or should have a copy.
+        orphans: the partitions that have lost all voters.
+        remote_nodes: the members that have remote copies.
         set_backs: how often the node's data directory was restored from an older copy.
     """
 
@@ -45,19 +51,39 @@ class Layout:
         self.own: list[MapPartition] = []
         self._children: dict[int, list[MapPartition]] = {}
         home = cluster_map.home_datacenter
+        self.orphans = frozenset([partition.number for partition in cluster_map.orphans()])
+        copies = cluster_map.copies
+        self._basis = self.removed, home, copies
+        self.remote_nodes = tuple(
+            str(node)
+            for node, other in cluster_map.members.items()
+            if other.datacenter in copies and other.datacenter != home
+        )
         for partition in self.partitions.values():
-            if name in partition.voters or name in voters_wanted(partition.placements, home):
+            placements = partition.placements
+            if (
+                name in partition.voters
+                or name in voters_wanted(placements, home)
+                or (copies and name in cluster_map.remote_of(placements))
+            ):
                 self.own.append(partition)
             if partition.parent is not None:
                 self._children.setdefault(partition.parent, []).append(partition)
 
+    def is_comparable(self, other: Layout) -> bool:
+        """Whether a partition that is the same in both maps has the same target."""
+        return self._basis == other._basis
+
     def target(self, number: int) -> Target:
         partition = self.partitions.get(number)
         if partition is None:
-            return Target()
+            # The lost nodes may have split an orphan under a map that no other node has seen.
+            return Target(is_frozen=bool(self.orphans))
         wanted = tuple(map(str, voters_wanted(partition.placements, self.map.home_datacenter)))
         reported = tuple(map(str, partition.voters))
-        return Target(wanted, reported, partition.configuration, self.removed)
+        remote = tuple(map(str, self.map.remote_of(partition.placements)))
+        is_frozen = number in self.orphans
+        return Target(wanted, reported, partition.configuration, self.removed, remote, is_frozen)
 
     def is_given_up(self, number: int) -> bool:
         """Whether a partition was removed from the map, as opposed to not being in it yet."""

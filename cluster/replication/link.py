@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 import attrs
 
 from cluster.replication.messages import Message
@@ -22,6 +24,9 @@ class Link:
     # The newest local ticks that the peer has acknowledged.
     acked: int = 0
     acked_fsynced: int = 0
+
+    marks: deque[tuple[int, float]] = attrs.field(factory=deque)
+    """Samples of (tick, time), to measure the lag of a peer in another datacenter."""
 
     damaged: frozenset[int] = frozenset()
     """Groups whose copy on the peer waits for its repair."""

@@ -12,6 +12,9 @@ import attrs
 from cluster.replication.group import Group
 from cluster.replication.state import NodeState
 
+#: Added to a need that counts remote copies too, and requires at least one of them.
+WITH_REMOTE = 1 << 10
+
 
 class Failure(enum.Enum):
     """Why a reply will not be sent. Its command may or may not take effect."""
@@ -49,6 +52,19 @@ class Failed:
     """The needs that were not met; None if the whole tick is undone."""
 
 
+def need_of_copies(group: Group, count: int) -> int:
+    """Returns the need for `count` copies, or -`count` fsynced ones; 0 if there are not so many.
+
+    More copies than the home has voters always include one in another datacenter.
+    """
+    remote = group.target.remote
+    if remote and abs(count) > len(group.target.wanted):
+        if abs(count) > len(group.target.wanted) + len(remote):
+            return 0
+        return count + WITH_REMOTE if count > 0 else count - WITH_REMOTE
+    return count if abs(count) <= len(group.replicas) else 0
+
+
 def count_replicas(state: NodeState, group: Group, tick: int, *, is_fsynced: bool) -> int:
     """Returns how many voters have appended, or fsynced, all that a tick wrote and read.
 
@@ -69,6 +85,8 @@ def has_quorum(state: NodeState, group: Group, tick: int, need: int) -> bool:
         for link in group.in_sync:  # the common case: this node and one of the others
             if link.acked >= tick:
                 return True
+    if abs(need) > WITH_REMOTE:
+        return _has_remote_quorum(state, group, tick, need)
     # Voters may have been removed since the reply began to wait.
     needed = min(abs(need), len(group.replicas))
     return count_replicas(state, group, tick, is_fsynced=need < 0) >= needed
@@ -78,9 +96,23 @@ def _has_joint_quorum(state: NodeState, group: Group, tick: int, need: int) -> b
     """Like `has_quorum` during a joint change: each set needs at least its majority."""
     if need == 1:
         return count_replicas(state, group, tick, is_fsynced=False) > 0
+    if abs(need) > WITH_REMOTE:
+        return _has_remote_quorum(state, group, tick, need)
     ticks = state.fsynced_ticks(group) if need < 0 else state.appended_ticks(group)
     needed = abs(need) if abs(need) > group.majority else 0
     return group.quorum.reached(ticks, needed) >= tick
+
+
+def _has_remote_quorum(state: NodeState, group: Group, tick: int, need: int) -> bool:
+    """Whether a majority has the tick, and enough copies in at least two datacenters."""
+    if not has_quorum(state, group, tick, group.majority if need > 0 else -group.majority):
+        return False
+    ticks = state.fsynced_ticks(group) if need < 0 else state.appended_ticks(group)
+    for link in group.learners_in_sync:
+        ticks[link.peer] = link.acked_fsynced if need < 0 else link.acked
+    names, target = {name for name in ticks if ticks[name] >= tick}, group.target
+    at_home, elsewhere = names.intersection(target.wanted), names.intersection(target.remote)
+    return bool(at_home and elsewhere) and len(at_home | elsewhere) >= abs(need) - WITH_REMOTE
 
 
 def _unmet(state: NodeState, wait: Wait, lost: Collection[Group]) -> list[tuple[Group, int]]:
@@ -199,6 +231,7 @@ class QuorumWaits:
                 unmet = _unmet(state, wait, state.lost) or wait.needs
                 group, need = unmet[-1]
                 count = count_replicas(state, group, wait.tick, is_fsynced=need < 0)
-                failure = Failed(wait.place, Failure.TIMEOUT, group, abs(need), count, unmet)
+                needed = abs(need) % WITH_REMOTE
+                failure = Failed(wait.place, Failure.TIMEOUT, group, needed, count, unmet)
                 failed.append(failure)
         return failed

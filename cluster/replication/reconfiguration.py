@@ -32,7 +32,7 @@ def reconfigure(state: NodeState, layout: Layout, group: Group) -> None:
     if group.is_joint:
         group.configure()  # the configuration is committed now
     configuration, target = group.configuration, group.target
-    if group.quorum.has_lost_majority:
+    if group.quorum.has_lost_majority or group.is_source:
         # No joint configuration is needed, because the quorum already consists of all remaining
         # voters.
         _change(state, group, group.replicas)

@@ -22,7 +22,7 @@ import attrs
 from cluster.metadata.commands import VoterReport
 from cluster.metadata.values import ClusterMap
 from cluster.raft import Role
-from cluster.replication import catch_up, copies, elections, sender
+from cluster.replication import catch_up, copies, elections, remote, sender
 from cluster.replication.copies import Adopted
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
@@ -172,7 +172,7 @@ class Replicator:
         state = self.state
         layout = Layout(cluster_map, state.name)
         assert state.layout is None or state.layout.cluster == layout.cluster
-        is_comparable = state.layout is not None and state.layout.removed == layout.removed
+        is_comparable = state.layout is not None and state.layout.is_comparable(layout)
         before = state.layout.partitions if state.layout and is_comparable else {}
         state.now, state.layout, self._adopted = now, layout, adopted
         for number, group in state.groups.items():
@@ -187,6 +187,7 @@ class Replicator:
         for partition in layout.own:
             state.find(partition.number)
         state.attach_all()
+        remote.freeze(state, layout)
         copies.create_copies(state, layout, adopted)
         self._find_peers(layout)
         state.review()
@@ -463,6 +464,8 @@ class Replicator:
                 self._review(state.layout)
             if self._fsync_change is not None:
                 self._continue_fsync_change(*self._fsync_change)
+            if state.layout is not None and state.layout.remote_nodes:
+                remote.mark_ticks(state, state.layout)
             pause_s = run_timers(state, waits)
             state.timers_at = min(now + pause_s, state.review_at)
             self._routine_at = now + state.options.keepalive_s

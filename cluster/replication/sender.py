@@ -10,6 +10,7 @@ from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Leaderships, Message, Replicate
+from cluster.replication.remote import encode_shedding
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.entry_format import EntryKind, KeyCounts, encode_effects, encode_empty, encode_entry
@@ -63,8 +64,19 @@ def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | Non
             group.first = group.log.last
             if any(entry[4] in _FSYNCED_KINDS for entry in group.log.waiting):
                 require_fsync(state, group)
-        state.elected = {}
+        elected, state.elected = state.elected, {}
+        for group in elected:
+            if group.is_source:
+                _shed(state, group)
     return None
+
+
+def _shed(state: NodeState, group: Group) -> None:
+    """Gives up the slots that a failover gave to other groups, before any command runs."""
+    assert state.layout is not None
+    body = encode_shedding(state.layout, group)
+    if body is not None and not append_change(state, group, EntryKind.SPLIT, body):
+        state.step_down(group, group.term)
 
 
 def append_change(state: NodeState, group: Group, kind: EntryKind, body: bytes) -> bool:

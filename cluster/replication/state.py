@@ -132,6 +132,8 @@ class NodeState:
     """Messages for the background task, with their senders."""
     is_apply_paused: bool = False
     """Set while a `DigestRequest` is in the inbox, so that nothing beyond its index is applied."""
+    frozen_offset: int = 0
+    """Where the write-ahead log ended when copies were frozen for a failover."""
     damaged: frozenset[int] = frozenset()
     """The damaged copies, as last reported to the peers."""
 

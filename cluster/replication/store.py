@@ -43,6 +43,10 @@ class GroupStore(Protocol):
     def synced_offset(self) -> int:
         """Up to where the write-ahead log is known to be fsynced."""
 
+    @property
+    def reshaped_offset(self) -> int:
+        """Up to where the log must be fsynced to keep all creations, splits and drops."""
+
     def request_sync(self) -> None:
         """Starts an fsync of all that is appended, in the background, unless one is planned.
 

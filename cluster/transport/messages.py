@@ -21,7 +21,7 @@ from cluster.metadata.commands import Proposal
 from cluster.metadata.deltas import Delta
 from cluster.metadata.values import Claim, ClusterMap, CommandResult, InitialCluster
 from cluster.raft import Message
-from cluster.reports import NodeReport
+from cluster.reports import CopiesReport, NodeReport
 
 
 class WireError(ClusterError):
@@ -77,6 +77,13 @@ class ReportRequest(msgspec.Struct, frozen=True, array_like=True, tag=4):
 class ReportReply(msgspec.Struct, frozen=True, array_like=True, tag=5):
     token: int
     report: NodeReport
+
+
+class CopiesReply(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """Replaces `ReportReply` while there are copies in other datacenters; protocol version 5."""
+
+    token: int
+    report: CopiesReport
 
 
 # Bootstrap: 10 to 19.
@@ -230,6 +237,7 @@ PeerMessage = Union[
     MapReply,
     ReportRequest,
     ReportReply,
+    CopiesReply,
     ClaimsRequest,
     ClaimsReply,
     BootstrapPrepare,

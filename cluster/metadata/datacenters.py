@@ -1,0 +1,103 @@
+"""Applies the commands about copies in other datacenters.
+
+All voters of a partition are in the home datacenter. The replicas that are placed in another
+datacenter get data only if an operator has asked for copies there (`ClusterMap.copies`). These
+*remote copies* follow the log, but do not vote. docs/datacenters.md describes the commands.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cluster.metadata.commands import DropCopies, SetCopies, SetHome
+from cluster.metadata.partition_changes import started, with_partitions
+from cluster.metadata.rejection import require
+from cluster.metadata.values import (
+    COPIES_PREFIX,
+    REPLICAS_MAX,
+    ClusterMap,
+    Placements,
+    replicas_in,
+)
+
+#: The first protocol version with remote copies.
+PROTOCOL = 5
+FAILOVER_RUNS = "a failover is not finished yet; see meridian-ctl status"
+
+
+def set_copies(current: ClusterMap, command: SetCopies) -> ClusterMap:
+    name, count, home = command.datacenter, command.count, current.home_datacenter
+    require(current.protocol >= PROTOCOL, f"all nodes must support protocol version {PROTOCOL}")
+    require(not current.orphans(), FAILOVER_RUNS)
+    require(count <= REPLICAS_MAX, f"a datacenter has at most {REPLICAS_MAX} copies")
+    if not count:
+        others = {n: v for n, v in current.settings.items() if n != COPIES_PREFIX + name}
+        return replace(current, settings=others)
+    require(name != home, f"{name} is the home datacenter, which has {current.replicas} copies")
+    require(
+        any(m.datacenter == name and m.is_storage for m in current.members.values()),
+        f"no member that stores data is in datacenter {name}",
+    )
+    if name not in current.copies:
+        partitions = current.partitions.values()
+        require(
+            all(
+                replicas_in(p.placements, home) and replicas_in(p.target, home) for p in partitions
+            ),
+            f"some partitions are placed outside the home datacenter {home}; move them back first",
+        )
+        # The plan so far had `replicas` nodes in this datacenter. None of them has data.
+        current = with_partitions(
+            current,
+            *(
+                replace(
+                    p,
+                    placements=(placements := _cut(p.placements, name, count)),
+                    planned=() if (new := _cut(p.planned, name, count)) == placements else new,
+                )
+                for p in partitions
+            ),
+        )
+    return replace(current, settings={**current.settings, COPIES_PREFIX + name: str(count)})
+
+
+def _cut(placements: Placements, datacenter: str, count: int) -> Placements:
+    return tuple((n, nodes[:count] if n == datacenter else nodes) for n, nodes in placements)
+
+
+def set_home(current: ClusterMap, command: SetHome) -> ClusterMap:
+    """The leaders of the groups then change their voters, as in any move."""
+    name, home = command.datacenter, current.home_datacenter
+    if name == home:
+        return current
+    require(not current.orphans(), FAILOVER_RUNS)
+    require(name in current.copies, f"datacenter {name} has no copies")
+    for partition in current.partitions.values():
+        there = partition.replicas(name)
+        needed = min(current.replicas, max(1, len(partition.replicas(home))))
+        require(
+            len(there) >= needed,
+            f"partition {partition.number} has only {len(there)} of {needed} copies in {name}",
+        )
+        require(
+            set(there) == set(replicas_in(partition.target, name)),
+            f"the copies in {name} are moving; try again when the moves have finished",
+        )
+    return with_home(current, name)
+
+
+def with_home(current: ClusterMap, name: str) -> ClusterMap:
+    """Changes the home datacenter. The former one keeps copies."""
+    former = {COPIES_PREFIX + current.home_datacenter: str(current.replicas)}
+    return replace(current, home_datacenter=name, settings={**former, **current.settings})
+
+
+def drop_copies(current: ClusterMap, command: DropCopies) -> ClusterMap:
+    """Finishes moves of remote copies. Skips the partitions that have changed meanwhile."""
+    numbers = set(command.partitions) - current.splitting()
+    finished = [
+        replace(p, placements=p.target, planned=())
+        for number, p in current.partitions.items()
+        if number in numbers and p.epoch <= command.at_epoch and started(current, p) == p
+    ]
+    return with_partitions(current, *finished)
