@@ -463,7 +463,7 @@ class Parameters(UserParameters):
     )
     datacenter: str = row(
         "datacenter", NameType("NAME"), "dc1", Section.CLUSTER,
-        "Datacenter of this node. All copies of a partition are in one datacenter.",
+        "Datacenter of this node. Others than the home get copies only on request.",
         change=Change.NEVER,
     )
     rack: str = row(

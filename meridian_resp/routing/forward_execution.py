@@ -19,7 +19,7 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
-from cluster.replication.quorum_waits import Failed, Failure
+from cluster.replication.quorum_waits import Failed, Failure, need_of_copies
 from meridian_resp import errors
 from meridian_resp.commands.consistency import ALL_LEVELS, split_level
 from meridian_resp.config.users import RuleError
@@ -332,8 +332,8 @@ class ForwardExecution:
             self._answer(
                 proxy, OK, self._context.keyspace.look_up_versions(partition.database, commands[0])
             )
-        elif kind is Kind.CONFIRM and 0 < abs(request.count) <= len(partition.group.replicas):
-            proxy.needs.append((partition.group, request.count))
+        elif kind is Kind.CONFIRM and (need := need_of_copies(partition.group, request.count)):
+            proxy.needs.append((partition.group, need))
             self._answer(proxy, OK)
         else:
             raise CommandError(MALFORMED)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from cluster.metadata.values import ERA
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.commands.keyspace import check_flush_arguments, scan_cursor, scan_options
 from meridian_resp.errors import CommandError, wrong_arguments
@@ -23,7 +24,7 @@ from meridian_resp.session.registry import WRITING
 from meridian_resp.session.replies import PendingReply
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
     from random import Random
 
     from cluster.metadata.values import MapPartition
@@ -64,6 +65,10 @@ class _WasSplit(Exception):
         self.partitions = partitions
 
 
+#: In `Session.written`: no leader can confirm the write.
+_NO_TERM: Final = -2
+
+
 class Gathering:
     def __init__(
         self, replicas: Replicas, routing: Routing, forwarding: Forwarding, random: Random
@@ -72,6 +77,8 @@ class Gathering:
         self._routing = routing
         self._forwarding = forwarding
         self._random = random
+        #: By partition, its number of failovers. One that is running counts too.
+        self._eras: dict[int, int] = {}
 
     @property
     def _partitions(self) -> Mapping[int, MapPartition]:
@@ -234,6 +241,25 @@ class Gathering:
 
     # --- WAIT ---
 
+    def note_failovers(self, sessions: Callable[[], Iterable[Session]]) -> None:
+        """Keeps WAIT from confirming writes that a failover may have lost; called for each map."""
+        current = self._replicas.map
+        if current is None:
+            return
+        eras: dict[int, int] = {}
+        for number, partition in current.partitions.items():
+            # Until a new partition has reported its voters, it is in the era of its parent.
+            parent = None if partition.voters else partition.parent
+            eras[number] = (
+                partition.configuration // ERA if parent is None else eras.get(parent, 0)
+            )
+        for partition in current.orphans():
+            eras[partition.number] += 1
+        changed = {n for n, era in eras.items() if era > self._eras.get(n, era)}
+        self._eras = eras
+        for session in sessions() if changed else ():
+            session.written.update(dict.fromkeys(changed & session.written.keys(), _NO_TERM))
+
     async def wait_copies(
         self, session: Session, wanted: int, timeout: trio.CancelScope, *, is_fsynced: bool
     ) -> int:
@@ -242,7 +268,7 @@ class Gathering:
         The leader counts as a replica. The result is 0 if a write may have been lost. This is the
         case if the leader changed before a majority was known to have the write.
         """
-        copies = 0
+        copies, written = 0, session.written
         requests: list[tuple[Request, int]] = []
         try:
             with timeout:
@@ -257,10 +283,12 @@ class Gathering:
                             session, slot, [], "ALL", False, Kind.CONFIRM
                         )
                         one.message.count = -(copies + 1) if is_fsynced else copies + 1
-                        requests.append((one, session.written.get(number, 0)))
+                        requests.append((one, number))
                     if {await self._forwarding.wait_reply(one) for one, _ in requests} != {OK}:
                         await trio.sleep(_RETRY_S)
-                    elif any(term and term != one.message.term for one, term in requests):
+                    elif any(
+                        written.get(n) not in (None, 0, one.message.term) for one, n in requests
+                    ):
                         session.written.clear()
                         return 0
                     else:
@@ -268,9 +296,9 @@ class Gathering:
         finally:
             for one, _ in requests:
                 self._forwarding.abandon(one)
-        for number in session.written:
+        for number, term in written.items():
             if number in self._partitions and 2 * copies > len(self._partitions[number].voters):
-                session.written[number] = 0
+                written[number] = _NO_TERM if term == _NO_TERM else 0
         return copies
 
 

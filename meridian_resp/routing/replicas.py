@@ -314,7 +314,9 @@ class Replicas:
         view = self._port.slot_view()
         number = None if view is None else view.partition_of[slot]
         group = None if number is None else self.core.groups.get(number)
-        if group is None or self._port.own_id not in group.replicas or slot not in group.slots:
+        if group is None or slot not in group.slots:
+            return None
+        if group.name not in group.replicas and group.name not in group.target.remote:
             return None
         is_avoided = group.is_damaged and group.follows is not None
         return None if is_avoided or group.number in self.core.state.installing else group

@@ -165,6 +165,10 @@ class Routing:
         """Returns the route to any replica, for a read at ONE. Raises CommandError."""
         partition = self.partition_of(slot)
         peer = next(filter(None, map(self._connections.find, partition.voters)), None)
+        if peer is None and self._replicas.map is not None:
+            remote = self._replicas.map.remote_of(partition.placements)
+            others = [node for node in remote if node != self._connections.own.node]
+            peer = next(filter(None, map(self._connections.find, others)), None)
         return None if peer is None else Route(peer, partition.number, ANY_TERM)
 
     def expect_leader(self, slot: int, now: float) -> None:

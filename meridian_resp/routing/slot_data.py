@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from cluster.errors import ClusterStopped
 from cluster.identity import NodeId
+from cluster.replication.remote import extend_report
 from cluster.reports import NodeReport, PartitionReport
 from cluster.slots import SlotSet
 from meridian_resp.routing.replicas import Replicas, count_stored_keys
@@ -80,6 +81,7 @@ class SlotData:
             size = engine.snapshots.size_bytes(log.slots) + round(keys * unflushed_per_key)
             in_sync = tuple(map(NodeId, led.in_sync))
             partitions.append(PartitionReport(number, keys, size, in_sync, sent[number]))
-        return NodeReport(
+        report = NodeReport(
             len(engine.groups.logs), tuple(partitions), round(self._commands_per_s())
         )
+        return extend_report(replicas.core.state, report)

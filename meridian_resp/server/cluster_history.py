@@ -22,6 +22,7 @@ from cluster.membership.messages import MemberStatus
 from cluster.metadata.values import ClusterMap
 from cluster.metadata.views import SlotView
 from cluster.overview import Event
+from cluster.slots import SlotSet
 from meridian_resp.session.cluster_port import ClusterPort
 
 logger = logging.getLogger(__name__)
@@ -90,8 +91,17 @@ def _map_changes(old: ClusterMap, new: ClusterMap) -> Iterator[str]:
             yield f"{member.label} is {member.state.name.lower()}"
     for node in sorted(old.members.keys() - new.members.keys()):
         yield f"{old.members[node].label} left the cluster"
+    if old.home_datacenter != new.home_datacenter:
+        yield f"datacenter {new.home_datacenter} became the home"
     lost = old.partitions.keys() - new.partitions.keys()
-    if lost and (old.cluster == new.cluster or new.continues):
+    if old.orphans() and not new.orphans():
+        empty = SlotSet.union(
+            p.slots
+            for n, p in new.partitions.items()
+            if n not in old.partitions and not p.configuration and p.voters
+        )
+        yield "the failover has ended" + (f"; no copy was left of slots {empty}" if empty else "")
+    elif lost and (old.cluster == new.cluster or new.continues):
         yield f"{len(lost)} partitions were given up with their keys"
     if len(new.partitions) > len(old.partitions):
         yield f"there are now {len(new.partitions)} partitions"

@@ -11,7 +11,7 @@ from attrs import evolve, frozen
 from cluster.identity import NodeId
 from cluster.membership.messages import MemberStatus
 from cluster.metadata.metadata_log import MetadataStatus
-from cluster.overview import Event
+from cluster.overview import Datacenter, Event
 from cluster.statistics import ClusterStatistics
 from meridian_resp.commands.cluster.meridian_documents import (
     collect_reports,
@@ -41,6 +41,7 @@ class ClusterReport:
         phi: of the nodes that send heartbeats to this node, and infinity for dead members.
         metadata: state of the metadata log.
         forwarding: statistics of forwarded requests; None before the node serves clients.
+        datacenters: the remote copies of the partitions that this node leads.
     """
 
     describe: Callable[[], Awaitable[JsonObject]]
@@ -49,6 +50,7 @@ class ClusterReport:
     phi: Mapping[NodeId, float]
     metadata: MetadataStatus
     forwarding: ForwardingStatistics | None = None
+    datacenters: Sequence[Datacenter] = ()
 
 
 def report_of(
@@ -57,6 +59,7 @@ def report_of(
     *,
     events: Sequence[Event] = (),
     throttle_mb: int = 0,
+    datacenters: Sequence[Datacenter] = (),
 ) -> ClusterReport:
     """Returns the current state of this node."""
     statistics = port.statistics()
@@ -87,6 +90,7 @@ def report_of(
         phi=_phi(port),
         metadata=port.metadata(),
         forwarding=forwarding,
+        datacenters=datacenters,
     )
 
 

@@ -105,7 +105,7 @@ class DataPlane:
             request_tick=output.request_tick,
             late_errors=output.late_errors,
         )
-        self.tracking = context.server.tracking
+        self.tracking, self.sessions = context.server.tracking, context.server.sessions
         self.feed = ChangeFeed(self.tracking, replicas, self.connections, self.routing)
         self.gathering = Gathering(replicas, self.routing, self.forwarding, random)
         self.commands = RoutedCommands(
@@ -136,7 +136,7 @@ class ClusterServing:
         self._port, self._peers = parts.port, parts.peers
         self.replicas, self.connections = plane.replicas, plane.connections
         self.routing, self.forwarding = plane.routing, plane.forwarding
-        self.gathering = plane.gathering
+        self.gathering, self._sessions = plane.gathering, plane.sessions
         self._tracking, self._feed = plane.tracking, plane.feed
         self.execution = execution
         self.late_replies = late_replies
@@ -383,6 +383,7 @@ class ClusterServing:
             self.replicas.change_map(None)
         connections.own.node = self._port.own_id
         self.replicas.change_map(cluster_map)
+        self.gathering.note_failovers(self._sessions)
         self.routing.change_map()
         self.refresh()
         connections.connect(self.routing.wanted, now)

@@ -10,6 +10,7 @@ from functools import partial
 import trio
 
 from cluster.identity import Endpoint
+from cluster.overview import own_datacenters
 from cluster.transport.network import listen_failure
 from meridian_resp.commands.cluster.meridian_documents import unserved, why_no_map
 from meridian_resp.commands.cluster.meridian_values import JsonObject
@@ -92,6 +93,7 @@ def _sources(node: Node, activity: Activity) -> HttpSources:
             node.serving.forwarding.statistics(),
             events=node.cluster_events,
             throttle_mb=settings.transfer_throughput_mb,
+            datacenters=own_datacenters(node.serving.replicas.core.state),
         )
 
     return HttpSources(

@@ -13,6 +13,7 @@ from tools.ctl.commands import (
     backup,
     changes,
     configuration,
+    datacenters,
     demo,
     inspection,
     repair,
@@ -49,8 +50,8 @@ COMMAND --help describes a command.
 """
 
 MODULES = (
-    status, configuration, inspection, changes, repair, backup, transfer, wal, sstable, verify,
-    demo,
+    status, configuration, inspection, changes, datacenters, repair, backup, transfer, wal,
+    sstable, verify, demo,
 )  # fmt: skip
 
 NO_PASSWORD = f" Use --password or the variable {PASSWORD_VARIABLE}"

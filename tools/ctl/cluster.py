@@ -15,7 +15,7 @@ from typing import TypeVar
 import msgspec
 from attrs import frozen
 
-from cluster.overview import Moves, PartitionState
+from cluster.overview import Datacenter, Moves, PartitionState
 from tools.connection import Connection, ConnectionLost, ErrorReply
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Value
@@ -47,6 +47,7 @@ class Status(msgspec.Struct, kw_only=True):
     keys: int = 0
     size_bytes: int = 0
     moves: Moves = Moves()
+    datacenters: list[Datacenter] = []
     names: dict[str, str] = {}
     settings: dict[str, str] = {}
 

@@ -53,6 +53,15 @@ def moves_lines(moves: Moves, names: Mapping[str, str], rows_max: int | None) ->
         yield f"and {len(moves.items) - len(rows)} more; meridian-ctl plan --all shows them"
 
 
+def datacenter_lines(status: Status) -> Iterator[str]:
+    """Yields the state of the copies in other datacenters; nothing if there are none."""
+    if status.datacenters:
+        yield f"datacenter {status.home_datacenter}: home"
+    for it in status.datacenters:
+        lag = f", lag {it.lag_ms} ms" if it.in_sync else ""
+        yield f"datacenter {it.name}: {it.in_sync} of {it.copies} copies in sync{lag}"
+
+
 def watch_moves(cluster: Cluster, pace: Pace, *, is_endless: bool = False) -> Iterator[Line]:
     """Shows the progress until no move is left, or with `is_endless` until interrupted."""
     bar = _Bar(pace)
@@ -128,7 +137,10 @@ def _needed_copies(cluster: Cluster, node: str) -> int:
         if any(it.node == node for it in cluster.nodes()):
             raise
         return 0
-    return sum(node in (*partition.voters, *partition.wanted) for partition in partitions)
+    return sum(
+        node in (*partition.voters, *partition.wanted, *partition.remote)
+        for partition in partitions
+    )
 
 
 def _automatic_plan(cluster: Cluster) -> Plan:

@@ -50,6 +50,8 @@ HELP = (
     ("LOSS <node> [<node> ...]", "Show which data is lost if these nodes never return."),
     ("ACCEPT-LOSS <epoch> <node> [<node> ...]", "Continue without them; see LOSS for the epoch."),
     ("ACCEPT-OLD-COPY <node> [<node> ...]", "Let nodes start from older copies of their data."),
+    ("COPIES <datacenter> <count>", "Keep copies in another datacenter; 0 drops them."),
+    ("SWITCHOVER <datacenter>", "Make a datacenter that has copies the home."),
     ("REPLACE <old> <new>", "Move all replicas of a member to another one, then remove it."),
     ("WEIGHT <node> <weight>", "Set a member's weight; 0 restores its capacity-weight."),
     ("SETTING <name> <value>", "Change a cluster-wide setting; an empty value removes it."),

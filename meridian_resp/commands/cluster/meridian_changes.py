@@ -15,13 +15,17 @@ from cluster.metadata.commands import (
     AcceptLoss,
     CancelMove,
     ReplaceMember,
+    SetCopies,
+    SetHome,
     SetMemberState,
     SetSetting,
     SetWeight,
     Unpin,
 )
-from cluster.metadata.values import MemberState
-from meridian_resp.commands.arguments import bounded_integer_argument
+from cluster.metadata.datacenters import PROTOCOL
+from cluster.metadata.values import REPLICAS_MAX, MemberState
+from cluster.placement.planning import live_members
+from meridian_resp.commands.arguments import bounded_integer_argument, shown
 from meridian_resp.commands.cluster import arguments as cluster_arguments
 from meridian_resp.commands.cluster.arguments import cluster_of
 from meridian_resp.commands.cluster.meridian_arguments import (
@@ -32,6 +36,7 @@ from meridian_resp.commands.cluster.meridian_arguments import (
     slots_argument,
     weight_argument,
 )
+from meridian_resp.commands.cluster.meridian_documents import collect_reports
 from meridian_resp.commands.cluster.meridian_values import encode, plain
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import Reply, bulk
@@ -46,6 +51,7 @@ if TYPE_CHECKING:
 CHANGE: Final = Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_MULTI
 COMMITTED: Final = "A commit to the metadata log"
 NODE: Final = Argument("node")
+DATACENTER: Final = Argument("datacenter")
 _NO_EPOCH: Final = "ERR an epoch must be a positive integer; MERIDIAN PLAN shows it"
 _NO_LOSS_EPOCH: Final = "ERR an epoch must be a positive integer; MERIDIAN LOSS shows it"
 _NO_PARTITION: Final = "ERR a partition must be a non-negative integer; MERIDIAN MAP lists them"
@@ -140,7 +146,54 @@ def meridian_decommission(context: Context, arguments: list[bytes]) -> Later:
 )  # fmt: skip
 def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN LOSS node ..."""
-    return ask(context, requests.ShowLoss(_nodes(context, arguments[2:])))
+    port = cluster_of(context)
+    shows = ask(context, requests.ShowLoss(_nodes(context, arguments[2:])))
+
+    async def work() -> Reply:
+        await collect_reports(port)  # they say which remote copies are left
+        return await shows.work()
+
+    return Later(work) if map_of(context).copies else shows
+
+
+@command(
+    "COPIES", container="meridian", arity=4, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
+    summary="Sets the number of copies in a datacenter other than the home.",
+    complexity=COMMITTED, arguments=[DATACENTER, Argument("count", "integer")],
+)  # fmt: skip
+def meridian_copies(context: Context, arguments: list[bytes]) -> Later:
+    """MERIDIAN COPIES datacenter count."""
+    refusal = f"ERR the number of copies is 0 to {REPLICAS_MAX}"
+    count = bounded_integer_argument(arguments[3], 0, REPLICAS_MAX, refusal)
+    return ask(context, SetCopies(_datacenter(context, arguments[2]), count))
+
+
+@command(
+    "SWITCHOVER", container="meridian", arity=3, flags=CHANGE, group=Group.CLUSTER, since="0.1.0",
+    summary="Makes a datacenter that has copies the home, without loss.",
+    complexity=COMMITTED, arguments=[DATACENTER],
+)  # fmt: skip
+def meridian_switchover(context: Context, arguments: list[bytes]) -> Later:
+    """MERIDIAN SWITCHOVER datacenter."""
+    name, current = _datacenter(context, arguments[2]), map_of(context)
+    placed = {node for p in current.partitions.values() for node in p.replicas(name)}
+    if down := placed - live_members(current, cluster_of(context).members()):
+        label = current.members[min(down)].label
+        raise CommandError(f"ERR node {label} in {name} is down. Start it, or decommission it")
+    return ask(context, SetHome(name))
+
+
+def _datacenter(context: Context, word: bytes) -> str:
+    """Returns a known datacenter. Older builds cannot decode the commands that name one."""
+    current, name = map_of(context), shown(word)
+    if current.protocol < PROTOCOL:
+        raise CommandError("ERR copies in other datacenters need a newer build on all nodes")
+    known = {member.datacenter for member in current.members.values()} | current.copies.keys()
+    if name not in known:
+        raise CommandError(
+            f"ERR there is no datacenter '{name[:64]}', there are: {', '.join(sorted(known))}"
+        )
+    return name
 
 
 @command(

@@ -62,7 +62,7 @@ class Loads:
                 self.leads[state.leader] += 1
                 self.slots[state.leader] += len(cluster_map.partitions[state.partition].slots)
                 self.keys[state.leader] += state.keys
-            self.holds.update(state.voters)
+            self.holds.update({*state.voters, *state.remote})
 
 
 def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
@@ -102,6 +102,7 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
         "keys": sum(state.keys for state in overview.partitions),
         "size_bytes": sum(state.size_bytes for state in overview.partitions),
         "moves": plain(overview.moves(throttle_mb << 20)),
+        "datacenters": plain(overview.datacenters()),
         "names": _names(cluster_map),
         "settings": plain(settings_of(cluster_map)),
         "metadata": plain(port.metadata()),
@@ -311,9 +312,11 @@ def plan_document(
 ) -> JsonObject:
     """Returns the moves that the status would show right after the plan is committed."""
     before = Loads(cluster_map, overview_of(port, cluster_map))
-    after = overview_of(port, plan_moves(cluster_map, plan.command))
+    planned = plan_moves(cluster_map, plan.command)
+    after = overview_of(port, planned)
     leads = Counter(state.wanted[0] for state in after.partitions)
     holds = Counter(node for state in after.partitions for node in state.wanted)
+    holds.update(n for p in planned.partitions.values() for n in planned.remote_of(p.target))
     return {
         "epoch": cluster_map.epoch,
         "is_empty": plan.is_empty,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from tools.ctl.cluster import (
@@ -53,12 +53,12 @@ def _change(
 ) -> Iterator[Line]:
     """Requests a change and shows its outcome; with `waits`, also the resulting moves."""
     with cluster_of(options) as cluster:
-        yield _outcome_line(cluster.document(*words), done)
+        yield outcome_line(cluster.document(*words), done)
         if waits:
             yield from wait_settled(cluster, Pace())
 
 
-def _outcome_line(document: Document, done: str) -> Line:
+def outcome_line(document: Document, done: str) -> Line:
     """Returns the outcome of a change. `done` is the text if the server returns none."""
     outcome = document.shaped(Outcome)
     text = outcome.text or done
@@ -145,7 +145,7 @@ def _empty_node(
     """Requests a change that empties a node, and shows whether it can be switched off."""
     with cluster_of(options) as cluster:
         document = cluster.document(verb, name, *more)
-        yield _outcome_line(document, f"{name} {done}")
+        yield outcome_line(document, f"{name} {done}")
         node = document.shaped(Outcome).node
         if options.wait:
             yield from wait_drained(cluster, node, Pace())
@@ -241,7 +241,7 @@ def run_commit(options: argparse.Namespace) -> Iterator[Line]:
 
 def _commit(cluster: Cluster, epoch: int | None) -> Line:
     if epoch is not None:
-        return _outcome_line(cluster.document("COMMIT", epoch), f"committed the plan of {epoch}")
+        return outcome_line(cluster.document("COMMIT", epoch), f"committed the plan of {epoch}")
     epoch = cluster.map().epoch
     for _ in range(COMMIT_ATTEMPTS - 1):
         try:
@@ -303,18 +303,26 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
             )
             if not options.yes:
                 _confirm()
-            yield _outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), "start the node now")
+            yield outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), "start the node now")
             return
-        loss = cluster.document("LOSS", *nodes)
-        epoch = loss.shaped(Outcome).epoch
-        yield Line(loss.shaped(Outcome).text, loss.data)
-        if not epoch:
-            return  # there is no loss to accept
-        if not options.yes:
-            _confirm()
-        yield _outcome_line(cluster.document("ACCEPT-LOSS", epoch, *nodes), "the loss is accepted")
-        if options.wait:
+        is_accepted = yield from accept_loss(cluster, nodes, is_confirmed=options.yes)
+        if is_accepted and options.wait:
             yield from wait_settled(cluster, Pace())
+
+
+def accept_loss(
+    cluster: Cluster, nodes: Sequence[str], *, is_confirmed: bool
+) -> Generator[Line, None, bool]:
+    """Shows the loss of these nodes and accepts it. Returns False if there is none."""
+    loss = cluster.document("LOSS", *nodes)
+    epoch = loss.shaped(Outcome).epoch
+    yield Line(loss.shaped(Outcome).text, loss.data)
+    if not epoch:
+        return False
+    if not is_confirmed:
+        _confirm()
+    yield outcome_line(cluster.document("ACCEPT-LOSS", epoch, *nodes), "the loss is accepted")
+    return True
 
 
 def _confirm() -> None:

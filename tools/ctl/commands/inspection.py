@@ -138,18 +138,22 @@ def _is_selected(
         return False
     return options.node is None or any(
         names[node] == options.node or node.startswith(options.node.lower())
-        for node in (*partition.voters, *partition.wanted)
+        for node in (*partition.voters, *partition.wanted, *partition.remote)
     )
 
 
 def _partition_row(partition: PartitionState, names: Mapping[str, str]) -> list[str]:
     """Formats one partition. A copy that is not in sync is in parentheses."""
     slots, voters = partition.slots, partition.voters
+    copies, in_sync = (
+        dict.fromkeys((*voters, *partition.remote)),
+        {*partition.in_sync, *partition.remote_in_sync},
+    )
     return [
         str(partition.partition),
         slots if len(slots) <= SLOTS_SHOWN_MAX else slots[: SLOTS_SHOWN_MAX - 3] + "...",
         names.get(partition.leader or "", "none"),
-        " ".join(names[n] if n in partition.in_sync else f"({names[n]})" for n in voters),
+        " ".join(names[n] if n in in_sync else f"({names[n]})" for n in copies),
         str(partition.keys) if partition.leader else "-",
         size(partition.size_bytes) if partition.leader else "-",
         "yes" if partition.is_pinned else "",

@@ -13,7 +13,7 @@ from tools.ctl.cluster import Cluster, Status
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, Value, duration, labels, plural, size
-from tools.ctl.progress import moves_lines
+from tools.ctl.progress import datacenter_lines, moves_lines
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -97,6 +97,8 @@ def cluster_summary(status: Status) -> Iterator[str]:
     if status.is_formed:
         known = " in the served partitions" if status.unserved else ""
         yield f"  {plural(status.keys, 'key')}{known}, {size(status.size_bytes)} per copy"
+    for text in datacenter_lines(status):
+        yield f"  {text}"
     for text in moves_lines(status.moves, labels(status.names), MOVES_SHOWN_MAX):
         yield textwrap.indent(text, "  ")
 

@@ -1,0 +1,101 @@
+"""`meridian-ctl datacenter`: copies in other datacenters, switchover and failover."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+from tools.ctl.cluster import Cluster, Status, cluster_of
+from tools.ctl.commands import add_command, add_group
+from tools.ctl.commands.changes import accept_loss, outcome_line
+from tools.ctl.output import Failure, Line
+from tools.ctl.progress import Pace, datacenter_lines, wait_settled
+
+if TYPE_CHECKING:
+    from tools.ctl.commands import Commands
+
+
+def add(commands: Commands) -> None:
+    verbs = add_group(commands, "datacenter", "keep copies in other datacenters, and use them")
+    copies = add_command(verbs, "copies", run_copies, "set the number of copies in a datacenter")
+    copies.add_argument("name", help="a datacenter other than the home")
+    copies.add_argument("count", help="1 to 7; 0 drops its copies")
+    switch = add_command(
+        verbs, "switchover", run_switchover, "make another datacenter the home, without loss"
+    )
+    switch.add_argument("name", help="the new home")
+    fail = add_command(verbs, "failover", run_failover, "continue without a lost datacenter")
+    fail.add_argument(
+        "--accept-loss",
+        required=True,
+        metavar="DATACENTER",
+        help="the lost datacenter; its nodes can never return",
+    )
+    fail.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    for command in (copies, switch, fail):
+        command.add_argument("--wait", action="store_true", help="wait until it is done")
+
+
+def run_copies(options: argparse.Namespace) -> Iterator[Line]:
+    name, count = options.name, options.count
+    with cluster_of(options) as cluster:
+        document = cluster.document("COPIES", name, count)
+        yield outcome_line(document, f"copies of each partition in {name}: {count}")
+        if options.wait:
+            yield from wait_settled(cluster, Pace())
+            yield from _wait_until(cluster, lambda status: _is_in_sync(status, name))
+
+
+def run_switchover(options: argparse.Namespace) -> Iterator[Line]:
+    with cluster_of(options) as cluster:
+        document = cluster.document("SWITCHOVER", options.name)
+        yield outcome_line(document, f"{options.name} is the home; the leaders are moving there")
+        if options.wait:
+            yield from _wait_until(cluster, _is_at_home)
+
+
+def run_failover(options: argparse.Namespace) -> Iterator[Line]:
+    """Accepts the loss of all members in a datacenter."""
+    name = options.accept_loss
+    with cluster_of(options) as cluster:
+        nodes = [it.node for it in cluster.nodes() if it.is_member and it.datacenter == name]
+        if not nodes:
+            raise Failure(f"no member is in datacenter {name}; meridian-ctl nodes lists them")
+        yield from accept_loss(cluster, nodes, is_confirmed=options.yes)
+        if options.wait:
+            yield from _wait_until(cluster, _is_at_home)
+
+
+def _is_in_sync(status: Status, name: str) -> bool:
+    return all(
+        it.in_sync == it.copies and not it.partitions_behind
+        for it in status.datacenters
+        if it.name == name
+    )
+
+
+def _is_at_home(status: Status) -> bool:
+    is_moving = any(move.state != "queued" for move in status.moves.items)
+    return status.is_formed and not (status.unserved or is_moving)
+
+
+def _wait_until(cluster: Cluster, is_done: Callable[[Status], bool]) -> Iterator[Line]:
+    """Shows the state of the datacenters when it changes.
+
+    Raises:
+        Failure: nothing has progressed for a long time.
+    """
+    pace, last, changed_at = Pace(), None, 0.0
+    while not is_done(status := cluster.status()):
+        progress = len(status.moves.items), [it.in_sync for it in status.datacenters]
+        if progress != last:
+            last, changed_at = progress, pace.clock()
+            yield Line("; ".join(datacenter_lines(status)), {}, is_progress=True)
+        elif pace.clock() - changed_at > pace.stuck_s:
+            reasons = "; ".join(status.troubles) or "see meridian-ctl status"
+            raise Failure(
+                f"the change was made, but has not progressed for {pace.stuck_s:g} s: {reasons}"
+            )
+        pace.sleep(pace.interval_s)
+    yield Line("\n".join(datacenter_lines(status)) or "done", {"is_settled": True})
