@@ -210,7 +210,7 @@ class JoinedServers:
     """Servers with the numbers from 1 on.
 
     Attributes:
-        held: (sender, receiver) pairs whose messages wait.
+        held, delayed: (sender, receiver) pairs whose messages wait. `heal` clears the former.
         latency: returns how long the next messages are under way.
     """
 
@@ -221,6 +221,7 @@ class JoinedServers:
         self.running: dict[int, JoinedServer] = {}
         self.links: dict[tuple[int, int], Link] = {}
         self.held: set[tuple[int, int]] = set()
+        self.delayed: set[tuple[int, int]] = set()
         self.latency: Callable[[], float] | None = None
         self.wakeup = Wakeup()
         self._disks: dict[int, tuple[CrashableFileSystem, dict[int, Any], int]] = {}
@@ -323,6 +324,8 @@ class JoinedServers:
                             end.owner.serving.on_link_down(end)
 
     def _deliver(self, end: Link) -> None:
+        if (end.owner.number, end.peer.number) in self.delayed:
+            return
         if end.queue and end.peer.io.is_paused:
             return
         while end.queue and end.is_up and (end.owner.number, end.peer.number) not in self.held:

@@ -18,7 +18,7 @@ import json
 import logging
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from itertools import combinations
 from random import Random
@@ -45,7 +45,7 @@ from tests.harness.on_disk import keep_on_disk
 from tests.harness.simulated_server import request
 from tests.sim.caching_clients import CachingClients
 from tests.sim.collection_client import CollectionClient
-from tests.sim.replication.maps import Maps, wanted
+from tests.sim.replication.maps import Maps
 
 _NUMBERS = (1, 2, 3, 4)
 _FAULTS = 10
@@ -65,13 +65,16 @@ _SPECIAL = [
     ["EVAL", "return redis.call('incr', KEYS[1])", 1, "b"],
 ]
 
+Fault = Callable[[int], Awaitable[None]]
 
-class _World:
+
+class World:
     def __init__(
         self, servers: JoinedServers, random: Random, trace: Callable[[str], None] | None
     ) -> None:
         assert servers.map is not None
         self.servers, self.random, self._trace = servers, random, trace
+        self.numbers = tuple(servers.running)
         self.history = History(random, objects=3)
         self.maps = Maps.starting_with(servers.map)
         self.counts: Counter[str] = Counter()
@@ -82,32 +85,36 @@ class _World:
         self.collections = CollectionClient(servers, random, self.levels[0])
         #: The servers that may lose power without breaking a promise.
         is_durable = is_always or self.levels == ["LINEARIZABLE"]
-        self._fragile = _NUMBERS if is_durable else (random.choice(_NUMBERS),)
+        self._fragile = self.numbers if is_durable else (random.choice(self.numbers),)
         latency_s = random.choice((0.001, 0.005, 0.02))
         servers.latency = lambda: random.uniform(0, latency_s)
 
-    async def run(self, *, is_planned: bool) -> None:
-        random, stop = self.random, trio.Event()
+    def choose_faults(self, *, is_planned: bool) -> list[Fault]:
         faults = [self.hand_over, self.move, self.split, self.restart]
         if is_planned:
             self.levels = [level for level in self.levels if level != "ALL"]
         else:
             faults[-1:] = [self.kill, self.lose_power, self.isolate, self.pause, self.hold]
             faults += [self.break_link, self.fill_disk, self.fail_disk]
-            faults = [*random.sample(faults, 4), self.move, self.split]
+            faults = [*self.random.sample(faults, 4), self.move, self.split]
+        return faults
+
+    async def run(self, *, is_planned: bool) -> None:
+        random, stop = self.random, trio.Event()
+        faults = self.choose_faults(is_planned=is_planned)
         writes = [("SET", key, 1) for key in _FIXED]
-        await ask(self.servers.connect(1), ("CONSISTENCY", "LINEARIZABLE"), *writes)
+        await ask(self.servers.connect(self.numbers[0]), ("CONSISTENCY", "LINEARIZABLE"), *writes)
         async with trio.open_nursery() as background:
             background.start_soon(self._spread_maps)
             async with trio.open_nursery() as nursery:
-                for number in _NUMBERS * 2:
+                for number in self.numbers * 2:
                     nursery.start_soon(self._run_client, number, stop)
                 nursery.start_soon(self._run_special_clients, stop)
                 nursery.start_soon(self._scan, stop)
                 nursery.start_soon(self._flush_memtables, stop)
                 nursery.start_soon(self.collections.run, stop)
                 for fault in random.choices(faults, k=_FAULTS // (1 + is_planned)):
-                    number = random.choice(_NUMBERS)
+                    number = random.choice(self.numbers)
                     self.counts[fault.__name__] += 1
                     self.trace(f"{fault.__name__} {number}")
                     if is_planned:
@@ -142,7 +149,7 @@ class _World:
                 nursery.start_soon(self._compare_copies, stop)
                 nursery.start_soon(self._flush_memtables, stop)
                 for event in events:
-                    number = random.choice(_NUMBERS)
+                    number = random.choice(self.numbers)
                     self.trace(f"{event.__name__} {number}")
                     nursery.start_soon(event, number)
                     await trio.sleep(random.uniform(0, 2))
@@ -187,7 +194,7 @@ class _World:
         random = self.random
         while not stop.is_set():
             await trio.sleep(0.2)
-            if (number := random.choice(_NUMBERS)) not in self.servers.running:
+            if (number := random.choice(self.numbers)) not in self.servers.running:
                 continue
             client, commands = self.servers.connect(number), random.choices(_SPECIAL, k=4)
             *replies, last = await ask(client, *commands, ("ECHO", "last"))
@@ -203,7 +210,7 @@ class _World:
         cursor, found = "0", []
         while not stop.is_set():
             await trio.sleep(0.2)
-            if (number := self.random.choice(_NUMBERS)) in self.servers.running:
+            if (number := self.random.choice(self.numbers)) in self.servers.running:
                 (reply,) = await ask(self.servers.connect(number), ("SCAN", cursor, "MATCH", "f*"))
                 if not isinstance(reply, Error):
                     cursor, found = reply[0], found + reply[1]
@@ -225,7 +232,7 @@ class _World:
     async def _flush_memtables(self, stop: trio.Event) -> None:
         while not stop.is_set():
             await trio.sleep(0.3)
-            if (number := self.random.choice(_NUMBERS)) in self.servers.running:
+            if (number := self.random.choice(self.numbers)) in self.servers.running:
                 self.servers.connect(number).send("SAVE")
 
     async def _spread_maps(self) -> None:
@@ -251,8 +258,10 @@ class _World:
 
     def _troubles(self, *, with_leaders: bool) -> list[str]:
         partitions = self.maps.newest.partitions
-        found = [f"{n} moves" for n, p in partitions.items() if {*p.voters} != {*wanted(p)}]
-        preferred = {number: wanted(one)[0] for number, one in partitions.items()}
+        found = [
+            f"{n} moves" for n, p in partitions.items() if {*p.voters} != {*self.maps.wanted(p)}
+        ]
+        preferred = {number: self.maps.wanted(one)[0] for number, one in partitions.items()}
         for server in self.servers.running.values():
             found += ["a server is starting"] * server.cluster.is_starting
             found += server.node.replication().troubles
@@ -262,9 +271,11 @@ class _World:
 
     async def _check_replicas(self) -> None:
         """All replicas have the newest data, the keys are counted, and no request is left."""
-        await self.history.read_all(self.servers.connect(1))
+        await self.history.read_all(self.servers.connect(self.numbers[0]))
         await trio.sleep(2)
-        await ask(self.servers.connect(1), ("DEL", "a"))  # DBSIZE would count it, expired or not
+        await ask(
+            self.servers.connect(self.numbers[0]), ("DEL", "a")
+        )  # DBSIZE would count it, expired or not
         size = 0
         for number, server in self.servers.running.items():
             client = self.servers.connect(number)
@@ -282,9 +293,11 @@ class _World:
     async def _check_keys(self, mode: Mode) -> None:
         """Each key is counted and listed once, and each server keeps within `maxmemory`."""
         servers, is_redirecting = self.servers, mode is Mode.REDIRECTING
-        lists = [await servers.ask(n, "KEYS *") for n in (_NUMBERS if is_redirecting else (1,))]
+        lists = [
+            await servers.ask(n, "KEYS *") for n in (self.numbers if is_redirecting else (1,))
+        ]
         keys = [key for listed in lists for key in listed]
-        size = sum([await servers.ask(number, "DBSIZE") for number in _NUMBERS])
+        size = sum([await servers.ask(number, "DBSIZE") for number in self.numbers])
         assert size == len(keys) == len(set(keys)), "wrong number of keys"
         slots = [slot_of(key.encode()) for key in keys if key.startswith("cached")]
         for number, server in servers.running.items():
@@ -294,9 +307,10 @@ class _World:
 
     async def _check_storage(self) -> None:
         """The copies have the same records, and no server keeps records that it does not need."""
-        for number in self.maps.newest.partitions:
-            comparison = await self.servers[1].node.compare_copies(number)
-            assert len(comparison.equal) == 3, f"partition {number}: {comparison}"
+        for number, partition in self.maps.newest.partitions.items():
+            copies = 3 + len(self.maps.remote(partition))
+            comparison = await self.servers[self.numbers[0]].node.compare_copies(number)
+            assert len(comparison.equal) == copies, f"partition {number}: {comparison}"
         deadline = trio.current_time() + 3 * RECLAIM_AFTER_S
         for number, server in self.servers.running.items():
             engine = server.engine
@@ -313,15 +327,15 @@ class _World:
 
     async def hand_over(self, number: int) -> None:
         for partition in self.maps.newest.partitions.values():
-            nodes = sorted(wanted(partition), key=lambda node: node != node_id(number))
+            nodes = sorted(self.maps.wanted(partition), key=lambda node: node != node_id(number))
             self.maps.move(partition.number, nodes)
 
     async def move(self, number: int) -> None:
-        others = [node_id(other) for other in _NUMBERS if other != number]
+        others = [node_id(other) for other in self.numbers if other != number]
         self.maps.move(self._choose_partition(), self.random.sample(others, 3))
 
     async def drain(self, number: int) -> None:
-        others = [node_id(other) for other in _NUMBERS if other != number]
+        others = [node_id(other) for other in self.numbers if other != number]
         for partition in self.maps.newest.partitions:
             self.maps.move(partition, self.random.sample(others, 3))
 
@@ -350,10 +364,10 @@ class _World:
                 nursery.start_soon(lambda n: self.kill(n, loses_power=True), victim)
 
     async def isolate(self, number: int) -> None:
-        await self._hold({pair for n in _NUMBERS for pair in ((number, n), (n, number))})
+        await self._hold({pair for n in self.numbers for pair in ((number, n), (n, number))})
 
     async def hold(self, number: int) -> None:
-        await self._hold({tuple(self.random.sample(_NUMBERS, 2)) for _ in range(number)})
+        await self._hold({tuple(self.random.sample(self.numbers, 2)) for _ in range(number)})
 
     async def _hold(self, pairs: set[tuple[int, int]]) -> None:
         self.servers.held |= pairs
@@ -371,12 +385,12 @@ class _World:
 
     async def break_link(self, number: int) -> None:
         for _ in range(self.random.choice((1, 5))):
-            self.servers.disconnect(number, self.random.choice(_NUMBERS))
+            self.servers.disconnect(number, self.random.choice(self.numbers))
             await trio.sleep(0.3)
 
     async def _lose_messages(self) -> None:
         """Breaks links one by one. An election would empty the caches, and hide a stale value."""
-        for first, second in self.random.sample(list(combinations(_NUMBERS, 2)), 3):
+        for first, second in self.random.sample(list(combinations(self.numbers, 2)), 3):
             self.servers.held |= {(first, second), (second, first)}
             await trio.sleep(0.5)
             self.servers.disconnect(first, second)
@@ -443,7 +457,7 @@ def run_seed(
             replication_backlog_mb=random.choice((0, 1024)),
             **_options_of(mode, random),
         ) as servers:
-            world = _World(servers, random, trace)
+            world = World(servers, random, trace)
             await (world.run_mixed(mode) if is_mixed else world.run(is_planned=seed % 3 == 0))
         return world.counts
 

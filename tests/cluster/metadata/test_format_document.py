@@ -14,6 +14,7 @@ from cluster.metadata.commands import (
     PlannedChange,
     Proposal,
     SetSetting,
+    Source,
     VoterReport,
 )
 from cluster.metadata.deltas import Delta, DeltaLog
@@ -38,6 +39,7 @@ CLASSES = (
     Delta,
     PlannedChange,
     VoterReport,
+    Source,
 )
 
 

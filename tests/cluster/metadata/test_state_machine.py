@@ -80,7 +80,13 @@ def test_all_commands_are_drawn() -> None:
             command = some_command(rng, current)
             current, result = apply(current, command)
             (applied if result.is_applied else rejected).add(type(command))
-    known = set(get_args(commands.MapCommand))
+    # These need members with protocol version 5; test_datacenters.py draws them.
+    known = set(get_args(commands.MapCommand)) - {
+        commands.SetCopies,
+        commands.SetHome,
+        commands.DropCopies,
+        commands.ContinueFromCopies,
+    }
     assert known == applied
     assert known - rejected <= {
         BumpEpoch,

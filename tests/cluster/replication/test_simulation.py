@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 
 import pytest
 
 from tests.harness.effort import effort
 from tests.sim.replication import idle
+from tests.sim.replication.datacenters import DatacenterWorld
 from tests.sim.replication.planted_bugs import BUGS, planted
 from tests.sim.replication.simulation import run_seed
 from tests.sim.replication.world import World
@@ -28,6 +30,10 @@ KNOWN_SEEDS = {
     "count_self_as_voter": 33,
     "vote_with_floor": 22,
     "separate_slots": 19,
+    "remote_copies_do_not_count": 3,
+    "remote_wait": 2,
+    "remote_longest_log": 2,
+    "remote_frozen_copies": 50,
 }
 
 
@@ -37,6 +43,12 @@ def test_histories(first: int) -> None:
     """No acknowledged write is lost, reads never go back, replicas become equal."""
     for seed in range(first, first + 50):
         assert not run_seed(seed)["undecided"]
+
+
+@pytest.mark.slow
+def test_histories_with_datacenters() -> None:
+    counts = sum((run_seed(s, has_datacenters=True) for s in range(effort(12, 500))), Counter())
+    assert counts["failovers"] and counts["switchovers"] and not counts["undecided"]
 
 
 def test_histories_with_the_storage_engine() -> None:
@@ -58,10 +70,11 @@ def test_a_seed_fixes_the_history() -> None:
 def test_planted_bugs_are_found(name: str) -> None:
     """Each rule is necessary, and the simulator shows it within a fixed number of histories."""
     started = time.process_time()
+    kind = DatacenterWorld if name.startswith("remote") else World
     with planted(name):
         for seed in (effort(KNOWN_SEEDS.get(name, 0), 0), *range(BUGS[name].seeds)):
             try:
-                World(seed, changes=BUGS[name].changes).run()
+                kind(seed, changes=BUGS[name].changes).run()
             except AssertionError:
                 print(f"{name}: seed {seed}, {time.process_time() - started:.1f} s")
                 return

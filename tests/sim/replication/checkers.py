@@ -37,6 +37,8 @@ class Checkers:
     ) -> None:
         self.owners: dict[int, int] = defaultdict(int)
         """The newest group that has answered a command, by slot."""
+        self.ignored = ""
+        """Nodes whose loss was accepted."""
         self._disks = disks
         self._stores = stores
         self._is_committed_kept = is_committed_kept
@@ -50,7 +52,8 @@ class Checkers:
 
     def logs(self, group: int) -> dict[str, GroupLog]:
         """Return the copies of a group, by node."""
-        return {name: s.logs[group] for name, s in self._stores.items() if group in s.logs}
+        stores = [(name, s) for name, s in self._stores.items() if name not in self.ignored]
+        return {name: store.logs[group] for name, store in stores if group in store.logs}
 
     def see_answer(self, request: Request) -> None:
         """No reply shows an older state than one that was sent before the command was."""
@@ -70,6 +73,8 @@ class Checkers:
 
     def see_process(self, process: Process) -> None:
         """Check a node after its tick."""
+        if process.name in self.ignored:
+            return
         for number, term, candidate in process.votes:
             key = number, term, process.name
             if self._votes.setdefault(key, candidate) != candidate:
@@ -146,7 +151,7 @@ class Checkers:
     def _check_fsynced(self, request: Request) -> None:
         """A majority has fsynced the last entry that the command has seen."""
         logs = list(self.logs(request.group).values())
-        if any(log.start or log.configuration[0] or log.offset for log in logs):
+        if self.ignored or any(log.start or log.configuration[0] or log.offset for log in logs):
             return  # which nodes must have the entry is not that simple; power losses check it
         replicas = quorum_of(logs[0]).voters
         synced = [name for name in replicas if self._disks[name].has(request.group, *request.end)]

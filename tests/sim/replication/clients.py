@@ -15,9 +15,11 @@ from tests.sim.replication.server import Request
 class Clients:
     """A fixed number of clients. One that gets no reply gives up, and another takes its place."""
 
-    def __init__(self, groups: Sequence[int], count: int, random: Random) -> None:
+    def __init__(
+        self, groups: Sequence[int], count: int, random: Random, prefix: bytes = b""
+    ) -> None:
         self._random = random
-        self._workload = Workload(list(groups), random)
+        self._workload = Workload(list(groups), random, prefix)
         self._clients: dict[int, Request | None] = dict.fromkeys(range(count))
         self._next_client = count
         self._histories: list[list[Operation]] = [[] for _ in self._workload.objects]

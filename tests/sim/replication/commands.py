@@ -51,14 +51,16 @@ class Workload:
     Keys that occur in one MULTI are one object for the checker.
     """
 
-    def __init__(self, groups: list[int], random: Random) -> None:
+    def __init__(self, groups: list[int], random: Random, prefix: bytes = b"") -> None:
         self._random = random
         self._number = 0
         #: (slot, kind, keys)
         self.objects: list[tuple[int, str, tuple[bytes, ...]]] = []
         kinds = random.sample(("string", "counter", "pair"), 2)
         for number, kind in enumerate(kinds):
-            keys = tuple(b"%s%d" % (kind.encode(), i) for i in range(1 + (kind == "pair")))
+            keys = tuple(
+                prefix + b"%s%d" % (kind.encode(), i) for i in range(1 + (kind == "pair"))
+            )
             slot = first_slot(groups[number % len(groups)]) + random.randrange(SLOTS_EACH)
             self.objects.append((slot, kind, keys))
 

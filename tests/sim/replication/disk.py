@@ -144,6 +144,10 @@ class MemoryStore:
     def synced_offset(self) -> int:
         return self.disk.synced
 
+    @property
+    def reshaped_offset(self) -> int:
+        return self._groups.reshaped_offset
+
     def request_sync(self) -> None:
         self._requested = self.appended_offset
         if self.sync_offset is None:
@@ -192,7 +196,7 @@ class MemoryStore:
                 self._records.update(decode_effects(entry))
         self._groups.note_applied(log)
         if log.children:
-            self._groups.add_children(log, self.appended_offset)
+            self._groups.add_children(log, self.appended_offset + 1)
             self._is_split_unwritten = True
 
     def _flush(self) -> None:

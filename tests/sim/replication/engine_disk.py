@@ -100,6 +100,10 @@ class EngineStore:
     def synced_offset(self) -> int:
         return self.engine.groups.synced_offset
 
+    @property
+    def reshaped_offset(self) -> int:
+        return self.engine.groups.reshaped_offset
+
     def make_snapshot(self, log: GroupLog, index: int) -> Snapshot:
         snapshots = self.engine.snapshots
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from cluster.identity import ClusterId
 from cluster.metadata.commands import VoterReport
-from cluster.metadata.values import ClusterMap, MapPartition
+from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.slots import SlotSet
 
 SLOTS_EACH = 4
@@ -57,6 +57,12 @@ class Maps:
     @property
     def newest(self) -> ClusterMap:
         return self.all[-1]
+
+    def wanted(self, partition: MapPartition) -> tuple[str, ...]:
+        return voters_wanted(partition.placements, self.newest.home_datacenter)
+
+    def remote(self, partition: MapPartition) -> tuple[str, ...]:
+        return self.newest.remote_of(partition.placements)
 
     def change(self, *changed: MapPartition, **fields: object) -> None:
         fields.setdefault(

@@ -12,16 +12,29 @@ from unittest.mock import patch
 import attrs
 from msgspec.structs import replace
 
+from cluster.metadata import failover
+from cluster.metadata.values import MapPartition
 from cluster.raft import Role
-from cluster.replication import catch_up, copies, elections, receiver, reconfiguration, sender
+from cluster.replication import (
+    catch_up,
+    copies,
+    elections,
+    quorum_waits,
+    receiver,
+    reconfiguration,
+    remote,
+    sender,
+)
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Match, Message
 from cluster.replication.replicator import Replicator
 from cluster.replication.state import NodeState
+from cluster.reports import CopyReport
 from storage.entry_format import EntryKind
 from storage.errors import StorageError
 from tests.sim.replication.server import Cache, Process
+from tests.sim.replication.world import World
 
 Patcher = AbstractContextManager[object]
 Plant = Callable[[], Iterable[Patcher]]
@@ -347,3 +360,63 @@ def pause_for_split() -> Iterable[Patcher]:
 )
 def separate_slots() -> Iterable[Patcher]:
     yield patch.object(NodeState, "is_occupied", lambda self, *_: bool(self.dropping))
+
+
+# Several datacenters. Rules whose names begin with `remote` need a `DatacenterWorld`.
+
+CONFIRMED: dict[str, object] = {"loses": True, "is_confirmed": True}
+
+
+@rule("a remote copy does not count for a quorum", seeds=100, loses=False)
+def remote_copies_do_not_count() -> Iterable[Patcher]:
+    def count_them(self: Group) -> None:
+        configure(self)
+        self.in_sync += [link for link in self.remote_in_sync if link not in self.in_sync]
+        self.learners_in_sync = [one for one in self.learners_in_sync if one not in self.in_sync]
+
+    def take_and_count(state: NodeState, link: Link, number: int, term: int) -> None:
+        catch_up.take_in_sync(state, link, number, term)
+        if number in state.groups and state.groups[number].role is Role.LEADER:
+            count_them(state.groups[number])
+
+    configure, compare = Group.configure, World._compare
+
+    def ignore_counts(self: World, partition: MapPartition) -> str:
+        """Leaves the bug to the checkers of safety."""
+        difference = compare(self, partition)
+        return "" if "not in sync" in difference else difference
+
+    yield patch.object(receiver, "take_in_sync", take_and_count)
+    yield patch.object(World, "_compare", ignore_counts)
+
+
+@rule("WAIT for more copies than the voters waits for a remote one", seeds=300, **CONFIRMED)
+def remote_wait() -> Iterable[Patcher]:
+    def at_home(state: NodeState, group: Group, tick: int, need: int) -> bool:
+        majority = group.majority if need > 0 else -group.majority
+        return quorum_waits.has_quorum(state, group, tick, majority)
+
+    yield patch.object(quorum_waits, "_has_remote_quorum", at_home)
+
+
+@rule("a failover continues from the longest log", seeds=300, loses=True)
+def remote_longest_log() -> Iterable[Patcher]:
+    def report_no_position(state: NodeState) -> Iterator[CopyReport]:
+        return (replace(copy, term=0, index=0) for copy in report(state))
+
+    report = remote._report_copies
+    yield patch.object(remote, "_report_copies", report_no_position)
+
+
+@rule("copies are frozen before a failover chooses one", seeds=1000, **CONFIRMED)
+def remote_frozen_copies() -> Iterable[Patcher]:
+    yield patch.object(failover, "awaited_members", lambda *_: [])
+
+
+@rule("a configuration from before a failover is void")
+def remote_void_configurations() -> Iterable[Patcher]:
+    def only_at_source(self: Group) -> bool:
+        return is_void(self) and self.target.reported == (self.name,)
+
+    is_void = Group.is_void.fget
+    yield patch.object(Group, "is_void", property(only_at_source))

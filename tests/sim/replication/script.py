@@ -9,6 +9,7 @@ from cluster.replication.group import Group
 from cluster.replication.messages import TakeOver, encode_messages
 from tests.sim.replication.disk import Disk, Killed
 from tests.sim.replication.linearizability import Operation
+from tests.sim.replication.maps import Maps
 from tests.sim.replication.server import Process, Request
 from tests.sim.replication.world import World
 
@@ -44,6 +45,7 @@ class Script(World):
         *groups: str,
         power: str = "none",
         spare: str = "",
+        maps: Maps | None = None,
         make_disk: Callable[[], Disk] = Disk,
     ) -> None:
         """Start the nodes.
@@ -55,7 +57,8 @@ class Script(World):
         super().__init__(
             1,
             changes={**CALM, "power": power},
-            replicas=replicas,
+            replicas=None if maps else replicas,
+            maps=maps,
             spare=spare,
             make_disk=make_disk,
         )

@@ -9,13 +9,18 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 
+from tests.sim.replication.datacenters import DatacenterWorld
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
 from tests.sim.replication.world import World
 
 
 def run_seed(
-    seed: int, trace: Callable[[str], None] | None = None, *, has_engine: bool = False
+    seed: int,
+    trace: Callable[[str], None] | None = None,
+    *,
+    has_engine: bool = False,
+    has_datacenters: bool = False,
 ) -> Counter[str]:
     """Run one history and return what happened in it.
 
@@ -25,12 +30,14 @@ def run_seed(
     Raises:
         AssertionError: a promise was broken; the message says how to replay it.
     """
-    world = World(seed, trace=trace, make_disk=EngineDisk if has_engine else Disk)
+    kind = DatacenterWorld if has_datacenters else World
+    world = kind(seed, trace=trace, make_disk=EngineDisk if has_engine else Disk)
     try:
         world.run()
     except AssertionError as error:
         replay = f"python -m tests.sim.replication.simulation --first {seed} --trace"
         replay += " --engine" if has_engine else ""
+        replay += " --datacenters" if has_datacenters else ""
         raise AssertionError(f"{error}\nreplay with: {replay}") from error
     return world.counts
 
@@ -42,12 +49,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=1, help="how many histories")
     parser.add_argument("--trace", action="store_true", help="print what happens")
     parser.add_argument("--engine", action="store_true", help="run the real storage engine")
+    parser.add_argument("--datacenters", action="store_true", help="remote copies and failovers")
     options = parser.parse_args(arguments)
     logging.disable(logging.ERROR)  # the storage engine reports each fault
     counts: Counter[str] = Counter()
     started = time.monotonic()
     for seed in range(options.first, options.first + options.seeds):
-        counts += run_seed(seed, print if options.trace else None, has_engine=options.engine)
+        counts += run_seed(
+            seed,
+            print if options.trace else None,
+            has_engine=options.engine,
+            has_datacenters=options.datacenters,
+        )
     seconds = time.monotonic() - started
     print(f"{options.seeds} histories in {seconds:.1f} s without a violation: {dict(counts)}")
     return 0

@@ -20,7 +20,7 @@ from storage.errors import CorruptionError
 from tests.sim.replication.checkers import Checkers, Violation, quorum_of
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.disk import Disk, Killed, Store
-from tests.sim.replication.maps import Maps, wanted
+from tests.sim.replication.maps import Maps
 from tests.sim.replication.mixture import OPTIONS, Mixture
 from tests.sim.replication.server import Connection, Process, Request
 
@@ -37,6 +37,7 @@ class World:
         changes: dict[str, object] | None = None,
         replicas: dict[int, tuple[str, ...]] | None = None,
         spare: str = "",
+        maps: Maps | None = None,
         make_disk: Callable[[], Disk] = Disk,
         trace: Callable[[str], None] | None = None,
     ) -> None:
@@ -46,6 +47,7 @@ class World:
             changes: values that replace those of the drawn mixture.
             replicas: of each group; drawn if not given.
             spare: further nodes, which have no replicas at first.
+            maps: replaces `replicas` and `spare`.
             make_disk: `EngineDisk` runs the real storage engine.
         """
         self.random = random = Random(seed)
@@ -57,7 +59,9 @@ class World:
             message_bytes_max=self.mixture.message_bytes_max,
         )
         self.names = NAMES[: random.choice((4, 5, 6) if self.mixture.moves else (3, 3, 3, 4, 5))]
-        self.maps = Maps(replicas or self._place_groups())
+        self.maps = maps or Maps(replicas or self._place_groups())
+        if maps is not None:
+            self.names = "".join(maps.newest.members)
         if replicas is not None:
             self.names = "".join(sorted(set(spare).union(*replicas.values())))
         self.now = 0.0
@@ -289,9 +293,9 @@ class World:
         partitions = self.maps.all[contact.disk.epoch - 1].partitions
         group = next(number for number, p in partitions.items() if slot in p.slots)
         term, leader = contact.core.leaders[group]
-        if leader is None or leader not in self.processes:
+        if leader is None or leader not in self.processes or leader in self.checkers.ignored:
             return
-        need = -1 if random.random() < self.mixture.linearizable else 0
+        need = self.draw_need()
         delay = 300 * self.mixture.step_s if random.random() < 0.05 else 0
         arrives_at = self.now + delay * random.random()
         floor = self.checkers.acknowledged[group][0]
@@ -300,6 +304,9 @@ class World:
         )
         self.clients.send(number, request, self.now)
         self.processes[leader].requests.append(request)
+
+    def draw_need(self) -> int:
+        return -1 if self.random.random() < self.mixture.linearizable else 0
 
     # Faults. Each gets two names and may use the first only.
 
@@ -454,20 +461,24 @@ class World:
         for partition in self.maps.newest.partitions.values():
             difference = self._compare(partition)
             if difference:
-                return f"group {partition.number}, wanted on {wanted(partition)}, {difference}"
+                return f"group {partition.number}, placed {partition.placements}, {difference}"
         return ""
 
     def _compare(self, partition: MapPartition) -> str:
         number = partition.number
         logs = {n: log for n, log in self.checkers.logs(number).items() if n in self.processes}
-        if not logs.keys() == set(partition.voters) == set(wanted(partition)):
+        voters, remote = set(partition.voters), set(self.maps.remote(partition))
+        if partition.planned:
+            return "has a queued move"
+        if voters != set(self.maps.wanted(partition)) or logs.keys() != voters | remote:
             return f"has the voters {partition.voters} and copies on {list(logs)}"
         groups = [self.processes[name].core.groups.get(number) for name in logs]
         serving = [group.name for group in groups if group and group.is_settled]
         if len(serving) != 1:
             return f"is served by {serving}"
-        if len(self.processes[serving[0]].core.groups[number].in_sync) != len(logs) - 1:
-            return "has voters that are not in sync"
+        led = self.processes[serving[0]].core.groups[number]
+        if (len(led.in_sync), len(led.remote_in_sync)) != (len(voters) - 1, len(remote)):
+            return "has copies that are not in sync"
         ends = {(log.last, log.applied) for log in logs.values()}
         if len(ends) != 1 or len(set(*ends)) != 1:
             return f"has logs that end at {ends}"

@@ -1,0 +1,138 @@
+"""What the commands about datacenters do to the map."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.metadata import commands
+from cluster.metadata.failover import choose_sources
+from cluster.metadata.initial_map import initial_map
+from cluster.metadata.loss import describe_loss
+from cluster.metadata.values import ClusterMap
+from cluster.metadata.views import SlotView
+from cluster.metadata.voters import eligible_members
+from cluster.overview import Overview
+from cluster.placement.planning import make_cluster_plan
+from cluster.reports import CopiesReport, CopyReport
+from cluster.slots import SlotSet
+from tests.cluster.metadata.maps import (
+    apply,
+    finish_moves,
+    initial_of,
+    member,
+    node_id,
+    refusal,
+    run,
+    some_command,
+)
+
+HOME, OTHERS = tuple(map(node_id, range(4))), tuple(map(node_id, range(4, 7)))
+
+
+def first_map(protocol: int = 5) -> ClusterMap:
+    members = [member(number, "dc1" if number < 4 else "dc2") for number in range(7)]
+    return initial_map(initial_of([replace(it, protocol_max=protocol) for it in members]))
+
+
+@pytest.fixture(scope="module")
+def copied() -> ClusterMap:
+    return run(first_map(), commands.SetCopies("dc2", 3))
+
+
+def test_another_datacenter_has_no_copies_and_may_vote_until_it_is_asked_to_have_some() -> None:
+    plain = first_map()
+    assert not any(plain.remote_of(p.placements) for p in plain.partitions.values())
+    assert eligible_members(plain) == {*HOME, *OTHERS}
+    changed = run(plain, commands.SetCopies("dc2", 2))
+    assert {len(changed.remote_of(p.placements)) for p in changed.partitions.values()} == {2}
+    assert eligible_members(changed) == set(HOME)
+    planned = run(changed, make_cluster_plan(changed, changed.members).command)
+    assert {len(planned.remote_of(p.target)) for p in planned.partitions.values()} == {2}
+    assert "only 2 of 3 copies" in refusal(changed, commands.SetHome("dc2"))
+    assert not run(changed, commands.SetCopies("dc2", 0)).copies
+
+
+def test_what_cannot_work_is_refused(copied: ClusterMap) -> None:
+    assert "protocol version 5" in refusal(first_map(4), commands.SetCopies("dc2", 3))
+    assert "is the home" in refusal(copied, commands.SetCopies("dc1", 1))
+    assert "no member" in refusal(copied, commands.SetCopies("dc3", 1))
+    assert "no spaces" in refusal(copied, commands.SetSetting("copies dc2", "x"))
+    assert "not in the home" in refusal(copied, commands.MoveSlots(SlotSet.of([1]), OTHERS[0]))
+    assert any(replace(copied, settings={"copies dc2": "x"}).flaws())
+
+
+def test_a_switchover_keeps_the_former_home_as_copies(copied: ClusterMap) -> None:
+    switching = run(copied, commands.SetHome("dc2"))
+    assert "change of the home" in refusal(switching, commands.CancelMove(0))
+    assert "were switching over" in describe_loss(switching, OTHERS)[-1]
+    assert not run(switching, commands.SetHome("dc1")).has_moves
+    switched = finish_moves(switching)
+    assert eligible_members(switched) == set(OTHERS)
+    for number, partition in switched.partitions.items():
+        assert set(partition.voters) == set(OTHERS)
+        assert switched.remote_of(partition.placements) == copied.partitions[number].voters
+
+
+def test_a_dead_remote_node_holds_up_no_move_at_home(copied: ClusterMap) -> None:
+    draining = run(
+        copied,
+        commands.SetCopies("dc2", 1),
+        commands.SetMemberState(HOME[0], commands.MemberState.DRAINING),
+    )
+    one = [
+        commands.PlannedChange(n, (p.placements[0], ("dc2", (OTHERS[n == 0],))))
+        for n, p in draining.partitions.items()
+    ]
+    draining = finish_moves(run(draining, commands.PlanMoves(tuple(one), draining.epoch)))
+    draining = run(draining, commands.DropCopies(tuple(draining.partitions), draining.epoch))
+    planned = run(draining, make_cluster_plan(draining, HOME).command)
+    assert not finish_moves(planned).partitions_with(HOME[0])
+
+
+def test_the_loss_of_the_home_says_what_is_lost_and_keeps_the_partitions(
+    copied: ClusterMap,
+) -> None:
+    held = tuple(CopyReport(p.slots, n, 1, 1, 0) for n, p in copied.partitions.items() if n)
+    reports = dict.fromkeys(OTHERS[:2], CopiesReport(held=held))
+    home, writes, keys, awaited = describe_loss(copied, HOME, reports)
+    assert home == "Datacenter dc2 becomes the home."
+    assert "even if they were acknowledged" in writes
+    assert "slots 0-127 are lost" in keys
+    assert copied.members[OTHERS[2]].label in awaited
+    lost = run(copied, commands.AcceptLoss(HOME, copied.epoch))
+    assert lost.partitions.keys() == copied.partitions.keys()
+    overview = Overview(lost, OTHERS, {})
+    assert "the failover waits for" in overview.unserved()[-1]
+    assert overview.moves().running == 128
+    assert set(SlotView(lost).leaders) == set(OTHERS)
+    late = commands.VoterReport(0, OTHERS, 9)
+    assert len(run(lost, commands.ReportVoters((late,))).orphans()) == 128
+    assert "failover is not finished" in refusal(lost, commands.SetCopies("dc2", 0))
+
+
+def test_random_commands_keep_the_invariants(copied: ClusterMap) -> None:
+    applied = set()
+    for seed in range(12):
+        rng, current = Random(seed), copied
+        for _ in range(40):
+            name, nodes = rng.choice(("dc1", "dc2")), sorted(current.members)
+            orphans = current.orphans()
+            held = tuple(CopyReport(p.slots, p.number, 1, 1, 0) for p in orphans[1:])
+            command = rng.choice(
+                (
+                    *[some_command(rng, current) for _ in range(6)],
+                    commands.SetCopies(name, rng.randrange(4)),
+                    commands.SetHome(name),
+                    commands.DropCopies(tuple(current.partitions), current.epoch),
+                    commands.AcceptLoss(tuple(nodes[: rng.randrange(4)]), current.epoch),
+                    choose_sources(current, orphans, {nodes[0]: CopiesReport(held=held)}),
+                )
+            )
+            before, (current, _) = current, apply(current, command)
+            current.check_invariants()
+            if current.epoch > before.epoch:
+                applied.add(type(command))
+    assert applied >= {commands.SetCopies, commands.SetHome, commands.ContinueFromCopies}

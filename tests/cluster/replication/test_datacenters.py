@@ -1,0 +1,176 @@
+"""Remote copies and failovers: sequences that random histories seldom meet."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.metadata.commands import AcceptLoss, SetHome
+from cluster.replication.remote import extend_report
+from cluster.reports import NodeReport
+from cluster.slots import SlotSet
+from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
+from tests.sim.replication.disk import Disk
+from tests.sim.replication.engine_disk import EngineDisk
+from tests.sim.replication.planted_bugs import planted
+from tests.sim.replication.script import Script
+
+
+class Datacenters(Script):
+    """A, B and C are at home. The first key is in the last slot, which a split takes away."""
+
+    def __init__(self, remote: str, make_disk: type[Disk] = Disk) -> None:
+        first = datacenter_map({"dc1": "ABC", "dc2": "EFG"}, ["ABC" + remote])
+        super().__init__(maps=DatacenterMaps(first), power="many", make_disk=make_disk)
+        self.write(b"1")
+        assert self.is_healed()
+
+    def run_duties(self) -> bool:
+        return self.maps.do_duties(reports_of(self.processes))
+
+    def lose_home(self) -> None:
+        for name in "ABC":
+            self.drop_messages(name)
+            self.stop(name)
+        self.names, self.checkers.ignored = "EFG", "ABC"
+        self.checkers.acknowledged.clear()
+        self.checkers.leaders.clear()
+        self.checkers.owners.clear()
+        self.stalled.clear()
+        assert self.maps.apply(AcceptLoss(tuple("ABC"), self.maps.newest.epoch))
+
+    def fail_over(self) -> None:
+        self.lose_home()
+        assert self.run_ticks(until=self.run_duties)
+        assert self.run_ticks(until=lambda: not (self.run_duties() or self.find_difference()))
+
+    def split(self) -> None:
+        self.maps.split(1)
+        assert self.run_ticks(until=lambda: bool(self.maps.newest.partitions[2].voters))
+
+    def slots(self) -> dict[int, str]:
+        return {number: str(p.slots) for number, p in self.maps.newest.partitions.items()}
+
+
+def test_a_remote_copy_neither_delays_nor_replaces_a_voter() -> None:
+    script = Datacenters("EFG")
+    script.cut(*[a + b for a in "EFG" for b in "ABC"])
+    script.write(b"2", need=3)
+    script.stalled.clear()
+    assert script.is_healed()
+    script.stop("B")
+    script.stop("C")
+    assert not script.is_answered(script.send("A", "SET", b"k", b"3"))
+    assert not script.leader()
+
+
+def test_the_lag_of_a_slow_copy_is_reported() -> None:
+    script = Datacenters("EF")
+    script.cut("AE")
+    script.run_ticks(seconds=0.25)
+    report = extend_report(script.processes["A"].core.state, NodeReport())
+    lags = {copy.node: copy.lag_ms for copy in report.remote}
+    assert lags["F"] < 50 < 100 < lags["E"]
+
+
+def test_a_moved_copy_is_dropped_only_when_the_new_one_is_in_sync() -> None:
+    script = Datacenters("E")
+    script.isolate("F")
+    script.maps.move(1, "F")
+    script.run_ticks(until=script.run_duties, seconds=1)
+    assert script.checkers.logs(1).keys() == set("ABCE")
+    script.stalled.clear()
+    assert script.run_ticks(until=lambda: not (script.run_duties() or script.find_difference()))
+    assert script.checkers.logs(1).keys() == set("ABCF")
+
+
+def test_the_longest_log_continues_and_the_failover_waits_for_it() -> None:
+    script = Datacenters("EFG")
+    script.cut("AE", "AF")
+    script.write(b"2")
+    script.run_ticks(seconds=0.05)
+    script.stop("G")
+    script.lose_home()
+    assert not script.run_ticks(until=script.run_duties, seconds=1)
+    assert not script.leader()
+    script.start("G")
+    assert script.run_ticks(until=script.run_duties)
+    script.cut_power("G")
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * 3
+
+
+def test_a_copy_that_missed_a_split_continues_for_both_partitions() -> None:
+    script = Datacenters("EF")
+    script.isolate("E")
+    script.isolate("F")
+    script.split()
+    script.fail_over()
+    assert script.slots() == {1: "4-7"}
+    assert script.values() == [{b"k": b"1"}] * 2
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+def test_a_copy_that_missed_a_split_gives_up_the_slots_of_a_newer_copy(
+    make_disk: type[Disk],
+) -> None:
+    script = Datacenters("E", make_disk)
+    script.isolate("E")
+    script.split()
+    script.maps.move(2, "F")
+    script.run_duties()
+    script.write(b"2", group=2)
+    assert script.run_ticks(until=lambda: 2 in script.stores["F"].logs)
+    script.run_ticks(seconds=0.3)
+    script.lose_home()
+    assert script.run_ticks(until=script.run_duties)
+    assert script.run_ticks(until=lambda: script.leads("E"))
+    assert script.group("E").slots == SlotSet.parse("4-5")
+    assert script.is_healed()
+    assert script.values(2) == [{b"k": b"2"}] * 2
+
+
+def test_a_split_whose_map_was_lost_with_the_home_is_kept() -> None:
+    script = Datacenters("EF")
+    known = script.maps.newest.epoch
+    script.split()
+    script.write(b"2", group=2)
+    assert script.is_healed()
+    del script.maps.all[known:]
+    for name in "EFG":
+        script.stop(name)
+        script.disks[name].epoch = known
+        script.start(name)
+    script.fail_over()
+    assert script.slots() == {1: "4-5", 2: "6-7"}
+    assert script.values(2) == [{b"k": b"2"}] * 2
+
+
+def test_a_partition_without_any_copy_becomes_empty() -> None:
+    script = Datacenters("")
+    script.fail_over()
+    assert script.slots() == {2: "4-7"}
+    assert script.values(2) == [{}] * 3
+
+
+def test_voters_of_an_unreported_switchover_elect_no_rival() -> None:
+    fail_over_during_a_switchover()
+    with planted("remote_void_configurations"), pytest.raises(AssertionError):
+        fail_over_during_a_switchover()
+
+
+def fail_over_during_a_switchover() -> None:
+    script = Datacenters("EFG")
+    script.maps.report, report = lambda _: None, script.maps.report
+    assert script.maps.apply(SetHome("dc2"))
+    assert script.run_ticks(until=lambda: script.leader() in set("EFG"))
+    script.write(b"2")
+    script.maps.report = report
+    script.lose_home()
+    assert script.run_ticks(until=script.run_duties)
+    (source,) = script.maps.newest.partitions[1].voters
+    script.isolate(source)
+    others = set("EFG") - {source}
+    assert not script.run_ticks(until=lambda: any(map(script.leads, others)), seconds=1.5)
+    script.stalled.clear()
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * 3

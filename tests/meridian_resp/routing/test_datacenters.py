@@ -1,0 +1,94 @@
+"""Clients of servers in two datacenters."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+
+import pytest
+import trio
+from trio.testing import MockClock as Clock
+
+from cluster.metadata.commands import AcceptLoss, ReportVoters
+from cluster.overview import own_datacenters
+from cluster.repairs import judge
+from cluster.replication.messages import Digest
+from tests.harness.effort import effort
+from tests.harness.fake_cluster import node_id
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.sim.datacenter_servers import reports_of, run_seed, with_copies
+from tests.sim.replication.datacenters import DatacenterMaps
+
+KEY = KEYS[1]
+
+
+@pytest.fixture
+async def servers() -> AsyncIterator[JoinedServers]:
+    """Servers 1 to 3 are at home, and 4 to 6 have copies."""
+    async with joined(6) as servers:
+        assert await servers.ask(1, f"SET {KEY} old") == "OK"
+        servers.set_map(with_copies(servers.map))
+        await trio.sleep(3)
+        yield servers
+
+
+def cut(servers: JoinedServers) -> None:
+    servers.held |= {pair for a in (1, 2, 3) for b in (4, 5, 6) for pair in ((a, b), (b, a))}
+
+
+async def test_wait_counts_remote_copies_and_no_level_does(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    assert await servers.ask(4, f"SET {KEY} 1", "WAIT 9 500") == 5
+    assert await servers.ask(1, f"SET {KEY} 2", "WAITAOF 1 3 500") == [1, 3]
+    assert (await servers.ask(1, f"CONSISTENCY 4 SET {KEY} 3")).startswith("NOQUORUM needed 4")
+    cut(servers)
+    assert await servers.ask(1, f"CONSISTENCY ALL SET {KEY} 4") == "OK"
+    assert await servers.ask(1, f"SET {KEY} 5", "WAIT 3 500") == 2
+    assert await servers.ask(4, f"CONSISTENCY ONE GET {KEY}") == "2"
+    assert (await servers.ask(4, f"GET {KEY}")).startswith("CLUSTERDOWN The leader")
+
+
+async def test_a_leader_shows_its_remote_copies(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    state = servers[1].serving.replicas.core.state
+    assert [(it.name, it.in_sync, it.lag_ms) for it in own_datacenters(state)] == [("dc2", 3, 0)]
+    assert len(json.loads(await servers.ask(4, "MERIDIAN REPAIR 1"))["equal"]) == 6
+    cut(servers)
+    await trio.sleep(2)
+    assert [(it.in_sync, it.partitions_behind) for it in own_datacenters(state)] == [(0, 1)]
+
+
+def test_remote_copies_cannot_outvote_the_voters_in_a_comparison() -> None:
+    digests = {name: Digest(0, {1: b"x" if name in "AB" else b"y"}) for name in "EFGAB"}
+    comparison = judge("ABC", digests, "EFG")
+    assert (comparison.equal, comparison.wrong) == (tuple("AB"), tuple("EFG"))
+
+
+async def test_wait_does_not_confirm_a_write_from_before_a_failover(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(5)
+    assert await client.ask(f"SET {KEY} new") == "OK"
+    for number in (1, 2, 3):
+        servers.kill(number)
+    maps = DatacenterMaps(servers.map)
+    assert maps.apply(AcceptLoss(tuple(map(node_id, (1, 2, 3))), maps.newest.epoch))
+    for _ in range(30):
+        servers.set_map(maps.newest)
+        await trio.sleep(0.2)
+        maps.do_duties(reports_of(servers))
+        for server in servers.running.values():
+            for asked in server.cluster.asked:
+                assert not isinstance(asked, ReportVoters) or maps.apply(asked)
+    assert await client.ask("WAIT 2 500") == 0
+    assert await client.ask(f"SET {KEY} newer", "WAIT 2 500") == 2
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("seed", range(1, effort(2, 30)))
+def test_histories_with_a_failover(seed: int) -> None:
+    assert run_seed(seed)["confirmed"]

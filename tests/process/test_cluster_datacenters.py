@@ -1,0 +1,89 @@
+"""Copies in a second datacenter with real processes: the example of docs/datacenters.md."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+
+import pytest
+
+from tests.harness.cluster_processes import ClusterProcess, cluster_of, wait_healthy, wait_until
+from tests.process.test_cluster_operations import OPTIONS, document, join, wait_settled
+from tests.process.test_cluster_recovery import ctl, is_noticed
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(400)]
+KEYS = 200
+
+
+def leading(node: ClusterProcess) -> set[str]:
+    """Returns the datacenters that have leaders of partitions, or voters of the metadata log."""
+    nodes = document(node, "NODES")
+    return {it["datacenter"] for it in nodes if it["leads"] or it["is_metadata_voter"]}
+
+
+def switch_under_load(node: ClusterProcess, name: str) -> None:
+    replies, stop = [], threading.Event()
+
+    def count() -> None:
+        while not stop.wait(0.02):
+            replies.append(node.ask(f"INCR {name}:{len(replies) % 10}"))
+
+    thread = threading.Thread(target=count)
+    thread.start()
+    try:
+        assert ctl(node, "datacenter", "switchover", name, "--wait") == 0
+        wait_until(lambda: leading(node) == {name}, 60, "all voters are at home", pause_s=0.5)
+    finally:
+        stop.set()
+        thread.join()
+    assert replies == [b":%d" % (number // 10 + 1) for number in range(len(replies))]
+
+
+@pytest.mark.extended
+def test_switchover_and_failover(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    options = (*OPTIONS, "--cluster-node-timeout", "3000", "--cluster-replicas", "2")
+    (tmp_path / "dc2").mkdir()
+    with (
+        cluster_of(tmp_path, 2, options=options) as home,
+        cluster_of(tmp_path / "dc2", 2, options=(*options, "--datacenter", "dc2")) as others,
+    ):
+        asked = others[0]
+        join(*home, *others)
+        wait_settled(home[0], 0)
+        assert asked.ask(*[f"SET key:{n} {n}" for n in range(KEYS)]) == b"+OK"
+        assert sum(it["copies"] for it in document(asked, "NODES")) == 2 * 128
+        assert ctl(asked, "datacenter", "switchover", "dc2") == 1
+
+        assert ctl(asked, "datacenter", "copies", "dc2", "2", "--wait") == 0
+        assert ctl(asked, "status") == 0
+        assert "datacenter dc2: 256 of 256 copies in sync, lag" in capfd.readouterr().out
+        switch_under_load(asked, "dc2")
+        switch_under_load(asked, "dc1")
+        wait_healthy([asked])
+
+        assert ctl(asked, "datacenter", "failover", "--accept-loss", "dc1", "--yes") == 1
+        assert home[0].ask("SET last word", "WAIT 2 10000") == b":2"
+        for node in home:
+            node.kill()
+        assert asked.ask("CONSISTENCY ONE GET key:7") == b"7"
+        wait_until(lambda: is_noticed(asked, home), 60, "the home is dead")
+        capfd.readouterr()
+        failover = ("datacenter", "failover", "--accept-loss", "dc1", "--yes", "--wait")
+        wait_until(lambda: ctl(asked, *failover) == 0, 60, "the failover is done", pause_s=1)
+        shown = capfd.readouterr().out
+        assert "128 of 128 partitions have lost all voters" in shown
+        assert "no node reports a copy" not in shown
+        wait_healthy(others)
+        assert [others[1].ask(f"GET key:{n}") for n in range(KEYS)] == [
+            b"%d" % n for n in range(KEYS)
+        ]
+        assert asked.ask("GET last") == b"word"
+        assert asked.ask("CONSISTENCY ALL SET last again") == b"+OK"
+
+        for node in home:
+            node.start()
+        wait_until(
+            lambda: all("declared lost" in "".join(node.log) for node in home), 60, "they leave"
+        )
+        assert home[0].ask("GET last").startswith((b"-CLUSTERDOWN", b"-LOADING", b"-NOQUORUM"))
+        assert asked.ask("GET last") == b"again"
