@@ -38,9 +38,19 @@ from cluster.slots import SlotSet
 
 
 def partitions_lost_with(current: ClusterMap, nodes: Collection[NodeId]) -> list[MapPartition]:
-    """Returns the partitions that have no voter besides these nodes."""
+    """Returns the partitions that have no voter besides these nodes, or may have none by now."""
     lost = set(nodes)
-    return [p for p in current.partitions.values() if lost.issuperset(current.voters_of(p))]
+    return [
+        p
+        for p in current.partitions.values()
+        if lost.issuperset(current.voters_of(p)) or _switches_to(current, p, lost)
+    ]
+
+
+def _switches_to(current: ClusterMap, partition: MapPartition, nodes: set[NodeId]) -> bool:
+    """Whether a switchover may have made these nodes the only voters, without a report yet."""
+    wanted = voters_wanted(partition.placements, current.home_datacenter)
+    return is_changing_home(current, partition) and nodes.issuperset(wanted)
 
 
 def partitions_at_risk(current: ClusterMap, nodes: Collection[NodeId]) -> list[MapPartition]:
@@ -62,7 +72,7 @@ def describe_loss(
     """
     lost, total = partitions_lost_with(current, nodes), len(current.partitions)
     at_risk = len(partitions_at_risk(current, nodes))
-    lines = []
+    lines, numbers = [], {partition.number for partition in lost}
     if (home := _next_home(current, nodes)) != current.home_datacenter:
         lines.append(f"Datacenter {home} becomes the home.")
     if lost and current.copies:
@@ -78,7 +88,7 @@ def describe_loss(
         is_changing_home(current, p)
         and not set(nodes).isdisjoint(p.replicas(current.home_datacenter))
         for p in current.partitions.values()
-        if not set(nodes).issuperset(current.voters_of(p))
+        if p.number not in numbers
     ):
         lines.append(
             f"{switching} of {total} partitions were switching over to these nodes. Writes that "
@@ -150,6 +160,13 @@ def _with_orphans(current: ClusterMap, left: ClusterMap, nodes: set[NodeId]) -> 
     """Like the rest of `accept_loss`, but keeps the partitions without voters."""
     if (home := _next_home(current, nodes)) != current.home_datacenter:
         left = with_home(left, home)
+    # The new voters may be running, and have later terms. So the old ones must freeze, too.
+    switching = [
+        replace(p, voters=voters_wanted(p.placements, current.home_datacenter))
+        for p in current.partitions.values()
+        if left.voters_of(p) and _switches_to(current, p, nodes)
+    ]
+    left = with_partitions(left, *switching)
     orphans = {partition.number for partition in left.orphans()}
     changed = {
         number: replace(_without(current, partition, nodes), epoch=current.epoch + 1)

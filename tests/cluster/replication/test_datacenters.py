@@ -174,3 +174,26 @@ def fail_over_during_a_switchover() -> None:
     script.stalled.clear()
     assert script.is_healed()
     assert script.values() == [{b"k": b"2"}] * 3
+
+
+def test_the_lost_target_of_a_switchover_cannot_take_back_a_node_with_an_old_map() -> None:
+    script = Datacenters("EFG")
+    script.maps.report, report = lambda _: None, script.maps.report
+    assert script.maps.apply(SetHome("dc2"))
+    assert script.run_ticks(until=lambda: script.leader() in set("EFG"))
+    script.write(b"2")
+    script.run_ticks(seconds=0.2)
+    script.cut(*[pair for a in "EFG" for b in "ABC" for pair in (a + b, b + a)])
+    script.maps.report, work = report, script.work
+    script.work = lambda process: work(process) if process.name == "A" else None
+    script.checkers.ignored = "EFG"
+    script.checkers.leaders.clear()
+    assert script.maps.apply(AcceptLoss(tuple("EFG"), script.maps.newest.epoch))
+    # B and C would still follow E, F or G, and give up what they have acknowledged to A.
+    assert not script.run_ticks(until=lambda: script.run_duties() or script.leads("A"))
+    script.names, script.work = "ABC", work
+    for name in "EFG":
+        script.stop(name)
+    assert script.run_ticks(until=script.run_duties)
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * 3

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from cluster.identity import Endpoint, NodeId
 from cluster.metadata import commands, failover
+from cluster.metadata.loss import partitions_lost_with
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import COPIES_PREFIX, ClusterMap, MapMember, replicas_in
 from cluster.placement.planning import copies_to_drop, moves_to_start
@@ -238,12 +239,14 @@ class DatacenterWorld(World):
         name = random.choice([current.home_datacenter] * 5 + list(self.nodes))
         self.lost = self.nodes[name]
         # Only orphans are frozen. Other partitions rely on the lost nodes being down.
-        if self.counts["switchovers"] or random.random() < 0.5:
+        is_frozen = len(partitions_lost_with(current, self.lost)) == len(current.partitions)
+        may_run = is_frozen or not self.counts["switchovers"]
+        if not may_run or random.random() < 0.5:
             self._remove_lost()
             self._run_steps(random.choice((0, 100)))
         self.log(f"the loss of {name} is accepted")
         orphans = failover_of(self.maps, self.lost)
-        if self.counts["switchovers"] or not orphans:
+        if not may_run or not orphans:
             self._forget_lost()
         if not orphans:
             self.counts["failovers"] += 1
