@@ -33,7 +33,7 @@ from cluster.metadata.values import (
     voters_wanted,
     without_nodes,
 )
-from cluster.reports import NodeReport
+from cluster.reports import CopiesReport, NodeReport
 from cluster.slots import SlotSet
 
 
@@ -84,15 +84,10 @@ def describe_loss(
             f"{', '.join(str(p.number) for p in lost)} "
             f"(slots {SlotSet.union(p.slots for p in lost)})."
         )
-    if switching := sum(
-        is_changing_home(current, p)
-        and not set(nodes).isdisjoint(p.replicas(current.home_datacenter))
-        for p in current.partitions.values()
-        if p.number not in numbers
-    ):
+    if switching := len(_find_switching(current, nodes, reports or {}) - numbers):
         lines.append(
-            f"{switching} of {total} partitions were switching over to these nodes. Writes that "
-            "had reached only them are lost."
+            f"{switching} of {total} partitions may have been switching over to these nodes. "
+            "Writes that had reached only them are lost. Make sure that the nodes are stopped."
         )
     if at_risk:
         lines.append(
@@ -102,17 +97,44 @@ def describe_loss(
     return lines or ["Every partition has enough copies on other nodes, so no key is lost."]
 
 
+def _find_switching(
+    current: ClusterMap, nodes: Collection[NodeId], reports: Mapping[NodeId, NodeReport]
+) -> set[int]:
+    """Returns the partitions in which a switchover may have made some of these nodes voters."""
+    partitions, lost = current.partitions, set(nodes)
+    held = [copy for it in reports.values() if isinstance(it, CopiesReport) for copy in it.held]
+    # The map does not show a switchover that was taken back before its voters were reported.
+    return {
+        copy.number
+        for copy in held
+        if (p := partitions.get(copy.number)) and copy.configuration > p.configuration
+        if lost.intersection(current.remote_of(p.placements))
+    } | {
+        number
+        for number, p in partitions.items()
+        if is_changing_home(current, p) and lost.intersection(p.replicas(current.home_datacenter))
+    }
+
+
+def slots_left_empty(
+    current: ClusterMap, nodes: Collection[NodeId], reports: Mapping[NodeId, NodeReport]
+) -> SlotSet:
+    """Returns the slots that a failover would empty, because no other node reports a copy."""
+    lost = partitions_lost_with(current, nodes)
+    command = choose_sources(current, lost, {n: r for n, r in reports.items() if n not in nodes})
+    return slots_without_source(lost, command)
+
+
 def _describe_failover(
     current: ClusterMap, nodes: Collection[NodeId], reports: Mapping[NodeId, NodeReport]
 ) -> list[str]:
     lost = partitions_lost_with(current, nodes)
-    command = choose_sources(current, lost, {n: r for n, r in reports.items() if n not in nodes})
     lines = [
         f"{len(lost)} of {len(current.partitions)} partitions have lost all voters. They continue "
         "from their most advanced remaining copy. Writes that had not reached it are lost, even "
         "if they were acknowledged."
     ]
-    if empty := slots_without_source(lost, command):
+    if empty := slots_left_empty(current, nodes, reports):
         lines.append(f"All keys in the slots {empty} are lost, because no node reports a copy.")
     lines += [
         f"Node {member.label} does not answer. These partitions are not served until it does, or "

@@ -48,7 +48,10 @@ HELP = (
     ("ACTIVATE <node>", "Undo DRAIN or DECOMMISSION."),
     ("DECOMMISSION <node>", "Drain a node, and remove it once it holds nothing."),
     ("LOSS <node> [<node> ...]", "Show which data is lost if these nodes never return."),
-    ("ACCEPT-LOSS <epoch> <node> [<node> ...]", "Continue without them; see LOSS for the epoch."),
+    (
+        "ACCEPT-LOSS <epoch> [EMPTY <slots>] <node> [<node> ...]",
+        "Continue without them; see LOSS for the epoch.",
+    ),
     ("ACCEPT-OLD-COPY <node> [<node> ...]", "Let nodes start from older copies of their data."),
     ("COPIES <datacenter> <count>", "Keep copies in another datacenter; 0 drops them."),
     ("SWITCHOVER <datacenter>", "Make a datacenter that has copies the home."),

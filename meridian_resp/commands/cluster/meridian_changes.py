@@ -23,8 +23,10 @@ from cluster.metadata.commands import (
     Unpin,
 )
 from cluster.metadata.datacenters import PROTOCOL
+from cluster.metadata.loss import slots_left_empty
 from cluster.metadata.values import REPLICAS_MAX, MemberState
 from cluster.placement.planning import live_members
+from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import bounded_integer_argument, shown
 from meridian_resp.commands.cluster import arguments as cluster_arguments
 from meridian_resp.commands.cluster.arguments import cluster_of
@@ -201,12 +203,31 @@ def _datacenter(context: Context, word: bytes) -> str:
     since="0.1.0",
     summary="Removes permanently lost nodes, and accepts the data loss that LOSS showed.",
     complexity="A request to each member, and a commit to the metadata log",
-    arguments=[Argument("epoch", "integer"), Argument("node", multiple=True)],
+    arguments=[
+        Argument("epoch", "integer"), Argument("slots", token="EMPTY", optional=True),
+        Argument("node", multiple=True),
+    ],
 )  # fmt: skip
 def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
-    """MERIDIAN ACCEPT-LOSS epoch node ..."""
+    """MERIDIAN ACCEPT-LOSS epoch [EMPTY slots] node ..."""
     epoch = bounded_integer_argument(arguments[2], 1, NUMBER_MAX, _NO_LOSS_EPOCH)
-    return ask(context, AcceptLoss(_nodes(context, arguments[3:]), epoch))
+    port, words, named = cluster_of(context), arguments[3:], SlotSet()
+    if len(words) > 2 and words[0].upper() == b"EMPTY":
+        words, named = words[2:], slots_argument(words[1:2])
+    nodes, current = _nodes(context, words), map_of(context)
+    accepts = ask(context, AcceptLoss(nodes, epoch))
+
+    async def work() -> Reply:
+        await collect_reports(port)
+        empty = slots_left_empty(current, nodes, port.statistics().control.reports)
+        if empty - named:
+            raise CommandError(
+                "ERR nothing was changed, because no node reports a copy of some slots. "
+                f"To give up all their keys, add --accept-empty '{empty}'"
+            )
+        return await accepts.work()
+
+    return Later(work) if current.copies else accepts
 
 
 @command(

@@ -67,7 +67,7 @@ def test_what_cannot_work_is_refused(copied: ClusterMap) -> None:
 def test_a_switchover_keeps_the_former_home_as_copies(copied: ClusterMap) -> None:
     switching = run(copied, commands.SetHome("dc2"))
     assert "change of the home" in refusal(switching, commands.CancelMove(0))
-    assert "were switching over" in describe_loss(switching, OTHERS[:2])[-1]
+    assert "switching over" in describe_loss(switching, OTHERS[:2])[-1]
     assert "128 of 128 partitions have lost all voters" in describe_loss(switching, OTHERS)[1]
     assert not run(switching, commands.SetHome("dc1")).has_moves
     switched = finish_moves(switching)
@@ -137,3 +137,10 @@ def test_random_commands_keep_the_invariants(copied: ClusterMap) -> None:
             if current.epoch > before.epoch:
                 applied.add(type(command))
     assert applied >= {commands.SetCopies, commands.SetHome, commands.ContinueFromCopies}
+
+
+def test_a_switchover_that_was_taken_back_may_have_left_writes_behind(copied: ClusterMap) -> None:
+    held = (CopyReport(copied.partitions[0].slots, 0, 1, 1, configuration=2),)
+    (line,) = describe_loss(copied, OTHERS, {HOME[0]: CopiesReport(held=held)})
+    assert line.startswith("1 of 128 partitions may have been switching over")
+    assert "no key is lost" in describe_loss(copied, OTHERS, {HOME[0]: CopiesReport()})[0]

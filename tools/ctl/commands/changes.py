@@ -285,8 +285,18 @@ def _add_recover(commands: Commands) -> None:
         help="nodes that will start from older copies of their data directories; writes after a "
         "copy was made are lost",
     )
-    command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    add_consent(command)
     _add_waiting(command)
+
+
+def add_consent(command: argparse.ArgumentParser) -> None:
+    """Adds the options that `accept_loss` reads."""
+    command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    command.add_argument(
+        "--accept-empty",
+        metavar="SLOTS",
+        help="with copies in other datacenters: the slots that may lose all their keys",
+    )
 
 
 def run_recover(options: argparse.Namespace) -> Iterator[Line]:
@@ -305,13 +315,13 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
                 _confirm()
             yield outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), "start the node now")
             return
-        is_accepted = yield from accept_loss(cluster, nodes, is_confirmed=options.yes)
+        is_accepted = yield from accept_loss(cluster, nodes, options)
         if is_accepted and options.wait:
             yield from wait_settled(cluster, Pace())
 
 
 def accept_loss(
-    cluster: Cluster, nodes: Sequence[str], *, is_confirmed: bool
+    cluster: Cluster, nodes: Sequence[str], options: argparse.Namespace
 ) -> Generator[Line, None, bool]:
     """Shows the loss of these nodes and accepts it. Returns False if there is none."""
     loss = cluster.document("LOSS", *nodes)
@@ -319,9 +329,11 @@ def accept_loss(
     yield Line(loss.shaped(Outcome).text, loss.data)
     if not epoch:
         return False
-    if not is_confirmed:
+    if not options.yes:
         _confirm()
-    yield outcome_line(cluster.document("ACCEPT-LOSS", epoch, *nodes), "the loss is accepted")
+    empty = ("EMPTY", options.accept_empty) if options.accept_empty else ()
+    document = cluster.document("ACCEPT-LOSS", epoch, *empty, *nodes)
+    yield outcome_line(document, "the loss is accepted")
     return True
 
 

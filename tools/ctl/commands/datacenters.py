@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from tools.ctl.cluster import Cluster, Status, cluster_of
 from tools.ctl.commands import add_command, add_group
-from tools.ctl.commands.changes import accept_loss, outcome_line
+from tools.ctl.commands.changes import accept_loss, add_consent, outcome_line
 from tools.ctl.output import Failure, Line
 from tools.ctl.progress import Pace, datacenter_lines, wait_settled
 
@@ -32,7 +32,7 @@ def add(commands: Commands) -> None:
         metavar="DATACENTER",
         help="the lost datacenter; its nodes can never return",
     )
-    fail.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    add_consent(fail)
     for command in (copies, switch, fail):
         command.add_argument("--wait", action="store_true", help="wait until it is done")
 
@@ -62,7 +62,7 @@ def run_failover(options: argparse.Namespace) -> Iterator[Line]:
         nodes = [it.node for it in cluster.nodes() if it.is_member and it.datacenter == name]
         if not nodes:
             raise Failure(f"no member is in datacenter {name}; meridian-ctl nodes lists them")
-        yield from accept_loss(cluster, nodes, is_confirmed=options.yes)
+        yield from accept_loss(cluster, nodes, options)
         if options.wait:
             yield from _wait_until(cluster, _is_at_home)
 

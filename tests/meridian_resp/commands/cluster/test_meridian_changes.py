@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
+from attrs import evolve
 
 from cluster import requests as r
 from cluster.identity import Endpoint
@@ -11,17 +12,20 @@ from cluster.metadata.commands import (
     AcceptLoss,
     CancelMove,
     ReplaceMember,
+    SetCopies,
     SetMemberState,
     SetSetting,
     SetWeight,
     Unpin,
 )
 from cluster.metadata.values import MemberState
+from cluster.reports import CopiesReport, CopyReport
 from cluster.slots import SlotSet
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import encode
 from meridian_resp.session.outcomes import Later
-from tests.cluster.metadata.maps import first_map, node_id
+from tests.cluster.metadata import test_datacenters as datacenters
+from tests.cluster.metadata.maps import first_map, node_id, run
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.harness.fake_server import ServerRunner
 
@@ -141,3 +145,27 @@ def test_an_empty_value_removes_a_setting() -> None:
 def test_without_a_cluster_nothing_can_be_changed() -> None:
     refused = b"-ERR This instance has cluster support disabled\r\n"
     assert ServerRunner().run("MERIDIAN FORM") == refused
+
+
+@pytest.mark.parametrize(
+    ("consent", "is_accepted"),
+    [("", False), ("EMPTY 0-126", False), ("EMPTY 0-127", True), ("empty 0-500", True)],
+)
+def test_a_failover_empties_only_the_slots_that_were_named(
+    consent: str, is_accepted: bool
+) -> None:
+    current = run(datacenters.first_map(), SetCopies("dc2", 3))
+    held = tuple(CopyReport(p.slots, n, 1, 1, 0) for n, p in current.partitions.items() if n)
+    cluster = fake_cluster(current)
+    reports = dict.fromkeys(datacenters.OTHERS, CopiesReport(held=held))
+    cluster.figures = evolve(
+        cluster.figures, control=evolve(cluster.figures.control, reports=reports)
+    )
+    command = f"MERIDIAN ACCEPT-LOSS 14 {consent} {' '.join(datacenters.HOME)}"
+    work = later(prepared(cluster), command).work
+    if is_accepted:
+        trio.run(work)
+    else:
+        with pytest.raises(CommandError, match="--accept-empty '0-127'"):
+            trio.run(work)
+    assert cluster.asked == [AcceptLoss(datacenters.HOME, 14)] * is_accepted
