@@ -9,7 +9,7 @@ import pytest
 
 from cluster.metadata.metadata_log import MetadataStatus
 from meridian_resp.commands.cluster.meridian import HELP
-from meridian_resp.session.registry import Flag
+from meridian_resp.session.registry import Flag, all_categories
 from tests.cluster.metadata.maps import first_map
 from tests.harness.cluster_runner import ClusterRunner
 from tests.harness.fake_cluster import fake_cluster
@@ -86,7 +86,8 @@ def test_it_is_for_administrators_and_not_in_transactions() -> None:
     assert spec is not None
     for child in spec.subcommands:
         if child.name != "help":
-            assert Flag.ADMIN | Flag.NO_MULTI in child.flags
+            assert Flag.NO_MULTI in child.flags
+            assert {"@admin", "@dangerous"} <= set(all_categories(child.flags, child.categories))
 
 
 def test_an_unknown_subcommand_is_refused() -> None:
