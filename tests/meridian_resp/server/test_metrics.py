@@ -17,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 
 from cluster.membership.heartbeats import PhiReading
 from cluster.membership.phi import Level
+from cluster.overview import Datacenter
 from meridian_resp.server.cluster_report import ClusterReport, report_of
 from meridian_resp.server.metrics import MeridianCollector, render_metrics
 from meridian_resp.session.statistics import (
@@ -86,7 +87,8 @@ def cluster_report() -> ClusterReport:
     """The report of a node that monitors another one."""
     cluster = fake_cluster(first_map(3))
     cluster.readings = {node_id(1): PhiReading(0.5, Level.ALIVE, 1.0)}
-    return report_of(cluster, FORWARDING)
+    remote = Datacenter(name="dc2", copies=2, in_sync=1, partitions_behind=1, lag_ms=40)
+    return report_of(cluster, FORWARDING, datacenters=[remote])
 
 
 def samples(server: ServerStatistics = SERVER) -> dict[tuple[str, ...], float]:
