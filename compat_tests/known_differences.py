@@ -188,6 +188,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Groups are stored with their stream, and change its version.",
     ),
     KnownDifference(
+        "bitfield-watch",
+        "WATCH of a string that BITFIELD extends although all its changes overflow",
+        "ignores the new length",
+        "counts it as a change of the key",
+        "The value has changed.",
+    ),
+    KnownDifference(
         "stream-entry-size",
         "XADD",
         "an entry may have 1 GB",

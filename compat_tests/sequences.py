@@ -28,7 +28,7 @@ NOT_SORTED = b"-ERR One or more scores can't be converted into double\r\n"
 def _without_signed_zeros(reply: bytes) -> bytes:
     """Return a reply with scores 0 in place of -0."""
     reason_for("negative-zero")
-    return reply.replace(b"\r\n$2\r\n-0\r\n", b"\r\n$1\r\n0\r\n").replace(b",-0\r\n", b",0\r\n")
+    return reply.replace(b"$2\r\n-0\r\n", b"$1\r\n0\r\n").replace(b",-0\r\n", b",0\r\n")
 
 
 def agree(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
