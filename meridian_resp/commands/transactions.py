@@ -25,6 +25,8 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
 
 if TYPE_CHECKING:
+    from collections.abc import Container
+
     from meridian_resp.session.context import Context
 
 FRAME: Final = Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
@@ -83,11 +85,19 @@ def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
             return
         if uses_elements(spec):
             arguments = split_level(given)[1]
-            need = need_of(spec, arguments)
+            need, whole = need_of(spec, arguments), _kinds_of_script(context, spec, arguments)
             for key in keys_of(spec, arguments):
                 database = context.keyspace.state.find_database(context.database.index, key)
                 if database is not None:
-                    database.prepare(key, need, is_written=Flag.READONLY not in spec.flags)
+                    database.prepare(key, need, whole, is_written=Flag.READONLY not in spec.flags)
+
+
+def _kinds_of_script(
+    context: Context, spec: CommandSpec, arguments: list[bytes]
+) -> Container[int]:
+    if not spec.name.startswith("eval"):
+        return ()
+    return context.server.scripts.whole_kinds(arguments[1], is_digest="sha" in spec.name)
 
 
 @command(

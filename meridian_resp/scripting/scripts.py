@@ -213,6 +213,19 @@ class Scripts:
         script = self._scripts.get(digest.decode("latin-1").lower())
         return None if script is None else script.source
 
+    def whole_kinds(self, given: bytes, *, is_digest: bool) -> frozenset[int]:
+        digest = (
+            given.decode("latin-1").lower()
+            if is_digest
+            else hashlib.sha1(given, usedforsecurity=False).hexdigest()
+        )
+        script = self._scripts.get(digest)
+        if script is None:
+            return frozenset() if is_digest else kinds_needed_whole(given, self._context.commands)
+        if script.whole_kinds is None:
+            script.whole_kinds = kinds_needed_whole(script.source, self._context.commands)
+        return script.whole_kinds
+
     def has(self, digest: bytes) -> bool:
         return digest.decode("latin-1").lower() in self._scripts
 
@@ -312,7 +325,7 @@ class Scripts:
         context = self._context
         if script.whole_kinds is None:
             script.whole_kinds = kinds_needed_whole(script.source, context.commands)
-        # In a transaction, a load stalls all clients, so it is left to the command that needs it.
+        # In a transaction, a load stalls all clients. EXEC has loaded what it could predict.
         whole = () if context.server.is_in_transaction else script.whole_kinds
         for key in command[3 : 3 + key_count]:
             context.database.prepare(key, Need.UNKNOWN, whole, is_written=not is_read_only)

@@ -35,6 +35,9 @@ class ScriptPort(Protocol):
     def source(self, digest: bytes) -> bytes | None:
         """Returns the source of a stored script."""
 
+    def whole_kinds(self, given: bytes, *, is_digest: bool) -> frozenset[int]:
+        """Returns the kinds of collections that a script loads; none if it cannot run."""
+
     def has(self, digest: bytes) -> bool:
         """Returns whether a script is stored."""
 

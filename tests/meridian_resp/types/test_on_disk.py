@@ -189,6 +189,7 @@ def test_an_oversized_collection_stays_while_commands_need_it_whole(
     [
         ["EVAL return#redis.call('HKEYS',KEYS[1]) 2 h l"],
         ["EVAL return#redis.call('lrange',KEYS[1],0,-1) 2 l h"],
+        ["MULTI", "EVAL return#redis.call('HKEYS',KEYS[1]) 2 h l", "EXEC"],
         ["MULTI", "HGET h e20", "LRANGE l 0 -1", "EXEC"],
         ["MULTI", "LINDEX m 3", "LINDEX l 30", "EXEC"],
         ["MULTI", "LRANGE l 0 3", "XREVRANGE x + -", "EXEC"],
@@ -204,6 +205,12 @@ def test_a_script_or_transaction_waits_for_the_load_that_it_needs(
     assert len(server.begin(server.slow, *commands)) == len(commands) - 1
     assert server.finish(server.slow) == parsed(server.ask(server.client, *commands))[-1:]
     assert len(loads) == 1
+
+
+def test_a_transaction_waits_for_the_load_that_its_cached_script_needs(server: Server) -> None:
+    digest = server.reply("SCRIPT LOAD return#redis.call('HKEYS',KEYS[1])")
+    assert server.begin(server.slow, "MULTI", f"EVALSHA {digest} 1 h", "EXEC") == ["OK", "QUEUED"]
+    assert server.finish(server.slow) == [[60]]
 
 
 @pytest.mark.parametrize(
