@@ -41,6 +41,8 @@ READ_AHEAD_MAX = 32
 _SURPLUS_MAX = 64
 #: After this many restarts, a job runs to its end at once.
 _RESTARTS_MAX: Final = 3
+#: `keep_sorted` sorts the memtables again after this many changes.
+_UNSORTED_MAX: Final = 250
 _ELEMENT: Final = int(RecordType.ELEMENT)
 _HEADER: Final = encode_record(Record(0, type=RecordType.ELEMENT))
 _TOMBSTONE: Final = encode_tombstone(0)
@@ -95,6 +97,8 @@ class StoredElements:
         #: The results of the running command's reads.
         self.seen: dict[bytes, bytes | None] = {}
         self._has_waited = False
+        #: After `keep_sorted`, the number of changes that storage got since the last sort.
+        self._unsorted: int | None = None
 
     # --- changes ---
 
@@ -135,6 +139,10 @@ class StoredElements:
         last, applied = (0, 0) if log is None else (log.last, log.applied)
         logged += [(last, changes) for changes in self._written]
         self._written.clear()
+        if self._unsorted is not None:
+            self._unsorted += sum([len(changes) for index, changes in logged if index <= applied])
+            if self._unsorted > _UNSORTED_MAX:
+                finish(self.keep_sorted())
         if logged and logged[-1][0] <= applied and not self._unwritten:
             logged.clear()
             overlay.clear()
@@ -218,6 +226,14 @@ class StoredElements:
         """Sorts the elements in the memtables, which the next scan would do at once."""
         while self._store.prepare_scan(self._prefix):
             yield
+
+    def keep_sorted(self) -> Steps[None]:
+        """Like `sorting`, and sorts later changes soon after storage gets them.
+
+        Lists and streams need this, because most of their commands scan and cannot wait for it.
+        """
+        yield from self.sorting()
+        self._unsorted = 0
 
     def wait_until_sorted(self) -> None:
         """Raises NotInMemory for `sorting`, but not twice in a row: writers may be faster."""

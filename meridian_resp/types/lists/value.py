@@ -220,7 +220,7 @@ class List(Collection):
 
     @classmethod
     def open(cls, stored: StoredElements, summary: Summary) -> Steps[List]:
-        yield from ()
+        yield from stored.keep_sorted()
         return _ListPart(stored, summary)
 
     def free(self, count: int) -> bool:

@@ -333,7 +333,7 @@ class Stream(Collection):
     @classmethod
     def open(cls, stored: StoredElements, summary: Summary) -> Steps[Stream]:
         """Loads all records except the entries."""
-        yield from stored.sorting()
+        yield from stored.keep_sorted()
         made, start = _StreamPart(), _STATE
         while True:
             part = list(islice(stored.scan(start, ALL_ELEMENTS[1]), stored.slice_length))

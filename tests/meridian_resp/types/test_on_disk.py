@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
 import pytest
 import trio
+from sortedcontainers import SortedList
 
 from meridian_resp.config.choices import Permission
 from meridian_resp.keyspace import slices, stored_elements
@@ -17,6 +18,7 @@ from meridian_resp.keyspace.stored_elements import StoredElements
 from meridian_resp.keyspace.values import Entry, live_bytes
 from meridian_resp.server.value_loading import ValueLoading
 from meridian_resp.types.streams.stored_entries import StoredEntries
+from storage import key_order
 from storage.errors import CorruptionError
 from tests.harness.collection_model import parsed, use_small_limits
 from tests.harness.effort import effort
@@ -30,7 +32,7 @@ from tests.harness.point_commands import (
     random_commands,
     spelled,
 )
-from tests.harness.simulated_server import request
+from tests.harness.simulated_server import line, request
 from tests.meridian_resp.types.test_large_collections import Server
 
 #: No collection of `filling` fits into a quarter of it, but all their parts fit into it.
@@ -232,6 +234,38 @@ def test_long_ranges_keep_an_oversized_collection_loaded(
         server.pass_s(20)
         server.reply("PING")
     assert len(loads) == 1
+
+
+@pytest.mark.parametrize(
+    ("adding", "reading"),
+    [
+        ("RPUSH l e", "LPOP l"),
+        ("RPUSH new e", "LPOP new"),
+        ("XADD x * f v", "XREAD COUNT 1 STREAMS x 9"),
+    ],
+)
+def test_a_read_does_not_sort_many_new_elements_at_once(
+    server: Server, monkeypatch: pytest.MonkeyPatch, adding: str, reading: str
+) -> None:
+    monkeypatch.setattr(key_order, "_STEP_KEYS", 10)
+    server.reply(*[adding] * 1000)
+    for _ in range(2):
+        server.pass_s(61)
+        server.reply("PING")
+    assert not is_whole(server, adding.split()[1])
+    sorted_at_once, update = [0], SortedList.update
+
+    def note(keys: SortedList[bytes], new: Iterable[bytes]) -> None:
+        before = len(keys)
+        update(keys, new)
+        sorted_at_once[-1] += len(keys) - before
+
+    monkeypatch.setattr(SortedList, "update", note)
+    server.slow.send(line(reading))
+    while not (reply := server.slow.take()):
+        server.tick()
+        sorted_at_once.append(0)
+    assert not reply.startswith(b"-") and max(sorted_at_once) < 500
 
 
 def test_writers_do_not_restart_a_load(server: Server, loads: list[type[Collection]]) -> None:
