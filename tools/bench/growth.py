@@ -47,7 +47,7 @@ class DataType:
         adding, element: a command that adds elements, up to its key; the arguments for one.
         commands: each with its complexity in Redis. A pair joined by "+" keeps the size constant.
         long_commands: commands during which the latency of other clients is measured. The first
-            one loads the collection into the cache.
+            one begins with an empty cache.
     """
 
     name: str
@@ -237,7 +237,7 @@ def _delay(server: Server, data_type: DataType, command: str, settings: Settings
         result = clients.run_paced(packets, RATE, goes_on)
     if result.errors:
         raise BenchmarkError(f"{command}: {result.errors} errors, first: {result.first_error}")
-    name = f"{command} (loads)" if command == data_type.long_commands[0] else command
+    name = f"{command} (not cached)" if command == data_type.long_commands[0] else command
     latency = result.latencies.percentiles()
     return Delay(data_type.name, name, took_s, latency.p99_ms, latency.max_ms)
 

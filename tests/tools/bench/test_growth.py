@@ -11,4 +11,4 @@ def test_every_command_is_measured_at_every_size() -> None:
     assert all(len(cost.cpu_us) == 2 for cost in result.costs)
     assert all(delay.seconds > 0 for delay in result.delays)
     text = growth.as_text(result)
-    assert "1,500" in text and "HGET k e0 (loads)" in text
+    assert "1,500" in text and "HGET k e0 (not cached)" in text
