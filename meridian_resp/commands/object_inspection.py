@@ -14,6 +14,7 @@ from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.commands.reading import look_up
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.collection import Collection
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.keyspace.watches import key_version
 from meridian_resp.protocol.numbers import parse_int64
@@ -65,6 +66,8 @@ def object_encoding(context: Context, arguments: list[bytes]) -> Reply:
     live = look_up(context, arguments[2])
     if live is None:
         return None
+    if not isinstance(live, bytes) and live.kind == Kind.PAGED_STRING:
+        return bulk(b"raw")  # opening it would load all pages
     value = context.database.value_of(arguments[2], live, Need.FEW_ELEMENTS)
     return bulk(encoding_of(value, context.settings).encode())
 

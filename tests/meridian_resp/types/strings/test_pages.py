@@ -92,6 +92,7 @@ def test_short_reads_load_nothing(server: Server) -> None:
     commands = (
         "STRLEN k", "GETRANGE k 4090 4100", "GETRANGE k -3 -1", "GETBIT k 99999", "TYPE k",
         "BITFIELD_RO k GET u16 32760", "BITCOUNT k 9 9000", "BITPOS k 1 -9", "MEMORY USAGE k",
+        "OBJECT ENCODING k",
     )  # fmt: skip
     cold = server.restarted()
     assert cold.begin(cold.client, *commands) == server.begin(server.client, *commands)
