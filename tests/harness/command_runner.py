@@ -45,6 +45,7 @@ class RunnerServer:
     def __init__(self, runner: CommandRunner) -> None:
         self.runner = runner
         self.cluster = None
+        self.is_in_transaction = False
         self.scripts = NoScripts()
         self.notifications = Notifications(runner)
         #: Sessions whose state changed, in order.

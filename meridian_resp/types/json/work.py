@@ -40,12 +40,16 @@ NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exis
 NO_PATH: Final = "ERR Path does not exist"
 NOT_INTEGER: Final = "Couldn't parse as integer"
 TOO_MUCH_WORK: Final = "ERR JSON path needs too much work. Use a more specific path"
+TOO_MUCH_ATOMIC_WORK: Final = f"{TOO_MUCH_WORK}, or run it outside of transactions and scripts"
 REPLY_TOO_LONG: Final = "ERR JSON reply would be too long. Use a more specific path"
 
 #: A step takes about a microsecond. A command may take `STEPS_MAX` steps, and `_STEPS_PER_BYTE`
 #: more for each byte of its documents and arguments.
 STEPS_MAX = 1_000_000
 _STEPS_PER_BYTE: Final = 4
+#: The same in a transaction or script, during which no other client is served.
+_ATOMIC_STEPS_MAX: Final = 100_000
+_ATOMIC_STEPS_PER_BYTE: Final = 1
 SLICE_STEPS = 1000
 #: Decoding or encoding this many bytes counts as a step.
 BYTES_PER_STEP: Final = 64
@@ -72,7 +76,11 @@ class Work:
         self.is_resp3 = context.session.protocol >= 3
         self.null = b"_\r\n" if self.is_resp3 else b"$-1\r\n"
         self._value_bytes_max = context.settings.value_size_max_bytes
-        self._steps_max = STEPS_MAX + _STEPS_PER_BYTE * (document_bytes + argument_bytes)
+        self._is_atomic, size = context.server.is_in_transaction, document_bytes + argument_bytes
+        if self._is_atomic:
+            self._steps_max = _ATOMIC_STEPS_MAX + _ATOMIC_STEPS_PER_BYTE * size
+        else:
+            self._steps_max = STEPS_MAX + _STEPS_PER_BYTE * size
         self._reply_bytes_left = REPLY_BYTES_MAX + document_bytes
         self._steps = 0
         self._pause_at = SLICE_STEPS
@@ -83,7 +91,7 @@ class Work:
         if self._steps < self._pause_at:
             return False
         if self._steps > self._steps_max:
-            raise CommandError(TOO_MUCH_WORK)
+            raise CommandError(TOO_MUCH_ATOMIC_WORK if self._is_atomic else TOO_MUCH_WORK)
         self._pause_at = self._steps + SLICE_STEPS
         return True
 

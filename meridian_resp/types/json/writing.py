@@ -13,7 +13,7 @@ from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, integer
 from meridian_resp.session.registry import Argument, Flag, Keys
 from meridian_resp.types.json.paths import Names, Path, parse_path
 from meridian_resp.types.json.selection import Node, outermost, root_of, select
-from meridian_resp.types.json.texts import decode
+from meridian_resp.types.json.texts import decode, encode
 from meridian_resp.types.json.value import Document
 from meridian_resp.types.json.work import (
     BYTES_PER_STEP,
@@ -34,9 +34,6 @@ if TYPE_CHECKING:
 
 GROWTH: Final = Flag.WRITE | Flag.DENYOOM
 NOT_AT_ROOT: Final = "ERR new objects must be created at the root"
-#: Each place that JSON.MERGE changes gets its own copy of the patch. Counting the copies at this
-#: rate limits their memory.
-_PATCH_BYTES_PER_STEP: Final = 4
 
 
 @json_command(
@@ -66,14 +63,17 @@ def json_merge(context: Context, arguments: list[bytes]) -> Reply:
 
     def steps(work: Work, old: Document | None) -> Steps[bytes]:
         if old is not None:
-            patch, root = work.parse(arguments[3]), root_of(old)
+            patch, root = decode(work.parse(arguments[3])), root_of(old)
             nodes = yield from select(work, path.segments, root)
+            if len(nodes) > 1:
+                # Each place gets at least this, and would take the memory before the last check.
+                least = [None]
+                yield from _merge(work, least, 0, patch)
+                work.check_size(len(nodes) * len(encode(least[0])))
             for node in nodes:
                 if isinstance(node.container, dict) and node.key not in node.container:
                     continue  # the patch has removed it from a value around it
-                yield from _merge(work, node.container, node.key, decode(patch))
-                if len(nodes) > 1 and work.spend(len(patch) // _PATCH_BYTES_PER_STEP):
-                    yield
+                yield from _merge(work, node.container, node.key, patch)
             if nodes:
                 return work.text_to_store(root.current, old)
         return (yield from _set(work, old, path, arguments[3], b""))
@@ -82,6 +82,7 @@ def json_merge(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _merge(work: Work, container: Any, key: Any, patch: Any) -> Steps[None]:
+    """Copies the objects of the patch. Its arrays are shared, because no merge changes one."""
     if work.spend():
         yield
     if not isinstance(patch, dict):

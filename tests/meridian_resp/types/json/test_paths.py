@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -13,7 +14,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.types.json import selection, work
 from meridian_resp.types.json.paths import parse_path
 from meridian_resp.types.json.texts import TOO_DEEP
-from meridian_resp.types.json.work import REPLY_TOO_LONG, TOO_MUCH_WORK
+from meridian_resp.types.json.work import REPLY_TOO_LONG, TOO_MUCH_ATOMIC_WORK, TOO_MUCH_WORK
 from tests.harness.simulated_server import request
 from tests.meridian_resp.types.json.test_commands import DOCUMENT, Client
 
@@ -143,6 +144,31 @@ def test_the_work_is_limited(path: str, monkeypatch: pytest.MonkeyPatch) -> None
     client.call("JSON.SET", "k", "$", nested(100))
     assert client.call("JSON.DEL", "k", path) == TOO_MUCH_WORK
     assert client.ask("JSON.GET k") == nested(100)
+
+
+def test_transactions_and_scripts_may_do_less_work() -> None:
+    client, path = Client(), "$..*..*..*.none"
+    client.call("JSON.SET", "k", "$", nested(75))
+    assert client.ask(f"JSON.GET k {path}") == "[]"
+    assert str(*client.ask("MULTI", f"JSON.GET k {path}", "EXEC")) == TOO_MUCH_ATOMIC_WORK
+    script = f"return redis.call('json.get', 'k', '{path}')"
+    assert client.call("EVAL", script, 0).startswith(TOO_MUCH_ATOMIC_WORK)
+    items = [{"id": number, "name": "item", "tags": ["a", "b"]} for number in range(8000)]
+    client.call("JSON.SET", "k", "$", json.dumps(items))
+    assert client.ask("MULTI", "JSON.GET k $..[?(@.id==7)].id", "EXEC") == ["[7]"]
+
+
+def test_a_merge_into_many_places_is_refused_before_it_takes_the_memory() -> None:
+    client, patch = Client(), json.dumps({"a": [[]] * 20_000})
+    client.call("JSON.SET", "k", "$", json.dumps([0] * 1000))
+    tracemalloc.start()
+    try:
+        assert "value-size-max-bytes" in client.call("JSON.MERGE", "k", "$[*]", patch)
+        assert tracemalloc.get_traced_memory()[1] < 10 << 20
+    finally:
+        tracemalloc.stop()
+    removal = json.dumps({"x" * 20_000: None})
+    assert client.call("JSON.MERGE", "k", "$[*]", removal) == "OK"
 
 
 def test_the_number_of_matches_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
