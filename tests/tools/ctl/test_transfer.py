@@ -40,8 +40,8 @@ def client_of(port: int, **options: Any) -> redis.Redis:
 
 
 @contextmanager
-def started_redis(directory: Path) -> Iterator[Server]:
-    server = redis_server(directory, "--repl-diskless-sync-delay", "0")
+def started_redis(directory: Path, *options: str) -> Iterator[Server]:
+    server = redis_server(directory, "--repl-diskless-sync-delay", "0", *options)
     server.start()
     try:
         yield server
@@ -366,6 +366,30 @@ def test_a_refused_command_ends_following(
         old.pipeline(in_transaction).set("a", 1).set("large", bytes(2 << 20)).execute()
         assert process.wait(30) == 1
         assert 'answered SET "large" with: ERR value is too long' in process.stderr.read()
+
+
+def test_a_document_that_redis_stack_empties_is_kept(new: redis.Redis, tmp_path: Path) -> None:
+    """This Redis has no JSON. It passes on SREM under that name, with a member as the path."""
+    cases = {"object": ('{"a":1}', "$.a"), "array": ("[1,2]", "$[*]"), "root": ("[1]", "$")}
+    cases |= {"legacy": ("[1]", "."), "rest": ('{"a":1,"b":2}', "a")}
+    with (
+        started_redis(tmp_path, "--rename-command", "SREM", "JSON.DEL") as server,
+        client_of(server.address.port) as old,
+    ):
+        for key, (_, path) in cases.items():
+            old.sadd(key, path)
+        with following(old, new) as process:
+            wait_following(process)
+            for key, (text, path) in cases.items():
+                new.delete(key)
+                new.execute_command("JSON.SET", key, "$", text)
+                old.pexpireat(key, FUTURE_MS + 1)
+                old.execute_command("JSON.DEL", key, path)
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == 0, process.stderr.read()
+    texts = new.execute_command("JSON.MGET", *cases, ".")
+    assert texts == [b"{}", b"[]", None, None, b'{"b":2}']
+    assert new.pexpiretime("object") == FUTURE_MS + 1
 
 
 def test_a_lost_source_ends_following(old: redis.Redis, single: redis.Redis) -> None:

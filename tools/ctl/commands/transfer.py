@@ -131,7 +131,7 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
             yield from work.run()
             _require_all(work)
             snapshot.truncate(0)
-            following = Following(server, source, backlog, work.stream_database)
+            following = Following(server, source, backlog, work)
             with _stop_request() as must_stop:
                 text = (
                     "following Redis. To switch, stop the programs that write, then press Ctrl-C"

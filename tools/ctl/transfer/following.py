@@ -17,6 +17,7 @@ from tools.connection import ConnectionLost, ErrorReply
 from tools.ctl.output import Failure, Line, plural, quoted, readable, size
 from tools.ctl.transfer.held_expiry import with_held_expiry
 from tools.ctl.transfer.server import Server, Ticker
+from tools.ctl.transfer.snapshots import Import
 from tools.ctl.transfer.source import Backlog, Source
 
 #: Replies may be large, and a server stops reading from a client that does not read them. So a
@@ -29,16 +30,25 @@ _WAIT_S: Final = 0.1
 _WITHOUT_WRITERS: Final = frozenset(
     b"PING REPLCONF SELECT MULTI EXEC DEL UNLINK PUBLISH SPUBLISH PFCOUNT".split()
 )
+#: JSON.DEL as before Redis 8, which keeps a document that becomes empty.
+_DELETE_INSIDE: Final = (
+    b"local key = KEYS[1]"
+    b" local kind, at = redis.call('json.type', key), redis.call('pexpiretime', key)"
+    b" if redis.call('json.del', key, ARGV[1]) > 0 and redis.call('exists', key) == 0 then"
+    b" redis.call('json.set', key, '$', kind == 'array' and '[]' or '{}')"
+    b" if at > 0 then redis.call('pexpireat', key, string.format('%.0f', at)) end end"
+)
 
 
 class Following:
-    """Applies the stream after a snapshot. `database` is the one that the stream begins in.
+    """Applies the stream after a snapshot.
 
     Attributes:
         interruption: why the stream ended before `run` was asked to stop; otherwise empty.
     """
 
-    def __init__(self, server: Server, source: Source, backlog: Backlog, database: int) -> None:
+    def __init__(self, server: Server, source: Source, backlog: Backlog, snapshot: Import) -> None:
+        self._keeps_empty_documents = not snapshot.is_redis_8
         self._server = server
         self._source = source
         self._backlog = backlog
@@ -47,7 +57,7 @@ class Following:
         #: command outside of a transaction.
         self._fed = self._parsed = self._complete = backlog.applied = source.offset
         self._transaction: list[list[bytes]] | None = None
-        self._batch = [self._translate([b"SELECT", b"%d" % database])]
+        self._batch = [self._translate([b"SELECT", b"%d" % snapshot.stream_database])]
         self._count = 0
         self.interruption = ""
 
@@ -155,6 +165,8 @@ class Following:
         try:
             if command[0] == b"SELECT" and not self._has_database(command[-1]):
                 raise Failure("the server does not have this database")
+            if self._keeps_empty_documents and _deletes_inside_document(command):
+                return [b"EVAL", _DELETE_INSIDE, b"1", *command[1:3]]
             return _without_limit(with_held_expiry(command, self._server.now_ms()))
         except Failure as failure:
             raise Failure(f"cannot apply {_shown(command)}: {failure}") from None
@@ -176,6 +188,11 @@ class Following:
                 if isinstance(result, (ErrorReply, hiredis.ReplyError)):
                     raise Failure(f"the server answered {_shown(sent)} with: {result}")
         self._backlog.applied = self._complete
+
+
+def _deletes_inside_document(command: list[bytes]) -> bool:
+    is_deletion = command[0] in (b"JSON.DEL", b"JSON.FORGET") and len(command) > 2
+    return is_deletion and command[2] not in (b"$", b".")
 
 
 def _without_limit(command: list[bytes]) -> list[bytes]:
@@ -201,4 +218,6 @@ def _encoded_bytes(command: list[bytes]) -> int:
 
 
 def _shown(command: list[bytes]) -> str:
+    if command[1:2] == [_DELETE_INSIDE]:
+        command = [b"JSON.DEL", command[3]]
     return " ".join([readable(command[0], 32), *map(quoted, command[1:2])])

@@ -114,6 +114,7 @@ class RdbReader:
         has_checksum: known at the end. Redis before 2.6 and `rdbchecksum no` write none.
         has_producers: known at the end. A stream has state of `XADD IDMP`, which RESTORE drops.
         stream_database: in a snapshot of a replica, the database of the commands that follow.
+        is_redis_8: whether Redis 8 or a later version has written the file.
     """
 
     def __init__(self, file: BinaryIO, payload_bytes_max: int) -> None:
@@ -121,7 +122,7 @@ class RdbReader:
         file.seek(0)
         self._file = file
         self._payload_bytes_max = payload_bytes_max
-        self.has_checksum = self.has_producers = False
+        self.has_checksum = self.has_producers = self.is_redis_8 = False
         self.stream_database = 0
         self._version = 0
         #: The bytes from offset `_start` on. `_checksum` covers those before them.
@@ -192,6 +193,8 @@ class RdbReader:
             name, value = self._string(), self._string()
             if name == b"repl-stream-db" and value.isdigit():
                 self.stream_database = int(value[:20])
+            if name == b"redis-ver":
+                self.is_redis_8 = re.match(rb"([89]|\d\d+)\.", value) is not None
         elif code == _Opcode.FREQUENCY:
             self._skip(1)
         elif code == _Opcode.IDLE_TIME:

@@ -23,7 +23,7 @@ class Import:
 
     Attributes:
         refused: the number of keys and libraries that were not imported.
-        stream_database: see `RdbReader`.
+        stream_database, is_redis_8: see `RdbReader`.
     """
 
     def __init__(self, server: Server, file: BinaryIO, *, holds_expiry: bool = False) -> None:
@@ -35,6 +35,7 @@ class Import:
         self._batch_bytes = 0
         self._total = self._keys = self._expired = self._libraries = 0
         self.refused = self.stream_database = 0
+        self.is_redis_8 = False
 
     def check(self) -> Iterator[Line]:
         """Reads the whole file, because its checksum is at the end. Raises Failure for damage."""
@@ -58,7 +59,7 @@ class Import:
             )
         if self._server.may_evict:
             notes.add("the server evicts keys above maxmemory, also imported ones")
-        self.stream_database = reader.stream_database
+        self.stream_database, self.is_redis_8 = reader.stream_database, reader.is_redis_8
         for note in sorted(notes):
             yield Line(f"note: {note}", {"event": "note", "text": note})
 
