@@ -3,12 +3,14 @@
 The tables of one state of the manifest are one point in time: they hold a prefix of the log, or of
 each group's applied entries. Nothing is copied. Compaction continues, but the files stay until the
 pin is released. docs/formats/backup.md says which records a backup has.
+
+If the memtables cannot be flushed, as on a full disk, a copy of them is read with the tables.
 """
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
-from itertools import groupby
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -17,8 +19,9 @@ from attrs import frozen
 from storage.compaction.job import InputTable
 from storage.errors import WriteRefusedError
 from storage.group_state import Slots, key_ranges
-from storage.iterators import merge_chunks
+from storage.iterators import Chunk, merge_chunks
 from storage.keys import DRAFT_MARKER, PREFIX_BYTES, SLOT_COUNT, TERMINATOR, element_prefix
+from storage.memtable import SYSTEM_SHARD, Memtable
 from storage.records import HAS_GENERATION, TOMBSTONE, generation_of
 from storage.sstable.run import SortedRun
 
@@ -27,10 +30,14 @@ if TYPE_CHECKING:
 
     from storage.compaction.installer import Installer
     from storage.group_log import GroupLog
+    from storage.manifest.version_set import Pin
     from storage.read_view import Entry
     from storage.snapshots import Snapshots
+    from storage.store import Store
     from storage.table_set import TableSet
 
+#: A flush that fails is repeated forever.
+_FLUSH_WAIT_S: Final = 10.0
 _COMMIT_WAIT_S: Final = 5.0
 _COMMIT_POLL_S: Final = 0.005
 #: Limits of a slice, which takes about half a millisecond.
@@ -44,11 +51,13 @@ class PinnedTables:
 
     Attributes:
         runs: newest first.
+        recent: records that are newer than those of the runs.
         keyspace: the keyspace id of a group; None without replication.
         system_records: of the same point in time; empty for a group.
     """
 
     runs: tuple[SortedRun, ...]
+    recent: Memtable
     slots: Slots
     keyspace: int | None
     system_records: Mapping[bytes, bytes]
@@ -83,7 +92,8 @@ class PinnedTables:
     def _newest(self) -> Iterator[Entry]:
         for part in key_ranges(self.slots):
             sources = [run.chunks(part.start, part.end, keep=False) for run in self.runs]
-            for keys, records in merge_chunks(sources):
+            recent = _chunks(self.recent.scan(part.start, part.end))
+            for keys, records in merge_chunks([recent, *sources]):
                 yield from zip(keys, records, strict=True)
 
 
@@ -97,12 +107,14 @@ class BackupSource:
 
     def __init__(
         self,
+        store: Store,
         tables: TableSet,
         installer: Installer,
         snapshots: Snapshots,
         flush: Callable[[], Awaitable[None]],
     ) -> None:
         self.pinning = 0
+        self._store = store
         self._tables = tables
         self._installer = installer
         self._snapshots = snapshots
@@ -111,16 +123,24 @@ class BackupSource:
     @asynccontextmanager
     async def pin_all(self) -> AsyncIterator[PinnedTables]:
         """Pins all that was logged before the call, on an engine without groups."""
+        pin, recent = None, Memtable()
         self.pinning += 1
         try:
-            await self._flush()
-            pin, _ = await self._installer.pin()
+            with trio.move_on_after(_FLUSH_WAIT_S), suppress(WriteRefusedError):
+                if not self._store.is_in_trouble:
+                    await self._flush()
+                    pin, _ = await self._installer.pin()
         finally:
             self.pinning -= 1
+        if pin is None:
+            newest, *sealed = self._store.memtables()
+            for memtable in (*sealed, newest):
+                recent.merge(memtable)
+            pin = self._tables.pin()
         try:
-            levels = enumerate(pin.version.levels)
-            runs = self._runs([InputTable(level, one) for level, run in levels for one in run])
-            yield PinnedTables(runs, ((0, SLOT_COUNT - 1),), None, self._tables.system_records())
+            system_records = self._tables.system_records() | recent.shards[SYSTEM_SHARD]
+            runs, slots = self._runs(_all_tables(pin)), ((0, SLOT_COUNT - 1),)
+            yield PinnedTables(runs, recent, slots, None, system_records)
         finally:
             await self._installer.unpin(pin)
 
@@ -133,14 +153,34 @@ class BackupSource:
             if trio.current_time() > deadline:
                 raise WriteRefusedError(f"partition {log.group} does not commit its writes")
             await trio.sleep(_COMMIT_POLL_S)
-        async with self._snapshots.checkpoint(log, index) as checkpoint:
-            state = checkpoint.state
-            yield PinnedTables(
-                self._runs(checkpoint.inputs), state.slots, state.counts.keyspace, {}
-            )
+        async with AsyncExitStack() as stack:
+            checkpoint, logs = None, self._store.group_logs
+            with trio.move_on_after(_FLUSH_WAIT_S), suppress(WriteRefusedError):
+                if not self._store.is_in_trouble:
+                    pinning = self._snapshots.checkpoint(log, index)
+                    checkpoint = await stack.enter_async_context(pinning)
+            if checkpoint is not None:
+                state, recent, inputs = checkpoint.state, Memtable(), checkpoint.inputs
+            elif logs.logs.get(log.group) is log and logs.replaced is not log:
+                copy = self._snapshots.freeze(log)
+                stack.push_async_callback(self._installer.unpin, copy.pin)
+                state, recent, inputs = copy.state, copy.recent, _all_tables(copy.pin)
+            else:
+                raise WriteRefusedError(f"partition {log.group} has changed during the flush")
+            yield PinnedTables(self._runs(inputs), recent, state.slots, state.counts.keyspace, {})
 
     def _runs(self, inputs: Collection[InputTable]) -> tuple[SortedRun, ...]:
         """Each table of level 0 is a run of its own, and so is each deeper level."""
         runs = groupby(inputs, lambda one: (one.level, 0 if one.level else one.table.number))
         table = self._tables.table
         return tuple([SortedRun([table(one.table.number) for one in run]) for _, run in runs])
+
+
+def _all_tables(pin: Pin) -> tuple[InputTable, ...]:
+    levels = enumerate(pin.version.levels)
+    return tuple([InputTable(level, table) for level, run in levels for table in run])
+
+
+def _chunks(entries: Iterator[Entry]) -> Iterator[Chunk]:
+    while part := list(islice(entries, _SLICE_RECORDS)):
+        yield [key for key, _ in part], [record for _, record in part]

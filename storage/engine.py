@@ -132,7 +132,7 @@ class Engine:
             store, groups, tables, compactor, installer, run_blocking, self.flush, sync,
             on_waiters=self._share_out,
         )  # fmt: skip
-        self.backups = BackupSource(tables, installer, self.snapshots, self.flush)
+        self.backups = BackupSource(store, tables, installer, self.snapshots, self.flush)
         self._durations = Durations()
         self._lock: DirectoryLock | None = None
         self._recovered_batches = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import math
 import struct
 from typing import Any
@@ -19,6 +20,7 @@ from meridian_resp.server.backups import IDLE_S, OPEN_MAX
 from meridian_resp.transfer.backups import Opened
 from storage.keys import parse_key
 from storage.records import HEADER_BYTES, Record, RecordType, decode_record, encode_record
+from tests.harness.failing_files import FailWhile
 from tests.harness.joined_servers import Client, JoinedServers, joined
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import TAG, save
@@ -93,6 +95,22 @@ async def test_a_write_at_one_is_included_once_it_is_committed(
     servers.heal()
     opened = msgspec.json.decode(*await client.replies(1), type=Opened)
     assert [record[HEADER_BYTES:] for _, record in await records_of(client, opened)] == [b"new"]
+
+
+@pytest.mark.parametrize("suffix", [".sst", ""])
+async def test_a_cluster_with_full_disks_is_backed_up(
+    servers: JoinedServers, autojump_clock: Clock, suffix: str
+) -> None:
+    client = connect(servers, 1)
+    await client.ask(f"SET {TAG} old", f"SET {{{TAG}}}gone 1", "SAVE")
+    await client.ask(f"SET {TAG} new", f"DEL {{{TAG}}}gone")
+    await trio.sleep(1)
+    for server in servers.running.values():
+        server.files.on_call = FailWhile(errno.ENOSPC, lambda _, name: suffix in name)
+    opened = await open_backup(client)
+    assert [record[HEADER_BYTES:] for _, record in await records_of(client, opened)] == [b"new"]
+    await trio.sleep(0.1)
+    assert not pins(servers, 1)
 
 
 async def test_a_leader_that_is_cut_off_opens_no_backup(

@@ -6,6 +6,7 @@ import io
 import json
 import os
 import re
+import resource
 import shutil
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -248,6 +249,25 @@ def test_a_backup_under_transactions_is_one_point_in_time(
     assert ctl(target, "restore", tmp_path / "b") == 0
     Bank.check(target, before)
     assert target.llen("{bank}journal") <= pauses[0] + 1
+
+
+def test_a_server_with_a_full_disk_is_backed_up(target: redis.Redis, tmp_path: Path) -> None:
+    with running(tmp_path / "data", *DEBUG) as server, client_of(server.port) as client:
+        fill(client)
+        client.save()
+        client.execute_command("SWAPDB 0 1")
+        client.function_load(LIBRARY.replace("one", "two"), replace=True)
+        fill_strings(client)
+        client.select(1)
+        client.ltrim("list1500", 5, 1000)
+        client.delete("text5")
+        resource.prlimit(server.process.pid, resource.RLIMIT_FSIZE, (0, 0))
+        with pytest.raises(redis.ResponseError):
+            client.set("refused", 1)
+        assert ctl(client, "backup", tmp_path / "b") == 0
+        assert ctl(target, "restore", tmp_path / "b") == 0
+        assert digest(target) == digest(client)
+        assert target.function_list() == client.function_list()
 
 
 def test_databases_that_were_added_to_the_configuration(
