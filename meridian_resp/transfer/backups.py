@@ -11,8 +11,9 @@ outlives a change of leader. Both restoring commands may be repeated after an un
 
 from __future__ import annotations
 
-import math
+import sys
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -22,22 +23,26 @@ from cluster.slots import slot_of
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument
 from meridian_resp.commands.cluster.arguments import slot_argument
 from meridian_resp.commands.declarations import KEY
+from meridian_resp.commands.long_work import compute
 from meridian_resp.errors import SYNTAX, CommandError
+from meridian_resp.keyspace.collection import ALL_ELEMENTS, Unloaded
 from meridian_resp.keyspace.large_collections import draft_marker
-from meridian_resp.keyspace.value_records import element_records, live_of
+from meridian_resp.keyspace.slices import slice_length
+from meridian_resp.keyspace.value_records import element_records
 from meridian_resp.keyspace.values import Entry, is_living
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import ONE, ZERO, Reply, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Slices
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
-from meridian_resp.types.sorted_sets.value import SortedSet
+from meridian_resp.transfer.restored import ElementCheck, checked_value
 from storage.errors import CorruptionError
 from storage.group_state import Slots
 from storage.keys import DRAFT_MARKER, element_prefix
 from storage.records import (
     HAS_GENERATION,
     HEADER_BYTES,
+    WriteBatch,
     decode_record,
     encode_record,
     is_tombstone,
@@ -47,6 +52,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from meridian_resp.keyspace.collection import ChangedElement, Element
+    from meridian_resp.keyspace.database import Database
+    from meridian_resp.keyspace.jobs import Steps
+    from meridian_resp.keyspace.store import Store
     from meridian_resp.keyspace.values import Live
     from meridian_resp.session.context import Context
 
@@ -59,6 +67,7 @@ BACKUP_COMMANDS: Final = frozenset(
 _DRAFT_LIFE_MS: Final = 24 * 3600 * 1000
 #: Table indexes keep storage keys in memory. No type has suffixes of more than 262 bytes.
 _SUFFIX_BYTES_MAX: Final = 512
+_AFTER_SUFFIXES: Final = b"\xff" * (_SUFFIX_BYTES_MAX + 1)
 _OLD_NODES: Final = (
     "ERR Backup and restore are available when all nodes of the cluster are upgraded"
 )
@@ -165,12 +174,17 @@ def restore_key(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError(_BAD_RECORD)
     live, old = _value(context, record, generation), database.peek(key)
     is_expired = not is_living(live, context.now_ms)
-    if draft and _has_draft(context, key, draft):
-        _write(context, key, draft, [(DRAFT_MARKER, None)])
-    elif draft and not is_expired:
+    has_draft = draft and _has_draft(context, key, draft)
+    if draft and not (has_draft or is_expired):
         if isinstance(old, Entry) and old.generation == draft:
             return ONE  # the command was repeated
         raise CommandError(_NO_DRAFT)
+    if isinstance(live, Entry) and isinstance(live.value, Unloaded) and not is_expired:
+        prefix = element_prefix(database.storage_key(key), draft) if draft else b""
+        steps = _checking(context.keyspace.state.store, database, prefix, live.value, elements)
+        compute(context, arguments, (), sys.maxsize if draft else len(elements), steps)
+    if has_draft:
+        _write(context, key, draft, [(DRAFT_MARKER, None)])
     if is_expired:
         context.effects.delete(database, key)
         return ZERO
@@ -195,23 +209,38 @@ def _elements(arguments: list[bytes]) -> list[Element]:
 
 def _value(context: Context, record: bytes, generation: int) -> Live:
     try:
-        if generation or len(record) < HEADER_BYTES:
+        if generation:
             decoded = decode_record(record)
             record = encode_record(attrs.evolve(decoded, generation=generation, vector=()))
-        live = live_of(record, context.keyspace.state.collections)
-    except (CorruptionError, OverflowError):
-        raise CommandError(_BAD_RECORD) from None
-    if is_tombstone(record) or not (isinstance(live, bytes) or _is_possible(live)):
-        raise CommandError(_BAD_RECORD)
-    return live
+        return checked_value(record, context.keyspace.state.collections)
+    except CorruptionError as error:
+        raise CommandError(f"{_BAD_RECORD}: {error.detail}") from None
 
 
-def _is_possible(entry: Entry) -> bool:
-    """Checks what `live_of` takes for granted in the server's own records."""
-    value = entry.value
-    if isinstance(value, SortedSet) and any(map(math.isnan, value.scores.values())):
-        return False
-    return entry.expire_at_ms <= INT64_MAX and (isinstance(value, bytes) or len(value) > 0)
+def _checking(
+    store: Store, database: Database, prefix: bytes, unloaded: Unloaded, last: list[Element]
+) -> Steps[None]:
+    """Checks the elements of the draft with this prefix, if there is one, and the last ones."""
+    batch = WriteBatch()
+    batch.entries += element_records(prefix, last, 0)
+    records = iter(sorted(dict(batch.entries).items()))
+    if prefix:
+        start = prefix + ALL_ELEMENTS[0]
+        while store.prepare_scan(start):
+            yield
+        batch.entries[:0] = database.unapplied().entries
+        records = store.scan(start, prefix + _AFTER_SUFFIXES, batch)
+    check, skipped = ElementCheck(unloaded), len(prefix)
+    length = slice_length(unloaded.count, unloaded.content_bytes)
+    while True:
+        part = list(islice(records, length))
+        try:
+            check.add([(key[skipped:], record[HEADER_BYTES:]) for key, record in part])
+            if not part:
+                return check.finish()
+        except CorruptionError as error:
+            raise CommandError(f"{_BAD_RECORD}: {error.detail}") from None
+        yield
 
 
 def _new_version(context: Context) -> int:

@@ -160,6 +160,10 @@ class Stream(Collection):
         self.count = self.content_bytes = 0
         self.changes = None
 
+    @property
+    def has_counters(self) -> bool:
+        return _STATE in self._states
+
     def find_group(self, name: bytes) -> ConsumerGroup | None:
         return self.groups.get(tag_of(name))
 
@@ -282,7 +286,7 @@ class Stream(Collection):
             raise CorruptionError("", None, f"a stream can't be decoded: {failure}") from None
         made = cls()
         made.load(records)
-        if _STATE not in made._states:
+        if not made.has_counters:
             raise CorruptionError("", None, "a stream has no counters")
         return made
 
@@ -389,7 +393,7 @@ class _StreamPart(Stream):
     def attach(self, stored: StoredElements, summary: Summary) -> None:
         """Adds the entries, after all other records were loaded."""
         count, start = summary.count - self.count, summary.bounds[0]
-        if count < 0 or _STATE not in self._states or (count > 0) != start.startswith(_ENTRY):
+        if count < 0 or not self.has_counters or (count > 0) != start.startswith(_ENTRY):
             raise CorruptionError("", None, "a stream does not match its summary")
         entries = StoredEntries(stored, count, id_of(start[1:]), self.last_id, _has_pairs)
         self._stored_entries, self.entries = entries, cast(Timeline, entries)

@@ -211,6 +211,18 @@ async def test_a_key_is_not_created_without_its_elements(
     assert await client.ask(f"EXISTS {TAG}") == 0
 
 
+async def test_a_draft_that_lacks_elements_does_not_become_a_key(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    record, elements = await large_value(servers, f"HSET {TAG} {FIELDS}")
+    client = connect(servers, 4)
+    draft = await client.ask(request("MERIDIAN", "RESTORE-ELEMENTS", TAG, 0, *elements[4:]))
+    last = "MERIDIAN", "RESTORE-KEY", TAG, draft, record
+    assert "199 elements" in str(await client.ask(request(*last, *elements[:2])))
+    assert await client.ask(f"EXISTS {TAG}") == 0
+    assert await client.ask(request(*last, *elements[:6])) == 1
+
+
 async def test_a_value_that_no_command_can_create_is_refused(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:

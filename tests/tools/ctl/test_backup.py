@@ -471,6 +471,30 @@ def test_records_that_cannot_be_restored_are_refused(entries: list[tuple[bytes, 
         Contents(((0, 13000),), [0]).add(msgspec.msgpack.encode(entries))
 
 
+@pytest.mark.parametrize("key", [b"hash1500", b"stream", b"dense", b"sparse"])
+def test_a_lost_element_is_found_before_anything_is_written(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture, key: bytes
+) -> None:
+    fill(source)
+    fill_strings(source)
+    source.delete(*set(source.keys()) - {key})
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    manifest = read_manifest(str(tmp_path / "b"))
+    (part,) = manifest.parts
+    entries = [x for one, _ in read_blocks(str(tmp_path / "b"), part) for x in decode_block(one)]
+    with (tmp_path / part.name).open("wb") as file:
+        writer = PartWriter(file, part.slots, part.keyspaces, 0)
+        writer.add(msgspec.msgpack.encode(entries[:1] + entries[2:]))
+        with pytest.raises(CorruptionError, match="instead of"):
+            writer.finish()
+        writer.contents._check = None  # as an earlier build
+        write_manifest(str(tmp_path), msgspec.structs.replace(manifest, parts=[writer.finish()]))
+    assert main(["verify", str(tmp_path)]) == 1
+    assert f'the key "{key.decode()}" is damaged' in capsys.readouterr().out
+    assert ctl(target, "restore", tmp_path) == 1
+    assert not target.dbsize()
+
+
 def test_the_documented_example() -> None:
     manifest, block = read_manifest(str(GOLDEN)), hex_example("backup.md", "block")
     assert decode_block(block) == [(FOO, encode_string(1_700_000_000_000 << 16 | 1, b"bar"))]

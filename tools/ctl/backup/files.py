@@ -10,19 +10,21 @@ import hashlib
 import os
 import struct
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Annotated, BinaryIO, Final
 
 import msgspec
 import zstandard
 
-from meridian_resp.keyspace.value_records import live_of
+from meridian_resp.keyspace.collection import Element, Unloaded
+from meridian_resp.transfer.restored import ElementCheck, checked_value
 from meridian_resp.types import collection_classes
 from storage.codec import checksum
 from storage.errors import CorruptionError
 from storage.group_state import Slots, other_slots
 from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
 from storage.read_view import Entry
-from storage.records import HEADER_BYTES, RecordType, generation_of, is_tombstone
+from storage.records import HEADER_BYTES, RecordType, generation_of
 from tools.ctl.output import Failure, quoted
 
 FORMAT: Final = 1
@@ -182,6 +184,9 @@ class Contents:
         self._last = self._name = b""
         #: The prefix of the elements of the last key; empty if it has none.
         self._prefix = b""
+        self._check: ElementCheck | None = None
+        #: The elements that `_check` has not got yet.
+        self._elements: list[Element] = []
 
     def add(self, block: bytes) -> None:
         """Raises CorruptionError."""
@@ -191,13 +196,33 @@ class Contents:
                 raise self._error("is followed by a short record, or by one out of order")
             self._last = key
             if not (self._prefix and key.startswith(self._prefix)):
+                self.end_key()
                 self._add_key(key, record)
-            elif record[0] != _ELEMENT or key[len(self._prefix) :][:1] <= DRAFT_MARKER:
+                continue
+            suffix = key[len(self._prefix) :]
+            if record[0] != _ELEMENT or suffix[:1] <= DRAFT_MARKER:
                 raise self._error("has a malformed element")
+            self._elements.append((suffix, record[HEADER_BYTES:]))
+        self._check_elements(is_last=False)
         counts.records += len(entries)
         counts.block_bytes_max = max(counts.block_bytes_max, len(block))
         longest = max([len(record) for _, record in entries], default=0)
         counts.record_bytes_max = max(counts.record_bytes_max, longest)
+
+    def end_key(self) -> None:
+        """Must be called after the last block. Raises CorruptionError."""
+        self._check_elements(is_last=True)
+        self._check = None
+
+    def _check_elements(self, *, is_last: bool) -> None:
+        if self._check is not None:
+            elements, self._elements = self._elements, []
+            try:
+                self._check.add(elements)
+                if is_last:
+                    self._check.finish()
+            except CorruptionError as error:
+                raise self._error(f"is damaged: {error.detail}") from None
 
     def _add_key(self, key: bytes, record: bytes) -> None:
         parsed, counts = parse_key(key), self.counts
@@ -210,11 +235,11 @@ class Contents:
             if not any(first <= self.slot <= last for first, last in self._slots):
                 raise self._error("belongs to another part")
         try:
-            live_of(record, self._collections)
+            live = checked_value(record, self._collections)
         except CorruptionError as error:
             raise self._error(f"is damaged, or needs a newer meridian-ctl ({error})") from None
-        if is_tombstone(record):
-            raise self._error("is deleted")
+        if not isinstance(live, bytes) and isinstance(live.value, Unloaded):
+            self._check = ElementCheck(live.value)
         generation = generation_of(record)
         self._prefix = element_prefix(key, generation) if generation else b""
         counts.keys[database] += 1
@@ -247,7 +272,8 @@ class PartWriter:
             self._hash.update(piece)
 
     def finish(self) -> Part:
-        """Fsyncs the file."""
+        """Fsyncs the file. Raises CorruptionError."""
+        self.contents.end_key()
         self._file.flush()
         os.fsync(self._file.fileno())
         return Part(
@@ -296,10 +322,18 @@ def check_part(directory: str, part: Part) -> Iterator[int]:
     """Checks every byte and record; yields the sizes of the pieces. Raises CorruptionError."""
     contents = Contents(part.slots, part.keyspaces)
     for block, size in read_blocks(directory, part):
-        try:
+        with _naming(part):
             contents.add(block)
-        except CorruptionError as error:
-            raise CorruptionError(part.name, None, error.detail) from None
         yield size
+    with _naming(part):
+        contents.end_key()
     if contents.counts != part.counts:
         raise CorruptionError(part.name, None, "its counts differ from those of the manifest")
+
+
+@contextmanager
+def _naming(part: Part) -> Iterator[None]:
+    try:
+        yield
+    except CorruptionError as error:
+        raise CorruptionError(part.name, None, error.detail) from None

@@ -100,7 +100,9 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
 
 @contextmanager
 def _target(options: argparse.Namespace, manifest: Manifest) -> Iterator[Server]:
-    with connect(options, timeout_s=TIMEOUT_S) as connection:
+    # The server reads all elements of a key once more before it answers, in about 15 us each.
+    checking_s = max([part.counts.records for part in manifest.parts]) / 10_000
+    with connect(options, timeout_s=TIMEOUT_S + checking_s) as connection:
         server = Server(connection, Pace())
         check_fit(manifest, server)
         if not options.replace:
