@@ -517,8 +517,11 @@ class Node:
 
     def finish_now(self, steps: Iterable[None]) -> None:
         for _ in steps:
-            if self.serving is not None:
-                self.serving.keep_alive()
+            self.keep_alive()
+
+    def keep_alive(self) -> None:
+        if self.serving is not None:
+            self.serving.keep_alive()
 
     def execute_queued(self, session: Session) -> bytes:
         self.is_in_transaction = True

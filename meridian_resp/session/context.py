@@ -131,6 +131,9 @@ class ServerPort(Protocol):
     def finish_now(self, steps: Iterable[None]) -> None:
         """Runs all slices without serving clients, but sends keepalives to other nodes."""
 
+    def keep_alive(self) -> None:
+        """Keeps other nodes from electing new leaders during long work. May be called often."""
+
     def execute_queued(self, session: Session) -> bytes:
         """Runs the queued commands of the session as a transaction; returns the reply of EXEC."""
 

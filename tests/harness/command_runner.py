@@ -55,6 +55,8 @@ class RunnerServer:
         """Records the session."""
         self.changed.append(session)
 
+    def keep_alive(self) -> None: ...
+
     def execute_queued(self, session: Session) -> bytes:
         """Run the queue as the server does."""
         queue, session.queue = session.queue or [], None

@@ -143,6 +143,8 @@ def run(
 
     Most commands end in their first slice, and do not need a job.
     """
+    # The first slice may take 70 ms, and a tick may run dozens of such commands.
+    context.server.keep_alive()
     document_bytes = sum([len(one.text) for one in documents.values() if one is not None])
     steps = start(Work(context, document_bytes, sum(map(len, arguments))))
     try:

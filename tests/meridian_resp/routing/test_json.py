@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from msgspec.structs import replace
 from trio.abc import Clock
 
@@ -50,3 +51,20 @@ async def test_no_document_is_created_before_all_nodes_can_read_it(
     ):
         assert await servers.ask(4, command) == OLD_NODES
     assert await servers.ask(4, "DBSIZE") == 0
+
+
+@pytest.mark.parametrize("way", ["pipeline", "transaction", "script"])
+async def test_the_leader_sends_keepalives_between_commands(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    """Each decodes its whole document. A few large ones take longer than `election-timeout`."""
+    await servers.ask(1, f"JSON.SET {A} $ [0]")
+    calls: list[None] = []
+    monkeypatch.setattr(servers[1].serving, "keep_alive", lambda: calls.append(None))
+    if way == "script":
+        script = "for i = 1, 5 do redis.call('json.numincrby', KEYS[1], '[0]', 1) end"
+        await servers.ask(1, request("EVAL", script, 1, A))
+    else:
+        commands = [f"JSON.NUMINCRBY {A} [0] 1"] * 5
+        await servers.ask(1, *(commands if way == "pipeline" else ["MULTI", *commands, "EXEC"]))
+    assert len(calls) >= 5
