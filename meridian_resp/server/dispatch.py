@@ -59,6 +59,8 @@ logger = logging.getLogger(__name__)
 TURN_OUTPUT_BYTES_MAX: Final = 1 << 20
 #: Only replies larger than this count towards `TURN_OUTPUT_BYTES_MAX`.
 _BIG_REPLY_BYTES: Final = 16384
+#: A long transaction must not make the followers of this node elect another leader.
+_COMMANDS_PER_KEEPALIVE: Final = 8
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
 #: Commands that MULTI does not queue.
@@ -540,6 +542,8 @@ class Dispatcher:
             replies.append(session.encode(outcome))
             if refusal := self._keyspace.limit_transaction():
                 raise CommandError(refusal)
+            if not len(replies) % _COMMANDS_PER_KEEPALIVE:
+                self._context.server.keep_alive()
         return b"*%d\r\n%b" % (len(replies), b"".join(replies))
 
     def complete(

@@ -305,3 +305,13 @@ async def test_a_half_closed_client_gets_the_replies_before_its_blocking_command
     assert await servers.ask(1, f"LLEN {A}") == 0
     assert client.socket.take() == b"$3\r\njob\r\n*-1\r\n"
     assert client.socket.is_closed
+
+
+async def test_the_leader_sends_keepalives_during_a_long_transaction(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise its followers would elect another leader, and EXEC would fail."""
+    calls: list[None] = []
+    monkeypatch.setattr(servers[1].serving, "keep_alive", lambda: calls.append(None))
+    await servers.ask(1, "MULTI", *[f"INCR {A}"] * 200, "EXEC")
+    assert len(calls) >= 10 and await servers.ask(4, f"GET {A}") == "200"
