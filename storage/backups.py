@@ -10,7 +10,7 @@ If the memtables cannot be flushed, as on a full disk, a copy of them is read wi
 from __future__ import annotations
 
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -24,6 +24,7 @@ from storage.keys import DRAFT_MARKER, PREFIX_BYTES, SLOT_COUNT, TERMINATOR, ele
 from storage.memtable import SYSTEM_SHARD, Memtable
 from storage.records import HAS_GENERATION, TOMBSTONE, generation_of
 from storage.sstable.run import SortedRun
+from storage.wal.log_state import log_state
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
@@ -54,6 +55,7 @@ class PinnedTables:
         recent: records that are newer than those of the runs.
         keyspace: the keyspace id of a group; None without replication.
         system_records: of the same point in time; empty for a group.
+        log_offset: without replication, the tables have exactly the log up to this offset.
     """
 
     runs: tuple[SortedRun, ...]
@@ -61,6 +63,7 @@ class PinnedTables:
     slots: Slots
     keyspace: int | None
     system_records: Mapping[bytes, bytes]
+    log_offset: int = 0
 
     def slices(self, keyspaces: Collection[int]) -> Iterator[list[Entry]]:
         """Yields the live records of these keyspaces. A slice may be empty.
@@ -89,12 +92,16 @@ class PinnedTables:
                 live, count, size = [], 0, 0
         yield live
 
-    def _newest(self) -> Iterator[Entry]:
-        for part in key_ranges(self.slots):
-            sources = [run.chunks(part.start, part.end, keep=False) for run in self.runs]
-            recent = _chunks(self.recent.scan(part.start, part.end))
-            for keys, records in merge_chunks([recent, *sources]):
+    def between(self, start: bytes, end: bytes) -> Iterator[Entry]:
+        """Yields the newest record of each key in `[start, end)`, which may be a tombstone."""
+        if start < end:
+            sources = [run.chunks(start, end, keep=False) for run in self.runs]
+            for keys, records in merge_chunks([_chunks(self.recent.scan(start, end)), *sources]):
                 yield from zip(keys, records, strict=True)
+
+    def _newest(self) -> Iterator[Entry]:
+        ranges = key_ranges(self.slots)
+        return chain.from_iterable(self.between(part.start, part.end) for part in ranges)
 
 
 class BackupSource:
@@ -129,25 +136,26 @@ class BackupSource:
             with trio.move_on_after(_FLUSH_WAIT_S), suppress(WriteRefusedError):
                 if not self._store.is_in_trouble:
                     await self._flush()
-                    pin, _ = await self._installer.pin()
+                    pin, manifest = await self._installer.pin()
+                    offset = log_state(manifest).base_offset
         finally:
             self.pinning -= 1
         if pin is None:
             newest, *sealed = self._store.memtables()
             for memtable in (*sealed, newest):
                 recent.merge(memtable)
-            pin = self._tables.pin()
+            pin, offset = self._tables.pin(), self._store.log.appended_offset
         try:
             system_records = self._tables.system_records() | recent.shards[SYSTEM_SHARD]
             runs, slots = self._runs(_all_tables(pin)), ((0, SLOT_COUNT - 1),)
-            yield PinnedTables(runs, recent, slots, None, system_records)
+            yield PinnedTables(runs, recent, slots, None, system_records, offset)
         finally:
             await self._installer.unpin(pin)
 
     @asynccontextmanager
-    async def pin_group(self, log: GroupLog) -> AsyncIterator[PinnedTables]:
-        """Pins committed data of a group, up to at least its last entry before the call."""
-        index = log.last  # at level ONE, a write is acknowledged before it is committed
+    async def pin_group(self, log: GroupLog, index: int = 0) -> AsyncIterator[PinnedTables]:
+        """Pins committed data of a group, up to at least `index`, or its last entry."""
+        index = index or log.last  # at level ONE, a write is acknowledged before it is committed
         deadline = trio.current_time() + _COMMIT_WAIT_S
         while log.applied < index:
             if trio.current_time() > deadline:
