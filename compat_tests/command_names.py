@@ -49,7 +49,7 @@ GENERIC = (
 )  # fmt: skip
 SERVER = (
     "bgsave", "command", "config", "debug", "info", "lastsave", "latency", "memory", "monitor",
-    "save", "shutdown", "slowlog", "time", "acl",
+    "save", "shutdown", "slowlog", "time", "acl", "sync", "psync", "replconf",
 )  # fmt: skip
 CLUSTER = ("cluster", "asking", "readonly", "readwrite")
 PUBSUB = (

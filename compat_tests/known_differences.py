@@ -347,10 +347,25 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "replication-protocol",
-        "SYNC, PSYNC, REPLICAOF, CONFIG SET of min-replicas-to-write, repl-* and replica-*",
-        "sends a stream of commands to replicas",
+        "REPLICAOF, FAILOVER, CONFIG SET of the options of a replica or of the backlog",
+        "can be a replica of another server",
         "returns an error",
         "Nodes of a cluster replicate records through their own logs, not commands.",
+    ),
+    KnownDifference(
+        "replica-stream",
+        "SYNC, PSYNC",
+        "continues from a backlog, and passes most commands on as they are",
+        "always sends a full snapshot, and many writes as their results, such as HSET for "
+        "HINCRBY. A cluster node sends only the snapshot",
+        "A result is the same on every replica. Each partition of a cluster has its own log.",
+    ),
+    KnownDifference(
+        "wait-for-redis-replicas",
+        "WAIT, WAITAOF",
+        "counts the replicas that have sent PSYNC",
+        "counts only nodes of the cluster",
+        "Meridian never recovers data from a Redis replica.",
     ),
     KnownDifference(
         "debug-internals",

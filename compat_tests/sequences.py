@@ -139,7 +139,7 @@ def _are_references(command: Sequence[bytes], redis: bytes, meridian: bytes) -> 
     return (command[0].upper(), redis, meridian) == (b"OBJECT", b":2\r\n", b":1\r\n")
 
 
-def _request(step: Step) -> list[Argument]:
+def request_of(step: Step) -> list[Argument]:
     return ["EVAL", _SCRIPT, 0, *step.command] if step.is_in_script else [*step.command]
 
 
@@ -159,13 +159,13 @@ class Runner:
     def run(self, sequence: list[Step]) -> None:
         """Runs the steps one at a time, then compares all keys."""
         for step in sequence:
-            replies = self._connections[step.connection].send(*_request(step))
+            replies = self._connections[step.connection].send(*request_of(step))
             self._compare(step.connection, step, *replies)
         self.compare_contents()
 
     def run_pipelined(self, sequence: list[Step]) -> None:
         """Sends all steps in one write, so that they may be logged as one batch."""
-        commands = [_request(step) for step in sequence]
+        commands = [request_of(step) for step in sequence]
         connection = self._connections[0]
         replies = connection.redis.pipeline(commands), connection.meridian.pipeline(commands)
         for step, redis, meridian in zip(sequence, *replies, strict=True):

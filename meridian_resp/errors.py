@@ -106,6 +106,7 @@ def invalid_expire(name: str) -> str:
     return f"ERR invalid expire time in '{name}' command"
 
 
+NO_REPLICAS: Final = "NOREPLICAS Not enough good replicas to write."
 OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 BUSY: Final = (
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."

@@ -282,6 +282,7 @@ def client_flags(session: Session, *, is_asking: bool = False) -> str:
     tracking = session.tracking
     letters = (
         ("O", session.is_monitor),
+        ("S", session.is_replica),
         ("P", session.is_subscriber),
         ("x", session.queue is not None),
         ("b", session.is_busy and not is_asking),

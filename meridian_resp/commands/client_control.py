@@ -33,6 +33,8 @@ SLICE_CLIENTS = 100
 
 
 def _has_type(session: Session, client_type: bytes) -> bool:
+    if session.is_replica:
+        return client_type in (b"slave", b"replica")
     return client_type == (b"pubsub" if session.is_subscriber else b"normal")
 
 

@@ -12,7 +12,7 @@ import re
 from collections.abc import Sequence
 
 _PERSISTENCE = "Meridian has its own log and tables"
-_REPLICATION = "replicas belong to a cluster, see cluster-enabled"
+_REPLICATION = "Meridian is never a replica of Redis, and its replicas always get a full snapshot"
 _FAILOVER = "the cluster chooses the leaders itself"
 _ANNOUNCED_NAMES = "clients get addresses; cluster-announce-ip can be a host name"
 _PROCESS = "Meridian runs in the foreground, under a service manager"
@@ -36,11 +36,11 @@ _NAMES_BY_REASON: dict[str, str] = {
         " aof-rewrite-incremental-fsync=yes aof-disable-auto-gc"
     ),
     _REPLICATION: (
-        "masteruser primaryuser min-replicas-max-lag=10 min-slaves-max-lag=10"
+        "masteruser primaryuser"
         " repl-backlog-size=1mb repl-backlog-ttl=3600 repl-disable-tcp-nodelay=no"
         " repl-diskless-load=disabled repl-diskless-sync=yes repl-diskless-sync-delay=5"
-        " repl-diskless-sync-max-replicas=0 repl-ping-replica-period=10"
-        " repl-ping-slave-period=10 repl-timeout=60 replica-announce-ip replica-announce-port"
+        " repl-diskless-sync-max-replicas=0"
+        " replica-announce-ip replica-announce-port"
         " replica-announced=yes replica-ignore-disk-write-errors replica-ignore-maxmemory=yes"
         " replica-lazy-flush=no replica-priority=100 replica-read-only=yes"
         " replica-serve-stale-data=yes slave-announce-ip slave-announce-port"
@@ -104,10 +104,6 @@ _NO_REPLICA = (
     "this server cannot be a replica of another one, and would accept writes of its own; remove"
     " the line, or use a cluster (cluster-enabled)"
 )
-_NO_QUORUM = (
-    "this server cannot refuse writes while replicas are missing; remove the line, or use a"
-    " cluster (cluster-enabled, consistency-default)"
-)
 _NO_NODE_TLS = (
     "connections between nodes would not be encrypted; use cluster-tls-cert-file,"
     " cluster-tls-key-file and cluster-tls-ca-cert-file instead"
@@ -117,8 +113,6 @@ _NO_NODE_TLS = (
 _REFUSED: dict[str, tuple[tuple[str, ...], str]] = {
     "replicaof": (("no one",), _NO_REPLICA),
     "slaveof": (("no one",), _NO_REPLICA),
-    "min-replicas-to-write": (("0",), _NO_QUORUM),
-    "min-slaves-to-write": (("0",), _NO_QUORUM),
     "sentinel": ((), "Meridian is not a Sentinel; a cluster needs none"),
     "tls-cluster": (("no",), _NO_NODE_TLS),
     "tls-replication": (("no",), _NO_NODE_TLS),

@@ -339,6 +339,8 @@ def _broken_in_clusters(parameters: Parameters) -> list[str]:
     ):
         if not value:
             problems.append(f"cluster-enabled needs a {name}; it is empty")
+    if parameters.min_replicas_to_write:
+        problems.append("min-replicas-to-write must be 0 in a cluster; use consistency-default")
     host = gossip_host(parameters)
     if not host:
         problems.append("cluster-enabled needs an address for other nodes: set gossip-bind")

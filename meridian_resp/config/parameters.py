@@ -196,6 +196,17 @@ class Parameters(UserParameters):
         " at once above the hard size, and after the given seconds above the soft size. 0 means"
         " no limit.",
     )
+    repl_ping_replica_period_s: int = integer("repl-ping-replica-period", 10, 1, (1 << 31) - 1,
+        Section.LIMITS, "Seconds between two PINGs to Redis replicas.",
+        aliases=("repl-ping-slave-period",))
+    repl_timeout_s: int = integer("repl-timeout", 60, 1, (1 << 31) - 1, Section.LIMITS,
+        "Seconds for which a Redis replica may stop reading its snapshot.")
+    min_replicas_to_write: int = integer("min-replicas-to-write", 0, 0, (1 << 31) - 1,
+        Section.LIMITS, "Writes are refused with fewer Redis replicas. Must be 0 in a cluster.",
+        aliases=("min-slaves-to-write",))
+    min_replicas_max_lag_s: int = integer("min-replicas-max-lag", 10, 0, (1 << 31) - 1,
+        Section.LIMITS, "Seconds for which a Redis replica counts after its last acknowledgement."
+        " 0 disables min-replicas-to-write.", aliases=("min-slaves-max-lag",))
 
     # Reactor
 

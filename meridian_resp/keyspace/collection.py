@@ -101,9 +101,9 @@ class Collection(abc.ABC):
         """The latest expiry if all elements have one; otherwise 0."""
         return 0
 
-    def remove_expired(self, now_ms: int, count: int) -> None:
-        """Removes up to `count` elements that have expired."""
-        return
+    def remove_expired(self, now_ms: int, count: int) -> list[bytes]:
+        """Removes up to `count` elements that have expired; returns their names."""
+        return []
 
     # --- introspection ---
 

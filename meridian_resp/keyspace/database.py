@@ -18,7 +18,7 @@ leave only the cached value. `Entry.fields_due_ms` then stays due, so the remova
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
@@ -228,10 +228,11 @@ class Database:
         if not isinstance(value, Collection) or not is_living(entry, state.now_ms):
             return False
         count, memory_bytes = len(value), value.memory_bytes()
-        value.remove_expired(state.now_ms, slices.SLICE_ELEMENTS)
-        if len(value) < count:
+        if fields := value.remove_expired(state.now_ms, slices.SLICE_ELEMENTS):
             self.cache_bytes += value.memory_bytes() - memory_bytes
             state.jobs.changed(self, key)
+            if state.on_fields_expired is not None:
+                state.on_fields_expired(self, key, fields)
         if key in self.changed or (self.may_write(key) and not state.is_paused):
             state.counters.expired_fields += count - len(value)
             self.follow_expiries(key, entry)
@@ -453,6 +454,8 @@ class KeyspaceState:
         self.on_disk: OnDisk[Database] = OnDisk(self)
         #: None if there are no observers, so that the write path has a single check.
         self.observers: tuple[Observer, ...] | None = None
+        #: Gets the names of expired fields, which observers do not.
+        self.on_fields_expired: Callable[[Database, bytes, list[bytes]], None] | None = None
         self.now_ms = 0
         self.version = 0
         #: Whether the log accepts appends. If not, reading an expired key does not delete it,

@@ -20,7 +20,14 @@ import attrs
 
 from meridian_resp.commands.arguments import integer_argument, shown
 from meridian_resp.commands.needs import kinds_needed_whole
-from meridian_resp.errors import BUSY, BUSY_FUNCTION, OUT_OF_MEMORY, CommandError, writes_refused
+from meridian_resp.errors import (
+    BUSY,
+    BUSY_FUNCTION,
+    NO_REPLICAS,
+    OUT_OF_MEMORY,
+    CommandError,
+    writes_refused,
+)
 from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.protocol.inline import split_inline
 from meridian_resp.scripting.interpreter import LOAD_TIMEOUT, CompileError, Failure, Interpreter
@@ -355,6 +362,8 @@ class Scripts:
             return True
         if is_read_only:
             raise CommandError(READ_ONLY_CALL)
+        if self._context.server.redis_replicas.is_lacking:
+            raise CommandError(NO_REPLICAS)
         is_exceeded = self._context.keyspace.memory_limit.is_exceeded
         if is_exceeded and ScriptFlag.ALLOW_OOM not in flags:
             raise CommandError(OUT_OF_MEMORY)

@@ -96,7 +96,7 @@ class Backups:
             async with AsyncExitStack() as pin:
                 pinning = self._source.pin_all() if log is None else self._source.pin_group(log)
                 tables = await pin.enter_async_context(pinning)
-                opened = self._describe(tables)
+                opened = self.describe(tables)
                 self._open[opened.identifier] = _Backup(
                     pin.pop_all(),
                     tables.slices(opened.keyspaces),
@@ -112,7 +112,8 @@ class Backups:
         self._wakeup.ring()
         return bulk(msgspec.json.encode(opened))
 
-    def _describe(self, tables: PinnedTables) -> Opened:
+    def describe(self, tables: PinnedTables) -> Opened:
+        """Returns the databases and libraries of pinned tables. Raises CommandError."""
         context, records = self._context, tables.system_records
         port = context.server.cluster
         cluster_map = None if port is None else port.map()

@@ -40,6 +40,13 @@ def needs_memory(session: Session, spec: CommandSpec) -> bool:
     return Flag.DENYOOM in spec.flags
 
 
+def needs_replicas(session: Session, spec: CommandSpec) -> bool:
+    """Returns whether `min-replicas-to-write` applies. Scripts are checked when they write."""
+    if spec.name == "exec":
+        return any(Flag.WRITE in queued.flags for queued, _ in session.queue or ())
+    return Flag.WRITE in spec.flags
+
+
 class Conditions:
     def __init__(self, keyspace: Keyspace, allowed: AllowedCommands) -> None:
         self._keyspace = keyspace
@@ -53,6 +60,8 @@ class Conditions:
         self.is_starting = False
         #: Why writes are refused now, or None.
         self.refusal: str | None = None
+        #: Writes are refused because of `min-replicas-to-write`.
+        self.lacks_replicas = False
         self.monitors: list[Session] = []
         #: Consistency level of requests that name none.
         self.default_level = ""
@@ -84,6 +93,10 @@ class Conditions:
     def set_out_of_memory(self, is_out: bool) -> None:
         """Sets whether commands that need memory are refused."""
         self.is_out_of_memory = is_out
+        self._derive()
+
+    def set_lacking_replicas(self, is_lacking: bool) -> None:
+        self.lacks_replicas = is_lacking
         self._derive()
 
     def set_busy(self, is_busy: bool) -> None:
@@ -158,7 +171,7 @@ class Conditions:
         """Returns whether a command must wait for the end of a pause."""
         if self._pause_until_ms <= now_ms:
             return False
-        if (runnable.spec.container or runnable.name) in _NOT_PAUSED:
+        if (runnable.spec.container or runnable.name) in _NOT_PAUSED or session.is_replica:
             return False
         if not self._pause_writes_only:
             return True
@@ -169,6 +182,7 @@ class Conditions:
     def _derive(self) -> None:
         self.is_plain = not (
             self.refusal is not None
+            or self.lacks_replicas
             or self.is_busy
             or self.is_starting
             or self.is_out_of_memory

@@ -46,6 +46,7 @@ from meridian_resp.server.listeners import Listeners
 from meridian_resp.server.long_commands import LongCommands
 from meridian_resp.server.output import Output
 from meridian_resp.server.reactor import Reactor
+from meridian_resp.server.redis_replicas import RedisReplicas
 from meridian_resp.server.saving import Saving
 from meridian_resp.server.script_calls import ScriptCalls
 from meridian_resp.server.sessions import Sessions
@@ -211,6 +212,8 @@ class Node:
         if not cluster.port.is_starting:
             self._end_start()
         self.dispatcher.restart_orphans()
+        if self.serving is not None:  # not while the node is being built
+            self.redis_replicas.follow_partitions()
         self._map_changed.ring()
         if self.keyspace.memory_limit.bytes_max:
             self.value_loading.wake()
@@ -224,6 +227,7 @@ class Node:
             keyspace.watches.forget,
             self.pubsub.forget,
             self.tracking.stop,
+            lambda session: self.redis_replicas.forget(session),
         ]
         if self.serving is not None:
             forgetting.append(self.serving.forwarding.forget)
@@ -271,6 +275,10 @@ class Node:
         )
         self.functions = FunctionLibraries(self.context, self.scripts, self.engine.sync)
         self.backups = Backups(self.engine.backups, self.context, self.functions.store)
+        self.redis_replicas: RedisReplicas = RedisReplicas(
+            self.context, self.runnables, self.conditions, self.engine, self.reactor, self.output,
+            self.backups, self.run_id,
+        )  # fmt: skip
 
     def _follow_settings(self) -> None:
         """Applies settings now and whenever CONFIG SET changes them."""
@@ -283,6 +291,7 @@ class Node:
             (("key-size-max-bytes", "transaction-size-max-bytes"), self._take_sizes),
             (("proto-max-bulk-len",), self._take_bulk_length),
             (("client-output-buffer-limit",), self._take_output_limits),
+            (("min-replicas-to-write", "min-replicas-max-lag"), self.redis_replicas.recount),
             (("notify-keyspace-events",), self._take_events),
             (CHANGEABLE_STORAGE_OPTIONS, self._take_storage_options),
         ]
@@ -345,6 +354,7 @@ class Node:
             await nursery.start(self.long_commands.run, self.turns)
             await nursery.start(self.saving.run)
             nursery.start_soon(self.backups.run)
+            nursery.start_soon(self.redis_replicas.run)
             nursery.start_soon(self.expiry.run)
             nursery.start_soon(self.value_loading.run)
             nursery.start_soon(self.beats.run)
@@ -418,13 +428,14 @@ class Node:
         self.listeners.accept_again()
         self.listeners.close_stalled()
         self.output.close_slow(now_s)
+        self.redis_replicas.beat(now_s)
         limit_s = self.settings.timeout_s
         if limit_s:
             for session in list(self.registry.all()):
                 has_work = session.is_held_up or session.is_queued_to_run or session.is_parked
                 is_patient = has_work or session.is_monitor or session.is_subscriber
                 is_idle = now_s - session.last_active_s > limit_s and not is_patient
-                if is_idle and not session.replies.has_pending:
+                if is_idle and not (session.is_replica or session.replies.has_pending):
                     self.output.close_later(session, f"idle for more than {limit_s} s")
         if self.output.closing:
             self.reactor.begin_tick()

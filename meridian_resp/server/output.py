@@ -79,7 +79,7 @@ class Output:
         ready = replies.ready
         if wait_offset is not None and ready:
             self._unsynced.append((wait_offset, session, replies.hold_tick()))
-            self._check_limits(session)
+            self.check_limits(session)
             self.send_waiting(session)
             return
         if replies.waiting or replies.has_places or not ready:
@@ -102,7 +102,7 @@ class Output:
         self.total_bytes += sent
         if sent < len(data):
             replies.give_back(memoryview(data)[sent:])
-            self._check_limits(session)
+            self.check_limits(session)
             self.update_interest(session)
         elif session.is_closing:
             self.close_later(session, session.close_reason)
@@ -130,7 +130,7 @@ class Output:
                     waiting.clear()
                     replies.size = 0
                     return only.parts[0]
-        self._check_limits(session)
+        self.check_limits(session)
         self.send_waiting(session)
         return b""
 
@@ -201,9 +201,10 @@ class Output:
         """Closes the subscribers that exceed their hard limit with the messages of this tick."""
         for session in self.dirty:
             if session.is_subscriber:
-                self._check_limits(session, sum(map(len, session.replies.ready)))
+                self.check_limits(session, sum(map(len, session.replies.ready)))
 
-    def _check_limits(self, session: Session, ready_bytes: int = 0) -> None:
+    def check_limits(self, session: Session, ready_bytes: int = 0) -> None:
+        """Enforces the limits for the waiting replies, plus `ready_bytes` that will follow."""
         limit, size = self._limit_of(session), session.replies.size + ready_bytes
         if limit.hard_bytes and size > limit.hard_bytes:
             self.close_later(session, f"output above the hard limit of {limit.hard_bytes} bytes")
@@ -211,6 +212,8 @@ class Output:
             self._slow[session] = None
 
     def _limit_of(self, session: Session) -> BufferLimit:
+        if session.is_replica:
+            return self.limits.replica
         return self.limits.pubsub if session.is_subscriber else self.limits.normal
 
     def update_interest(self, session: Session) -> None:

@@ -114,6 +114,8 @@ class Reactor:
         self._events_max = EVENTS_MAX
         #: Set with `appendfsync always`: all replies wait for an fsync.
         self.waits_for_sync = False
+        #: `Keyspace.commit`, or a function that calls it while there are Redis replicas.
+        self.commit_keyspace = self._keyspace.commit
 
     # --- the loop ---
 
@@ -324,7 +326,7 @@ class Reactor:
             self._cluster.commit()
             return None
         try:
-            has_written = self._keyspace.commit() is not None
+            has_written = self.commit_keyspace() is not None
         except StorageError as failure:
             self._tracking.take_changes()
             self._fail_tick(failure)

@@ -215,6 +215,8 @@ class ScriptCalls:
         refusal = self._conditions.refusal
         if refusal is not None and runnable.is_write and not run.has_written:
             return errors.writes_refused(refusal)
+        if self._conditions.lacks_replicas and runnable.is_write:
+            return errors.NO_REPLICAS
         if self._router is not None:
             try:
                 self._router.check_call(self._client, runnable.spec, arguments, self._slot)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.registry import CommandSpec, CommandTable
     from meridian_resp.session.script_port import FunctionPort, ScriptPort
-    from meridian_resp.session.session import Origin, Session
+    from meridian_resp.session.session import Origin, ReplicaState, Session
     from meridian_resp.session.slow_log import SlowLog
     from meridian_resp.session.statistics import ServerStatistics
     from meridian_resp.session.tracking import Tracking
@@ -54,6 +54,25 @@ class BackupPort(Protocol):
         """Returns the reply of BACKUP-READ."""
 
 
+class ReplicaPort(Protocol):
+    """The clients that have sent SYNC or PSYNC, and the stream of commands that they get."""
+
+    #: The id of the stream, and its length so far.
+    identifier: str
+    offset: int
+    full_syncs: int
+
+    @property
+    def is_lacking(self) -> bool:
+        """Whether writes are refused because of `min-replicas-to-write`."""
+
+    def sessions(self) -> list[Session]:
+        """Returns the replicas, oldest first."""
+
+    def attach(self, session: Session, state: ReplicaState) -> None:
+        """Makes a client without unsent replies a replica. Raises CommandError."""
+
+
 class ServerPort(Protocol):
     """The functions of the server for commands."""
 
@@ -76,6 +95,10 @@ class ServerPort(Protocol):
     @property
     def backups(self) -> BackupPort:
         """The open backups."""
+
+    @property
+    def redis_replicas(self) -> ReplicaPort:
+        """The replicas in the sense of Redis, which are not nodes of a cluster."""
 
     @property
     def notifications(self) -> MissObserver:

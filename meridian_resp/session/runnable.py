@@ -109,6 +109,15 @@ class AllowedCommands:
             self._parts[permissions] = part
         return part
 
+    def replace(self, table: dict[bytes, Runnable]) -> None:
+        """Changes the table and its parts in place, because sessions refer to them."""
+        self._table.clear()
+        self._table.update(table)
+        for permissions, part in self._parts.items():
+            part.clear()
+            allows = permissions.always_allows
+            part.update({name: one for name, one in table.items() if allows(one.spec)})
+
     def find(self, session: Session, arguments: list[bytes]) -> Runnable | None:
         """Returns a command of the table if a key pattern of a restricted user allows the call."""
         runnable, permissions = self._table.get(arguments[0]), session.permissions

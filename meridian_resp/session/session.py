@@ -108,6 +108,28 @@ class TrackingClient:
     awaited: list[PendingReply] = attrs.Factory(list)
 
 
+@attrs.define(eq=False)
+class ReplicaState:
+    """What a client has sent with REPLCONF, and how far its SYNC or PSYNC has got.
+
+    Attributes:
+        host, port: where it says that it listens.
+        is_rdb_only: it wants no commands after the RDB file.
+        is_online: it has got the file.
+        offset: the last one that it has acknowledged.
+    """
+
+    host: str = ""
+    port: int = 0
+    is_psync: bool = False
+    is_rdb_only: bool = False
+    wants_keys: bool = True
+    wants_functions: bool = True
+    is_online: bool = False
+    offset: int = 0
+    acknowledged_at_s: float = 0.0
+
+
 class Session:
     """The state of a client, hashed by identity. Its times are on the monotonic clock."""
 
@@ -144,6 +166,7 @@ class Session:
         "is_queued_to_run",
         "is_reading",
         "is_readonly",
+        "is_replica",
         "is_stopped",
         "is_tls",
         "is_unix",
@@ -167,6 +190,7 @@ class Session:
         "queue_bytes",
         "queue_error",
         "read_bytes",
+        "replica",
         "replies",
         "reply_bytes",
         "reply_mode",
@@ -227,6 +251,9 @@ class Session:
         self.is_no_evict = False
         self.is_no_touch = False
         self.is_monitor = False
+        #: It has sent SYNC or PSYNC. `replica` is also set by REPLCONF.
+        self.is_replica = False
+        self.replica: ReplicaState | None = None
         #: Commands queued by MULTI; None outside a transaction.
         self.queue: list[tuple[CommandSpec, list[bytes]]] | None = None
         #: Estimated memory of the commands that were sent for `queue`.

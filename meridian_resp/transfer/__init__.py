@@ -5,4 +5,4 @@ from __future__ import annotations
 from typing import Final
 
 #: Modules of this package that declare commands.
-MODULES: Final = ("commands", "migration", "backups")
+MODULES: Final = ("commands", "migration", "backups", "replication")

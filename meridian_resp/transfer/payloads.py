@@ -102,6 +102,13 @@ class RdbType(enum.IntEnum):
     STREAM_WITH_RELEASED = 27
 
 
+class Extension(enum.Enum):
+    """Values that Redis 7.0 without modules cannot load."""
+
+    JSON = "JSON documents, which need RedisJSON"
+    FIELD_EXPIRY = "expiring fields, which need Redis 7.4"
+
+
 _Unpack = Callable[[bytes], Iterator[bytes]]
 #: The class of each type, and the decoder if all its elements are in one string.
 _COLLECTIONS: Final[dict[int, tuple[type[Collection], _Unpack | None]]] = {
@@ -142,35 +149,61 @@ def is_type_of_version(rdb_type: int, version: int) -> bool:
     return rdb_type < own or (rdb_type == own) == (version == VALKEY_VERSION)
 
 
+def extension_of(value: Collection) -> Extension | None:
+    if isinstance(value, Document):
+        return Extension.JSON
+    return Extension.FIELD_EXPIRY if value.expiring else None
+
+
 def write_payload(value: bytes | Collection) -> Steps[bytes]:
     """Encodes a value, which must not change in the meantime."""
+    version = EXPIRING_VERSION if isinstance(value, Hash) and value.expiring else RDB_VERSION
+    return (yield from with_footer((yield from write_value(value)), version))
+
+
+def write_value(value: bytes | Collection) -> Steps[list[bytes]]:
+    """Returns the pieces of a payload without its footer. The first one is the type."""
     if isinstance(value, PagedString):
         value = value.whole()
     if isinstance(value, bytes):
-        return (
-            yield from with_footer([bytes([RdbType.STRING]), encode_length(len(value)), value])
-        )
+        return [bytes([RdbType.STRING]), encode_length(len(value)), value]
     if isinstance(value, Stream):
-        return (
-            yield from with_footer([bytes([RdbType.STREAM]), *(yield from write_stream(value))])
-        )
+        return [bytes([RdbType.STREAM]), *(yield from write_stream(value))]
     if isinstance(value, Document):
-        return (yield from with_footer([bytes([RdbType.MODULE]), *write_document(value)]))
+        return [bytes([RdbType.MODULE]), *write_document(value)]
     if isinstance(value, Hash) and value.expiring:
-        pieces = [bytes([RdbType.EXPIRING_HASH]), *(yield from write_hash(value))]
-        return (yield from with_footer(pieces, EXPIRING_VERSION))
-    rdb_type, elements = _encoded_elements(value)
+        return [bytes([RdbType.EXPIRING_HASH]), *(yield from write_hash(value))]
+    rdb_type, elements = encoded_elements(value)
     pieces = [bytes([rdb_type]), encode_length(len(value))]
     count = slice_length(len(value), value.content_bytes)
     while piece := b"".join(islice(elements, count)):
         pieces.append(piece)
         yield
-    return (yield from with_footer(pieces))
+    return pieces
+
+
+def encoded_elements(value: Collection) -> tuple[RdbType, Iterator[bytes]]:
+    """For a list, a set, a sorted set, or a hash without expiring fields."""
+    if isinstance(value, List):
+        return RdbType.LIST, map(encode_string, value.elements)
+    if isinstance(value, Set):
+        return RdbType.SET, map(encode_string, value.members)
+    if isinstance(value, Hash):
+        return RdbType.HASH, (
+            encode_string(name) + encode_string(text) for name, text in value.fields.items()
+        )
+    assert isinstance(value, SortedSet), value.kind
+    scores = value.scores.items()
+    return RdbType.SORTED_SET, (encode_string(name) + _SCORE.pack(score) for name, score in scores)
 
 
 def write_libraries(codes: Iterable[bytes]) -> Steps[bytes]:
     """Encodes the payload of FUNCTION DUMP."""
-    return with_footer([bytes([_LIBRARY]) + encode_string(code) for code in codes])
+    return with_footer([*map(encode_library, codes)])
+
+
+def encode_library(code: bytes) -> bytes:
+    return bytes([_LIBRARY]) + encode_string(code)
 
 
 def with_footer(pieces: list[bytes], version: int = RDB_VERSION) -> Steps[bytes]:
@@ -346,20 +379,6 @@ def _score(text: bytes) -> float:
     if score is None or math.isnan(score):
         raise CommandError(BAD_FORMAT)
     return score + 0.0  # sorted sets have no negative zero
-
-
-def _encoded_elements(value: Collection) -> tuple[RdbType, Iterator[bytes]]:
-    if isinstance(value, List):
-        return RdbType.LIST, map(encode_string, value.elements)
-    if isinstance(value, Set):
-        return RdbType.SET, map(encode_string, value.members)
-    if isinstance(value, Hash):
-        return RdbType.HASH, (
-            encode_string(name) + encode_string(text) for name, text in value.fields.items()
-        )
-    assert isinstance(value, SortedSet), value.kind
-    scores = value.scores.items()
-    return RdbType.SORTED_SET, (encode_string(name) + _SCORE.pack(score) for name, score in scores)
 
 
 def _checksum(data: bytes, end: int) -> Steps[int]:

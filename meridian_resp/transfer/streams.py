@@ -46,13 +46,26 @@ _TIME: Final = struct.Struct("<q")
 def write_stream(stream: Stream) -> Steps[list[bytes]]:
     """Encodes a stream, which must not change in the meantime, as RDB type 19."""
     entries, nodes = stream.entries, []
-    per_node = max(1, min(_NODE_ENTRIES, _NODE_BYTES * len(stream) // stream.content_bytes))
-    remaining = iter(entries)
+    remaining, per_node = iter(entries), node_length(len(stream), stream.content_bytes)
     while items := list(islice(remaining, per_node)):
-        nodes.append(encode_string(items[0][:ID_BYTES]) + encode_string(_node(items)))
+        nodes.append(encode_node(items))
         yield
-    ids = map(_id, (stream.last_id, entries.first_id, stream.deleted_id))
-    pieces = [encode_length(len(nodes)), *nodes, encode_length(len(entries)), *ids]
+    rest = yield from write_counters_and_groups(stream, len(entries), entries.first_id)
+    return [encode_length(len(nodes)), *nodes, *rest]
+
+
+def node_length(count: int, content_bytes: int) -> int:
+    """Returns the number of entries in a node, for a stream of this size."""
+    return max(1, min(_NODE_ENTRIES, _NODE_BYTES * count // content_bytes))
+
+
+def encode_node(items: list[bytes]) -> bytes:
+    return encode_string(items[0][:ID_BYTES]) + encode_string(_node(items))
+
+
+def write_counters_and_groups(stream: Stream, count: int, first_id: int) -> Steps[list[bytes]]:
+    """Encodes what follows the nodes, which have `count` entries."""
+    pieces = [encode_length(count), *map(_id, (stream.last_id, first_id, stream.deleted_id))]
     pieces += encode_length(stream.entries_added), encode_length(len(stream.groups))
     length = slice_length(len(stream), stream.content_bytes)
     for group in stream.groups.values():

@@ -28,6 +28,16 @@ from tests.harness.command_runner import START_MS, CommandRunner, NoScripts
 T = TypeVar("T")
 
 
+class NoReplicas:
+    """`ReplicaPort` for tests of commands."""
+
+    identifier = "0" * 40
+    offset = full_syncs = 0
+
+    def sessions(self) -> list[Session]:
+        return []
+
+
 class FakeServer:
     """`ServerPort` for tests: its clients are a list, its answers are attributes."""
 
@@ -39,6 +49,7 @@ class FakeServer:
         self.pubsub = PubSub(lambda session: None, lambda: None)
         self.is_in_transaction = False
         self.scripts = NoScripts()
+        self.redis_replicas = NoReplicas()
         self.cluster: ClusterPort | None = None
         self.slot_marks = SlotMarks()
         self.cluster_events: list[Event] = []

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import redis
 
 from cluster.slots import slot_of
+from compat_tests.raw_client import Address, RawClient
 from tests.harness.cluster_processes import (
     PATIENT,
     ClusterProcess,
@@ -101,6 +104,37 @@ def test_from_a_single_server_into_a_cluster_and_back(
     single.function_flush()
     assert ctl(single, "restore", tmp_path / "cluster") == 0
     assert contents(single) == expected
+
+
+def test_redis_cli_gets_every_key_once(
+    nodes: list[ClusterProcess], single: redis.Redis, tmp_path: Path
+) -> None:
+    command = ["redis-cli", "--cluster", "backup", f"127.0.0.1:{nodes[0].port}", str(tmp_path)]
+    with emptied(nodes[0].port) as client:
+        fill(client, (0,))
+        client.mset({f"key{number}": number for number in range(1000)})
+        expected = contents(client)
+    # It is refused while the balancing of leaders goes on.
+    wait_until(lambda: not subprocess.run(command, check=False).returncode, 60, "the backup")
+    count = 0
+    for file in tmp_path.glob("*.rdb"):
+        checked = subprocess.run(["redis-check-rdb", file], check=True, capture_output=True)
+        count += int(checked.stdout.partition(b" keys read")[0].split()[-1])
+        assert ctl(single, "import", file, "--replace") == 0
+    assert contents(single) == expected and count == single.dbsize()
+
+
+def test_a_node_refuses_replicas_and_a_backup_of_other_slots(nodes: list[ClusterProcess]) -> None:
+    leader = leader_of(nodes, 9000)
+    other = next(node for node in nodes if node is not leader)
+    assert b"no stream of writes" in leader.ask("PSYNC ? -1")
+    assert b"must be 0 in a cluster" in leader.ask("CONFIG SET min-replicas-to-write 1")
+    with closing(RawClient(Address("127.0.0.1", leader.port))) as early:
+        early.do("CLUSTER", "NODES")
+        name = other.ask("CLUSTER MYID").decode()
+        assert other.ask(f"CLUSTER SETSLOT 9000 NODE {name}") == b"+OK"
+        wait_until(lambda: leader_of([leader, *nodes], 9000) is other, 60, "the slot has moved")
+        assert early.do("SYNC").startswith(b"-TRYAGAIN The slots")
 
 
 def test_a_leader_is_killed(

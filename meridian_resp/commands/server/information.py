@@ -23,6 +23,7 @@ from meridian_resp.session.registry import Argument, Flag, Group
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.session.context import Context
+    from meridian_resp.session.session import ReplicaState
     from meridian_resp.session.statistics import CommandStatistics, ServerStatistics
     from storage import StorageStatistics
 
@@ -59,6 +60,10 @@ def gather(context: Context) -> InfoState:
         ),
         system=f"{system.sysname} {system.release} {system.machine}",
         replicas=replicas_of(context),
+        stream_id=server.redis_replicas.identifier,
+        stream_offset=server.redis_replicas.offset,
+        full_syncs=server.redis_replicas.full_syncs,
+        monotonic_s=server.monotonic(),
         executable=str(Path(sys.argv[0]).absolute()),
     )
 
@@ -87,7 +92,11 @@ class InfoState:
     is_supervised: bool
     system: str
     executable: str
-    replicas: Sequence[tuple[str, int]] = ()
+    replicas: Sequence[ReplicaState] = ()
+    stream_id: str = ""
+    stream_offset: int = 0
+    full_syncs: int = 0
+    monotonic_s: float = 0.0
 
 
 def information_text(state: InfoState, sections: Sequence[str]) -> str:
@@ -249,7 +258,7 @@ def _stats(state: InfoState) -> Fields:
         ("total_net_repl_input_bytes", 0),
         ("total_net_repl_output_bytes", 0),
         ("rejected_connections", server.connections_rejected),
-        ("sync_full", 0),
+        ("sync_full", state.full_syncs),
         ("sync_partial_ok", 0),
         ("sync_partial_err", 0),
         ("expired_subkeys", server.fields_expired),
@@ -287,18 +296,21 @@ def _rates(server: ServerStatistics) -> Fields:
 
 def _replication(state: InfoState) -> Fields:
     replicas = [
-        (f"slave{index}", f"ip={host},port={port},state=online,offset=0,lag=0")
-        for index, (host, port) in enumerate(state.replicas)
+        (
+            f"slave{index}",
+            f"ip={one.host},port={one.port},state={'online' if one.is_online else 'send_bulk'},"
+            f"offset={one.offset},lag={int(state.monotonic_s - one.acknowledged_at_s)}",
+        )
+        for index, one in enumerate(state.replicas)
     ]
     return [
         ("role", "master"),
         ("connected_slaves", len(replicas)),
         *replicas,
         ("master_failover_state", "no-failover"),
-        # There is no replication stream as in Redis, so the run id stands in for its id.
-        ("master_replid", state.server.run_id),
+        ("master_replid", state.stream_id),
         ("master_replid2", "0" * 40),
-        ("master_repl_offset", 0),
+        ("master_repl_offset", state.stream_offset),
         ("second_repl_offset", -1),
         ("repl_backlog_active", 0),
         ("repl_backlog_size", 0),

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+import attrs
+
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument
 from meridian_resp.commands.cluster.picture import tls_ports
@@ -22,6 +24,7 @@ from meridian_resp.protocol.replies import (
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Outcome
 from meridian_resp.session.registry import Argument, Flag, Group
+from meridian_resp.session.session import ReplicaState
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -54,12 +57,31 @@ def time(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(1)", categories=["@admin", "@dangerous"],
 )  # fmt: skip
 def role(context: Context, arguments: list[bytes]) -> Reply:
-    """ROLE: always a master. There is no single replication stream, so all offsets are 0."""
-    nodes = [bulks([host.encode(), b"%d" % port, b"0"]) for host, port in replicas_of(context)]
-    return array([text("master"), ZERO, array(nodes)])
+    """ROLE: always a master."""
+    replicas = [
+        bulks([replica.host.encode(), b"%d" % replica.port, b"%d" % replica.offset])
+        for replica in replicas_of(context)
+        if replica.is_online
+    ]
+    return array([text("master"), integer(context.server.redis_replicas.offset), array(replicas)])
 
 
-def replicas_of(context: Context) -> list[tuple[str, int]]:
+def replicas_of(context: Context) -> list[ReplicaState]:
+    """Returns the Redis replicas. A cluster has none, and shows its connected nodes instead."""
+    if context.server.cluster is not None:
+        now_s = context.server.monotonic()
+        return [
+            ReplicaState(host, port, is_online=True, acknowledged_at_s=now_s)
+            for host, port in _connected_nodes(context)
+        ]
+    return [
+        attrs.evolve(state, host=state.host or session.address.rpartition(":")[0].strip("[]"))
+        for session in context.server.redis_replicas.sessions()
+        if (state := session.replica) is not None
+    ]
+
+
+def _connected_nodes(context: Context) -> list[tuple[str, int]]:
     """Returns the host and client port of each connected node of the cluster."""
     cluster, status = context.server.cluster, context.server.replication()
     cluster_map = None if cluster is None else cluster.map()

@@ -154,9 +154,10 @@ class Hash(Collection):
         is_complete = 0 < self.expiring == self.count
         return self._expiries.order[-1][0] if self._expiries and is_complete else 0
 
-    def remove_expired(self, now_ms: int, count: int) -> None:
-        if self._expiries is not None:
-            self.apply(dict.fromkeys(self._expiries.expired(now_ms, count)))
+    def remove_expired(self, now_ms: int, count: int) -> list[bytes]:
+        fields = [] if self._expiries is None else self._expiries.expired(now_ms, count)
+        self.apply(dict.fromkeys(fields))
+        return fields
 
     def memory_bytes(self) -> int:
         size = self.estimate(self.count, self.content_bytes)

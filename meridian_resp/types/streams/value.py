@@ -40,6 +40,8 @@ UNKNOWN: Final = -1
 
 #: The first byte of a key suffix. A state is the counters, a group or a consumer.
 _ENTRY, _STATE, _PENDING = b"\3", b"\4", b"\5"
+#: The key suffixes of entries sort before this, and all others do not.
+ENTRIES_END: Final = _STATE
 _TAG_BYTES: Final = 16
 #: Lengths of key suffixes.
 _GROUP_KEY_BYTES: Final = 1 + _TAG_BYTES
@@ -415,6 +417,13 @@ class _StreamPart(Stream):
 def tag_of(name: bytes) -> bytes:
     """Returns the 16 bytes that stand for the name of a group or consumer in records."""
     return hashlib.sha256(name).digest()[:_TAG_BYTES]
+
+
+def subject_of(suffix: bytes) -> tuple[bytes, bytes, int | None]:
+    """Returns the tags of the group and the consumer, and the id, as far as a record has them."""
+    if suffix[:1] == _STATE:
+        return suffix[1:_GROUP_KEY_BYTES], suffix[_GROUP_KEY_BYTES:], None
+    return suffix[1:-ID_BYTES], b"", id_of(suffix[-ID_BYTES:])
 
 
 def counters_record(last_id: int, deleted_id: int, entries_added: int) -> Element:

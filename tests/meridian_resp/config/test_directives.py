@@ -60,7 +60,6 @@ def test_case_does_not_matter() -> None:
         ("tls-cluster", ("yes",)),
         ("replicaof", ("db1", "6379")),
         ("slaveof", ("db1", "6379")),
-        ("min-replicas-to-write", ("1",)),
         ("sentinel", ("monitor", "mymaster", "127.0.0.1", "6379", "2")),
     ],
 )
@@ -76,7 +75,6 @@ def test_protection_that_is_not_supported_is_refused(
         ("tls-replication", ("no",)),
         ("tls-cluster", ("no",)),
         ("replicaof", ("no", "one")),
-        ("min-replicas-to-write", ("0",)),
         ("dbfilename", ("dump.rdb",)),
     ],
 )

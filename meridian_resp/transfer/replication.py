@@ -1,0 +1,106 @@
+"""SYNC, PSYNC and REPLCONF, with which a Redis replica or redis-cli asks for all data."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument, shown
+from meridian_resp.errors import NOT_IN_MULTI, SYNTAX, CommandError
+from meridian_resp.protocol.numbers import parse_int64
+from meridian_resp.protocol.replies import OK, Reply
+from meridian_resp.session.handlers import command
+from meridian_resp.session.registry import Argument, Flag, Group
+from meridian_resp.session.replies import PushedMessage
+from meridian_resp.session.session import ReplicaState
+
+if TYPE_CHECKING:
+    from meridian_resp.session.context import Context
+
+#: Unlike a reply, it does not become an error if its tick cannot be logged.
+_NO_REPLY: Final = PushedMessage(b"")
+_SYNCING: Final = Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_ASYNC_LOADING | Flag.NO_MULTI
+_HOST_BYTES_MAX: Final = 255
+
+
+@command(
+    "SYNC", arity=1, flags=_SYNCING, group=Group.SERVER, since="1.0.0",
+    summary="Sends an RDB file of all data, and then all writes as commands.", complexity="",
+)  # fmt: skip
+def sync(context: Context, arguments: list[bytes]) -> Reply:
+    """SYNC."""
+    return _attach(context, is_psync=False)
+
+
+@command(
+    "PSYNC", arity=-3, flags=_SYNCING, group=Group.SERVER, since="2.8.0",
+    summary="SYNC for a Redis replica. The resynchronization is always full.", complexity="",
+    arguments=[Argument("replicationid"), Argument("offset", "integer")],
+)  # fmt: skip
+def psync(context: Context, arguments: list[bytes]) -> Reply:
+    """PSYNC id offset."""
+    if len(arguments) > 3 and arguments[3].upper() == b"FAILOVER":
+        raise CommandError("ERR PSYNC FAILOVER can't be sent to a master.")
+    integer_argument(arguments[2])
+    return _attach(context, is_psync=True)
+
+
+def _attach(context: Context, *, is_psync: bool) -> Reply:
+    session = context.session
+    if session.is_replica or session.is_monitor:
+        return _NO_REPLY
+    if context.server.is_in_transaction:
+        raise CommandError(NOT_IN_MULTI)
+    if session.replies.ready or session.replies.waiting:
+        raise CommandError("ERR SYNC and PSYNC are invalid with pending output")
+    state = session.replica = session.replica or ReplicaState()
+    state.is_psync = is_psync
+    context.server.redis_replicas.attach(session, state)
+    return _NO_REPLY
+
+
+@command(
+    "REPLCONF", arity=-1, group=Group.SERVER, since="3.0.0", complexity="O(1)",
+    flags=Flag.ADMIN | Flag.NOSCRIPT | Flag.LOADING | Flag.STALE | Flag.ALLOW_BUSY,
+    summary="Sets the options of a replica, or acknowledges its offset.",
+    documentation_flags=["syscmd"],
+)  # fmt: skip
+def replconf(context: Context, arguments: list[bytes]) -> Reply:
+    """REPLCONF [option value ...]."""
+    if not len(arguments) % 2:
+        raise CommandError(SYNTAX)
+    session = context.session
+    state = session.replica = session.replica or ReplicaState()
+    for given, value in zip(arguments[1::2], arguments[2::2], strict=True):
+        name = given.lower()
+        if name == b"ack" and session.is_replica and (offset := parse_int64(value)) is not None:
+            state.offset = max(state.offset, offset)
+            state.acknowledged_at_s = context.server.monotonic()
+        if name in (b"ack", b"getack"):
+            return _NO_REPLY
+        _set_option(state, given, value)
+    return OK
+
+
+def _set_option(state: ReplicaState, given: bytes, value: bytes) -> None:
+    name = given.lower()
+    if name == b"listening-port":
+        state.port = integer_argument(value)
+    elif name == b"ip-address":
+        if len(value) > _HOST_BYTES_MAX:
+            raise CommandError(
+                "ERR REPLCONF ip-address provided by replica instance is too long:"
+                f" {len(value)} bytes"
+            )
+        # INFO shows it, so it must not be able to add a line or a field there.
+        state.host = "".join([chr(one) for one in value if 32 < one < 127 and one not in b",="])
+    elif name == b"rdb-only":
+        integer_argument(value)
+        refusal = "ERR value is out of range, value must between 0 and 1"
+        state.is_rdb_only = bool(bounded_integer_argument(value, 0, 1, refusal))
+    elif name == b"rdb-filter-only":
+        for word in value.split():
+            if word.lower() != b"functions":
+                raise CommandError(f"ERR Unsupported rdb-filter-only option: {shown(word)}")
+        state.wants_keys, state.wants_functions = False, bool(value.split())
+    elif name != b"capa":  # every client accepts a file whose length comes first
+        raise CommandError(f"ERR Unrecognized REPLCONF option: {shown(given)}")

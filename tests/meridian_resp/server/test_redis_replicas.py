@@ -1,0 +1,300 @@
+"""What a client gets after SYNC. compat_tests/test_replicas.py has a real Redis as the replica."""
+
+from __future__ import annotations
+
+import errno
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+import pytest
+import trio
+
+from compat_tests.raw_client import end_of_reply, parse
+from meridian_resp.server import command_stream
+from meridian_resp.server.redis_replicas import REPLICAS_MAX
+from meridian_resp.transfer.propagation import REWRITES
+from storage.records import WriteBatch, encode_tombstone
+from tests.harness.failing_files import FailWhile
+from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from trio.testing import MockClock
+
+    from storage.backups import PinnedTables
+
+
+class Replica(LiveClient):
+    """A client that has sent SYNC or PSYNC."""
+
+    head = file = rest = b""
+
+    async def read_file(self) -> None:
+        data = b""
+        with trio.fail_after(30):
+            while True:
+                await trio.sleep(0.01)
+                data += await self.take()
+                self.head, _, body = data.partition(b"$")
+                length, is_whole, body = body.partition(b"\r\n")
+                if is_whole and len(body) >= int(length):
+                    self.file, self.rest = body[: int(length)], body[int(length) :]
+                    return
+
+    async def commands(self) -> list[str]:
+        """Returns the commands since the last call, without SELECT 0."""
+        data, self.rest, commands = self.rest + await self.take(), b"", []
+        while data:
+            end = end_of_reply(data)
+            commands.append(b" ".join(parse(data[:end])).decode("latin-1"))
+            data = data[end:]
+        return [command for command in commands if command != "SELECT 0"]
+
+
+async def attach(server: SimulatedServer, command: str = "SYNC") -> Replica:
+    replica = Replica(server.io.connect())
+    replica.send(command)
+    await replica.read_file()
+    return replica
+
+
+def connect(server: SimulatedServer) -> LiveClient:
+    return LiveClient(server.io.connect())
+
+
+@pytest.fixture
+async def server() -> AsyncIterator[SimulatedServer]:
+    async with serving(repl_ping_replica_period_s=3600, value_size_max_bytes=1 << 23) as running:
+        yield running
+
+
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ("SET a 1; GET a; INCR a; LPUSH a x; SET a 2 NX; DEL b", "SET a 1; INCR a"),
+        ("SET a 1 EXAT 9999999999; INCRBYFLOAT a 0.5; GETEX a PERSIST; GETDEL a",
+         "SET a 1 PXAT 9999999999000; SET a 1.5 KEEPTTL; PERSIST a; DEL a"),
+        ("SADD s x; SPOP s; HINCRBY h f 2; ZINCRBY z 0.5 m",
+         "SADD s x; SREM s x; HSET h f 2; ZADD z 0.5 m"),
+        ("MULTI; INCR a; EXEC; MULTI; INCR a; SELECT 3; PUBLISH c m; EXEC",
+         "INCR a; MULTI; INCR a; SELECT 3; PUBLISH c m; EXEC"),
+        ("EVAL redis.call('incr','a')redis.call('incr','b')error() 0; INCR c",
+         "MULTI; INCR a; INCR b; EXEC; INCR c"),
+        ("XADD s 5-* f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c NOACK STREAMS s >",
+         "XADD s 5-0 f v; XGROUP CREATE s g 0; MULTI; XGROUP CREATECONSUMER s g c;"
+         " XGROUP SETID s g 5-0 ENTRIESREAD 1; EXEC"),
+        ("MSETEX 1 a 1; DELIFEQ a 1; HSETEX h FIELDS 1 f v; HGETDEL h FIELDS 1 f",
+         "SET a 1; DEL a; HSET h f v; HDEL h f"),
+        ("XADD s 1 f v; XDELEX s IDS 1 1", "XADD s 1-0 f v; XDEL s 1-0"),
+    ],
+)  # fmt: skip
+async def test_writes_become_commands_of_redis_7(
+    server: SimulatedServer, autojump_clock: MockClock, commands: str, expected: str
+) -> None:
+    replica = await attach(server)
+    await connect(server).ask(*commands.split("; "))
+    assert await replica.commands() == expected.split("; ")
+
+
+async def test_a_command_without_a_rule_is_sent_as_its_results(
+    server: SimulatedServer, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert set(REWRITES) <= set(server.node.runnables.by_full_name)
+    monkeypatch.setattr(command_stream, "REWRITES", {})
+    replica, client = await attach(server), connect(server)
+    await client.ask("INCR a", "RPUSH l x")
+    payload = parse(await client.ask("DUMP l")).decode("latin-1")
+    await client.ask("LPOP l", "SWAPDB 1 0", "FLUSHDB")
+    restore = f"RESTORE l 0 {payload} REPLACE ABSTTL"
+    assert await replica.commands() == ["SET a 1", restore, "DEL l", "SWAPDB 0 1", "FLUSHDB"]
+
+
+async def test_a_blocked_client_is_served_before_the_next_command(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    replica, waiting, client = await attach(server), connect(server), connect(server)
+    await waiting.ask("BLPOP l 0")
+    assert await client.ask("RPUSH l x", "LLEN l") == b":1\r\n:0\r\n"
+    assert await replica.commands() == ["RPUSH l x", "LPOP l"]
+
+
+async def test_expired_and_evicted_data_is_deleted(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client = connect(server)
+    await client.ask("SET a 1 PX 5000", "HSET h f 1 g 2", "HEXPIRE h 8 FIELDS 1 f")
+    replica = await attach(server)
+    assert replica.file.startswith(b"REDIS0012")
+    await trio.sleep(12)
+    await client.ask("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1")
+    await trio.sleep(1)
+    await client.ask("PING")
+    assert await replica.commands() == ["DEL a", "HDEL h f", "DEL h"]
+
+
+async def test_a_tick_that_cannot_be_logged_is_not_sent(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    replica, client = await attach(server), connect(server)
+    library = request("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', type)")
+    server.files.on_call = FailWhile(errno.ENOSPC, lambda _, name: name.endswith(".wal"))
+    replica.send("REPLCONF ACK 0")
+    assert (await client.ask("INCR lost", library)).count(b"cannot write to its log") == 2
+    server.files.on_call = None
+    await trio.sleep(5)
+    assert await client.ask("INCR kept") == b":1\r\n"
+    assert await replica.take() == request("SELECT", 0) + request("INCR", "kept")
+
+
+async def test_with_appendfsync_always_a_write_is_sent_after_the_fsync(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    replica, client = await attach(server), connect(server)
+    await client.ask("CONFIG SET appendfsync always")
+    server.files.on_call = FailWhile(errno.EIO, lambda operation, _: operation == "sync")
+    await client.ask("INCR a")
+    assert await replica.commands() == []
+    server.files.on_call = None
+    await trio.sleep(5)
+    assert await replica.commands() == ["INCR a"]
+
+
+async def test_the_commands_begin_where_the_file_ends(
+    server: SimulatedServer, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, client, pin_all = await attach(server), connect(server), server.engine.backups.pin_all
+
+    @asynccontextmanager
+    async def pin_between_writes() -> AsyncIterator[PinnedTables]:
+        client.send("SELECT 1", "APPEND early x")
+        await trio.sleep(1)
+        async with pin_all() as tables:
+            client.send("APPEND late x")
+            await trio.sleep(1)
+            yield tables
+
+    monkeypatch.setattr(server.engine.backups, "pin_all", pin_between_writes)
+    second = await attach(server, "PSYNC ? -1")
+    assert b"early" in second.file and b"late" not in second.file
+    stream, offset = await first.take(), int(second.head.split()[2])
+    assert stream[offset:] == second.rest + await second.take()
+    assert stream[offset:] == request("SELECT", 1) + request("APPEND", "late", "x")
+
+
+async def test_a_collection_with_a_lost_element_is_not_sent(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client, store = connect(server), server.engine.store
+    await client.ask(request("SADD", "s", *range(1000)))
+    *_, (element, _) = store.scan(b"", b"\xff")
+    batch = WriteBatch()
+    batch.put(element, encode_tombstone(server.node.keyspace.state.version + 1))
+    store.commit(batch)
+    client.send("SYNC")
+    await trio.sleep(5)
+    assert (await client.take()).lstrip().startswith(b"-ERR The snapshot has failed")
+    assert client.client.is_closed
+
+
+async def test_writes_wait_behind_a_file_that_is_read_slowly(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client = connect(server)
+    await client.ask("SETRANGE big 5000000 x", "SET a before")
+    replica = Replica(server.io.connect())
+    replica.send("PSYNC ? -1")
+    await trio.sleep(5)
+    assert server.session(replica.client).replies.size < 100_000
+    assert await client.ask("SET a after", "FLUSHALL") == b"+OK\r\n+OK\r\n"
+    await server.engine.flush()
+    await replica.read_file()
+    assert len(replica.file) > 5_000_000
+    assert b"before" in replica.file and b"after" not in replica.file
+    assert await replica.commands() == ["SET a after", "FLUSHALL"]
+
+
+@pytest.mark.parametrize("cause", ["output limit", "timeout"])
+async def test_a_replica_that_does_not_read_is_disconnected(
+    server: SimulatedServer, autojump_clock: MockClock, cause: str
+) -> None:
+    client, replica = connect(server), Replica(server.io.connect())
+    limit = request("CONFIG", "SET", "client-output-buffer-limit", "replica 100000 0 0")
+    await client.ask(limit, "CONFIG SET repl-timeout 5", "SETRANGE big 5000000 x")
+    replica.send("SYNC")
+    await trio.sleep(3)
+    assert b"flags=S" in await client.ask("CLIENT LIST TYPE replica")
+    if cause == "timeout":
+        await trio.sleep(3)
+    for _ in range(10 * (cause == "output limit")):
+        await client.ask("SET a " + "x" * 10_000)
+    assert b"connected_slaves:0" in await client.ask("INFO replication")
+    assert (
+        b"SET" in server.session(client.client).plain
+        and server.node.keyspace.state.observers is None
+    )
+
+
+@pytest.mark.parametrize("write", ["JSON.SET j $ 1", "HSETEX h EX 100 FIELDS 1 f v"])
+async def test_a_replica_gets_newer_types_only_after_a_file_with_them(
+    server: SimulatedServer, autojump_clock: MockClock, write: str
+) -> None:
+    old, feed = await attach(server, "PSYNC ? -1"), await attach(server)
+    client = connect(server)
+    await client.ask(write)
+    assert old.client.is_closed and await old.commands() == []
+    assert await feed.commands()
+    new = await attach(server, "PSYNC ? -1")
+    await client.ask(write.replace(" j $ 1", " j $ 2"))
+    assert await new.commands() and not new.client.is_closed
+
+
+async def test_a_write_that_cannot_be_described_disconnects_the_replica(
+    server: SimulatedServer, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = await attach(server, "PSYNC ? -1")
+    monkeypatch.setattr(command_stream, "describe", None)
+    assert await connect(server).ask("SADD s x") == b":1\r\n"
+    assert first.client.is_closed
+    second = await attach(server, "PSYNC ? -1")
+    assert first.head.split()[1] != second.head.split()[1]
+
+
+async def test_an_idle_replica_gets_pings_but_no_replies(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    replica, client = await attach(server), connect(server)
+    await client.ask("CONFIG SET repl-ping-replica-period 10 timeout 3")
+    await trio.sleep(25)
+    replica.send("REPLCONF ACK 14", "SYNC")
+    assert await replica.commands() == ["PING", "PING"]
+    assert b"state=online,offset=14,lag=0" in await connect(server).ask("INFO replication")
+    assert await replica.ask("ECHO x") == b"" and replica.client.is_closed
+
+
+async def test_sync_is_refused(server: SimulatedServer, autojump_clock: MockClock) -> None:
+    client = connect(server)
+    assert b"invalid with pending output" in await client.ask("PING", "SYNC")
+    await client.ask("ACL SETUSER app on nopass ~* +@all -@admin", "AUTH app x")
+    for command in ("SYNC", "PSYNC ? -1", "REPLCONF capa eof"):
+        assert (await client.ask(command)).startswith(b"-NOPERM")
+    for _ in range(REPLICAS_MAX):
+        await attach(server)
+    assert (await connect(server).ask("SYNC")).startswith(b"-TRYAGAIN")
+
+
+async def test_writes_can_require_a_replica(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client, refusal = connect(server), b"-NOREPLICAS Not enough good replicas to write."
+    await client.ask("CONFIG SET min-replicas-to-write 1")
+    assert await client.ask("INCR a", "GET a") == refusal + b"\r\n$-1\r\n"
+    assert (await client.ask("EVAL redis.call('incr','a') 0")).startswith(refusal)
+    assert (await client.ask(request("EVAL", "#!lua\nreturn 1", 0))).startswith(refusal)
+    replica = await attach(server, "PSYNC ? -1")
+    assert await client.ask("INCR a", "MULTI", "INCR a") == b":1\r\n+OK\r\n+QUEUED\r\n"
+    await trio.sleep(13)
+    assert refusal[1:] in await client.ask("EXEC")
+    replica.send("REPLCONF ACK 1")
+    await trio.sleep(2)
+    assert await client.ask("INCR a") == b":2\r\n"
