@@ -168,9 +168,6 @@ class RedisReplicas:
 
     def _follow(self, replica: _Replica) -> None:
         if not self._followers:
-            # Writes were left out. With the old id, two replicas could take each other's offsets
-            # for the same data.
-            self.identifier = f"{self._context.random.getrandbits(160):040x}"
             self._pinged_at_s = self._monotonic()
             self._reactor.commit_keyspace = self._commit
             self._stream.start()
@@ -183,6 +180,9 @@ class RedisReplicas:
             if not self._followers:
                 self._reactor.commit_keyspace = self._keyspace.commit
                 self._stream.stop()
+                # The offset no longer counts writes, so with the old id a replica that has missed
+                # them would look current.
+                self.identifier = f"{self._context.random.getrandbits(160):040x}"
 
     def _commit(self) -> int | None:
         """Calls `Keyspace.commit`, and passes the commands of the tick on if it succeeds."""
