@@ -229,6 +229,17 @@ def test_blocked_commands_expiry_and_functions_arrive(linked: Linked) -> None:
     assert writer.value("WAIT", 1, 1) == 0
 
 
+def test_a_replica_keeps_its_copy_when_a_newer_type_appears(linked: Linked) -> None:
+    linked.writer.do("SET", "kept", 1)
+    linked.attach()
+    linked.wait_caught_up()
+    linked.writer.do("JSON.SET", "document", "$", "1")
+    wait_until(lambda: "repl-json" in linked.replica.output.read_text(), WITHIN_S, "the refusal")
+    assert not linked.is_linked() and linked.reader.value("GET", "kept") == b"1"
+    linked.writer.do("DEL", "document")
+    linked.assert_equal()
+
+
 @pytest.mark.parametrize("option", ["--rdb", "--functions-rdb"])
 def test_redis_starts_from_the_file_of_redis_cli(
     linked: Linked, tmp_path: Path, option: str

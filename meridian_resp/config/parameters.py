@@ -201,6 +201,10 @@ class Parameters(UserParameters):
         aliases=("repl-ping-slave-period",))
     repl_timeout_s: int = integer("repl-timeout", 60, 1, (1 << 31) - 1, Section.LIMITS,
         "Seconds for which a Redis replica may stop reading its snapshot.")
+    repl_json: bool = switch("repl-json", False, Section.LIMITS,
+        "All Redis replicas have RedisJSON. Otherwise they are refused while there is JSON.")
+    repl_field_expiry: bool = switch("repl-field-expiry", False, Section.LIMITS,
+        "All Redis replicas are 7.4 or later. Otherwise they are refused while fields can expire.")
     min_replicas_to_write: int = integer("min-replicas-to-write", 0, 0, (1 << 31) - 1,
         Section.LIMITS, "Writes are refused with fewer Redis replicas. Must be 0 in a cluster.",
         aliases=("min-slaves-to-write",))

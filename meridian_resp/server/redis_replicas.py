@@ -25,12 +25,13 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import bulks, error
 from meridian_resp.server.command_stream import CommandStream, Tick
 from meridian_resp.session.replies import PendingReply
+from meridian_resp.transfer.payloads import Extension
 from meridian_resp.transfer.rdb_files import RdbFile
 from storage import StorageError
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from meridian_resp.server.backups import Backups
     from meridian_resp.server.conditions import Conditions
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
     from meridian_resp.session.runnable import Runnables
     from meridian_resp.session.session import ReplicaState, Session
-    from meridian_resp.transfer.payloads import Extension
     from storage.backups import PinnedTables
     from storage.engine import Engine
 
@@ -52,6 +52,7 @@ _POLL_S: Final = 0.005
 _KEEPALIVE_S: Final = 1.0
 #: A Redis that cannot load its file asks again at once, and each file costs a flush.
 _PSYNC_GAP_S: Final = 1.0
+_REFUSAL_GAP_S: Final = 5.0
 _PING: Final = bulks([b"PING"])
 _NO_STREAM: Final = (
     "ERR A cluster node sends a snapshot of its slots, but no stream of writes. Stop the programs"
@@ -132,7 +133,8 @@ class RedisReplicas:
         if len(self._replicas) >= REPLICAS_MAX:
             raise CommandError(f"TRYAGAIN This server has {REPLICAS_MAX} replicas already")
         is_in_cluster = self._context.server.cluster is not None
-        if is_in_cluster and state.is_psync and not state.is_rdb_only:
+        # Redis sends SYNC after a refused PSYNC.
+        if is_in_cluster and (state.is_psync or state.is_server) and not state.is_rdb_only:
             raise CommandError(_NO_STREAM)
         if is_in_cluster:
             self._check_slots(session)
@@ -213,9 +215,30 @@ class RedisReplicas:
 
     def _check_extensions(self, replica: _Replica) -> None:
         """A Redis replica skips a command that it does not have, but refuses such a file."""
-        if replica.state.is_psync and replica.known is not None:
+        if (replica.state.is_psync or replica.state.is_server) and replica.known is not None:
             for extension in replica.needed - replica.known:
                 self._disconnect(replica, f"it needs a new snapshot with {extension.value}")
+
+    def _measure(self, file: RdbFile, state: ReplicaState) -> Iterator[bytes]:
+        """Raises CommandError if the replica may be unable to load the file.
+
+        Redis deletes its data before it loads a file.
+        """
+        settings = self._context.settings
+        options = {
+            Extension.JSON: ("repl-json", settings.repl_json),
+            Extension.FIELD_EXPIRY: ("repl-field-expiry", settings.repl_field_expiry),
+        }
+        for _ in file.measure():
+            for extension in file.extensions if state.is_server else ():
+                name, is_allowed = options[extension]
+                if not is_allowed:
+                    self._next_psync_s = self._monotonic() + _REFUSAL_GAP_S
+                    raise CommandError(
+                        f"NOMASTERLINK This server has {extension.value}. If all replicas support"
+                        f" them, set {name} to yes"
+                    )
+            yield b""
 
     def _disconnect(self, replica: _Replica, reason: str) -> None:
         if not replica.session.is_gone:
@@ -264,7 +287,7 @@ class RedisReplicas:
 
     async def _serve(self, replica: _Replica) -> None:
         session = replica.session
-        if replica.state.is_psync:
+        if replica.state.is_psync or replica.state.is_server:
             await trio.sleep(max(self._next_psync_s - self._monotonic(), 0))
             self._next_psync_s = self._monotonic() + _PSYNC_GAP_S
         if self._keyspace.has_changes:  # neither the tables nor the stream would have them
@@ -309,7 +332,7 @@ class RedisReplicas:
             libraries if state.wants_functions else [],
             self._keyspace.state.collections,
         )
-        await self._send(session, (b"" for _ in file.measure()))
+        await self._send(session, self._measure(file, state))
         if self._context.server.cluster is not None:
             self._check_slots(session)  # a leader that was cut off has stepped down by now
         replica.known = file.extensions

@@ -114,6 +114,7 @@ class ReplicaState:
 
     Attributes:
         host, port: where it says that it listens.
+        is_server: it has sent a port, as Redis does, so the file replaces its data.
         is_rdb_only: it wants no commands after the RDB file.
         is_online: it has got the file.
         offset: the last one that it has acknowledged.
@@ -121,6 +122,7 @@ class ReplicaState:
 
     host: str = ""
     port: int = 0
+    is_server: bool = False
     is_psync: bool = False
     is_rdb_only: bool = False
     wants_keys: bool = True

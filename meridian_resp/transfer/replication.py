@@ -84,7 +84,7 @@ def replconf(context: Context, arguments: list[bytes]) -> Reply:
 def _set_option(state: ReplicaState, given: bytes, value: bytes) -> None:
     name = given.lower()
     if name == b"listening-port":
-        state.port = integer_argument(value)
+        state.port, state.is_server = integer_argument(value), True
     elif name == b"ip-address":
         if len(value) > _HOST_BYTES_MAX:
             raise CommandError(

@@ -128,6 +128,9 @@ def test_a_node_refuses_replicas_and_a_backup_of_other_slots(nodes: list[Cluster
     leader = leader_of(nodes, 9000)
     other = next(node for node in nodes if node is not leader)
     assert b"no stream of writes" in leader.ask("PSYNC ? -1")
+    with closing(RawClient(Address("127.0.0.1", leader.port))) as replica:
+        replica.do("REPLCONF", "listening-port", 6379)
+        assert replica.do("SYNC").startswith(b"-ERR A cluster node")  # Redis tries it after PSYNC
     assert b"must be 0 in a cluster" in leader.ask("CONFIG SET min-replicas-to-write 1")
     with closing(RawClient(Address("127.0.0.1", leader.port))) as early:
         early.do("CLUSTER", "NODES")

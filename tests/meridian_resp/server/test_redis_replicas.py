@@ -308,3 +308,27 @@ async def test_a_replica_that_has_missed_writes_does_not_look_current(
     assert identifier in await client.ask("INFO replication")
     await client.ask("CLIENT KILL TYPE replica")
     assert identifier not in await client.ask("SET missed 1", "INFO replication")
+
+
+@pytest.mark.parametrize("command", ["PSYNC ? -1", "SYNC"])
+@pytest.mark.parametrize(
+    ("write", "option"),
+    [("JSON.SET j $ 1", "repl-json"), ("HSETEX h EX 100 FIELDS 1 f v", "repl-field-expiry")],
+)
+async def test_redis_gets_newer_types_only_if_an_option_allows_them(
+    server: SimulatedServer, autojump_clock: MockClock, command: str, write: str, option: str
+) -> None:
+    client, (old, refused, new) = connect(server), [Replica(server.io.connect()) for _ in range(3)]
+    for replica in (old, refused, new):
+        await replica.ask("REPLCONF listening-port 6379")
+    old.send(command)
+    await old.read_file()
+    await client.ask(write)
+    assert old.client.is_closed
+    refused.send(command)
+    await trio.sleep(5)
+    reply = (await refused.take()).lstrip()
+    assert reply.startswith(b"-NOMASTERLINK") and option.encode() in reply
+    await client.ask(f"CONFIG SET {option} yes")
+    new.send(command)
+    await new.read_file()
