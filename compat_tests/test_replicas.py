@@ -270,3 +270,10 @@ def test_redis_starts_from_the_file_of_redis_cli(
 )  # fmt: skip
 def test_the_handshake_has_the_replies_of_redis(both2: Both, command: str) -> None:
     both2.do(*command.split())
+
+
+def test_a_replica_with_too_few_databases_does_not_run(linked: Linked, tmp_path: Path) -> None:
+    command = ["redis-server", "--port", str(free_port()), "--databases", "4"]
+    command += ["--replicaof", "127.0.0.1", str(linked.master.address.port)]
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=20, check=False)
+    assert b"more than 4 databases" in ended.stdout

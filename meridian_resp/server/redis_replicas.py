@@ -331,6 +331,8 @@ class RedisReplicas:
             sources if state.wants_keys else [],
             libraries if state.wants_functions else [],
             self._keyspace.state.collections,
+            # After a failed SELECT, Redis would write to the previous database.
+            len(self._keyspace.databases) if state.is_server else 0,
         )
         await self._send(session, self._measure(file, state))
         if self._context.server.cluster is not None:

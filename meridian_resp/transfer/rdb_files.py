@@ -60,6 +60,7 @@ class RdbFile:
     Args:
         sources: tables, each with the keyspace ids of its databases in their order.
         libraries: the code of the function libraries.
+        databases: if not 0, Redis refuses the file unless it has this many databases.
 
     Attributes:
         length: of the file in bytes.
@@ -71,7 +72,9 @@ class RdbFile:
         sources: Sequence[tuple[PinnedTables, Sequence[int]]],
         libraries: Iterable[bytes],
         collections: Mapping[int, type[Collection]],
+        databases: int = 0,
     ) -> None:
+        self._databases = databases
         self._sources = sources
         self._libraries = list(libraries)
         self._collections = collections
@@ -102,6 +105,8 @@ class RdbFile:
 
     def _body(self) -> Iterator[bytes]:
         """Yields parts of any size. An empty one ends a slice."""
+        if self._databases:
+            yield _DATABASE + encode_length(self._databases - 1)
         yield from map(encode_library, self._libraries)
         for tables, keyspaces in self._sources:
             indexes = {number.to_bytes(4): index for index, number in enumerate(keyspaces)}
