@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -277,3 +278,31 @@ def test_a_replica_with_too_few_databases_does_not_run(linked: Linked, tmp_path:
     command += ["--replicaof", "127.0.0.1", str(linked.master.address.port)]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=20, check=False)
     assert b"more than 4 databases" in ended.stdout
+
+
+def test_a_slow_replica_gets_the_last_writes_of_a_stopping_server(tmp_path: Path) -> None:
+    """An acknowledgement that arrives after the close would reset the connection."""
+    master = meridian_server(tmp_path)
+    master.start()
+    with ExitStack() as stack:
+        stack.callback(master.kill)
+        writer = stack.enter_context(closing(RawClient(master.address)))
+        replica = stack.enter_context(socket.socket())
+        replica.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        replica.settimeout(WITHIN_S)
+        replica.connect(("127.0.0.1", master.address.port))
+        replica.sendall(b"PSYNC ? -1\r\n")
+        wait_until(lambda: "online" in information(writer).get("slave0", ""), 20, "the file")
+        writer.pipeline([["SET", "long", "x" * 200_000], ["SET", "last", "write"]])
+        offset = int(information(writer)["master_repl_offset"])
+        with socket.create_connection(replica.getpeername(), WITHIN_S) as stopping:
+            stopping.sendall(b"SHUTDOWN\r\n")
+            assert stopping.recv(1) == b""
+        data = b""
+        while b"last" not in data:
+            replica.sendall(b"REPLCONF ACK 0\r\n")
+            data += replica.recv(4096) or pytest.fail("the stream has ended early")
+        replica.sendall(b"REPLCONF ACK %d\r\n" % offset)
+        replica.settimeout(8)  # less than shutdown-timeout
+        while replica.recv(4096):
+            pass

@@ -36,6 +36,8 @@ from meridian_resp.session.session import SMALL_READ_BYTES, Session
 from storage import StorageError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from meridian_resp.config.settings import Settings
     from meridian_resp.server.beats import Beats
     from meridian_resp.server.cluster_serving import ClusterServing
@@ -401,8 +403,7 @@ class Reactor:
         if self._cluster is not None:
             self._cluster.forwarding.stop()
         self.begin_tick()
-        for session in self._sessions.all():
-            self._output.close_after_output(session, "server is stopping")
+        replicas = self._close_unless_lagging(self._sessions.all())
         self.end_tick()
         if self._output.has_unsynced:
             await self._engine.sync()
@@ -424,7 +425,28 @@ class Reactor:
                     self._output.close_later(ready, "client closed connection")
                 else:
                     self._output.send_waiting(ready)
+                    if ready in replicas:
+                        self._receive([(number, event)])
+            while self.received:
+                self._turns.take(*self.received.popleft())
+            replicas = self._close_unless_lagging(replicas)
             self.end_tick()
+
+    def _close_unless_lagging(self, sessions: Iterable[Session]) -> list[Session]:
+        """Returns the Redis replicas that have yet to acknowledge writes, and closes the others.
+
+        An acknowledgement to a closed socket would reset the connection, and discard the writes
+        in its buffer.
+        """
+        offset, lagging = self._context.server.redis_replicas.offset, []
+        for session in sessions:
+            state = session.replica
+            is_acknowledging = state and state.is_psync and state.is_online
+            if state and is_acknowledging and state.offset < offset and not session.is_closing:
+                lagging.append(session)
+            else:
+                self._output.close_after_output(session, "server is stopping")
+        return lagging
 
     def close_all(self) -> None:
         """Closes all sessions immediately, after sending what fits into their socket buffers."""
