@@ -37,6 +37,7 @@ NAMES = [
         "cache-size-mb", "consistency-default", "cluster-redirects", "cluster-forward-timeout",
         "port", "bind", "cluster-announce-ip", "write-quorum", "read-quorum",
         "transfer-throughput-mb", "repair-interval", "transaction-size-max-bytes", "tls-port",
+        "repl-json", "repl-field-expiry",
     }
 ]  # fmt: skip
 VALUES = st.one_of(
