@@ -130,7 +130,7 @@ class BackupSource:
     @asynccontextmanager
     async def pin_all(self) -> AsyncIterator[PinnedTables]:
         """Pins all that was logged before the call, on an engine without groups."""
-        pin, recent = None, Memtable()
+        pin, recent, offset = None, Memtable(), 0
         self.pinning += 1
         try:
             with trio.move_on_after(_FLUSH_WAIT_S), suppress(WriteRefusedError):

@@ -332,3 +332,19 @@ async def test_redis_gets_newer_types_only_if_an_option_allows_them(
     await client.ask(f"CONFIG SET {option} yes")
     new.send(command)
     await new.read_file()
+
+
+async def test_a_server_that_cannot_flush_sends_each_write_once(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client, replica = connect(server), Replica(server.io.connect())
+    server.files.on_call = FailWhile(errno.EIO, lambda _, name: ".sst" in name)
+    await client.ask(request("SADD", "s", *range(1000), "member"))
+    replica.send("SYNC")
+    await trio.sleep(2)
+    assert await client.ask("APPEND early x") == b":1\r\n"
+    await replica.read_file()
+    server.files.on_call = None
+    await client.ask("APPEND late x")
+    assert b"member" in replica.file and b"early" in replica.file
+    assert await replica.commands() == ["APPEND late x"]
