@@ -114,7 +114,9 @@ def _datacenters(
 ) -> list[Datacenter]:
     """Returns the state of these partitions' remote copies, from the reports of their leaders."""
     lags, found = _lags(reports), []
-    for name in sorted(current.copies.keys() - {current.home_datacenter}):
+    # A datacenter without members keeps its number of copies, for the nodes that replace them.
+    names = {member.datacenter for member in current.members.values() if member.is_storage}
+    for name in sorted(names.intersection(current.copies) - {current.home_datacenter}):
         placed = [[(p.number, node) for node in p.replicas(name)] for p in partitions]
         known = [[lags[copy] for copy in copies if copy in lags] for copies in placed]
         found.append(
@@ -184,7 +186,7 @@ class Overview:
             if (states := [s for s in self.partitions if s.leader and len(s.in_sync) == count])
         ]
         for it in self.datacenters() if self._has_reports else ():
-            if it.name in storing and (it.in_sync < it.copies or it.partitions_behind):
+            if it.in_sync < it.copies or it.partitions_behind:
                 reasons.append(
                     f"datacenter {it.name} has {it.in_sync} of {it.copies} copies in sync, and "
                     f"none of {it.partitions_behind} partitions"
