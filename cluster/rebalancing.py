@@ -138,8 +138,11 @@ class Rebalancing:
             return None
         command = failover.choose_sources(current, orphans, reports)
         text = f"Failover: {len(command.sources)} partitions continue from their remaining copies"
-        if empty := failover.slots_without_source(orphans, command):
+        missing = failover.slots_without_source(orphans, command)
+        if empty := missing & failover.slots_to_empty(current):
             text += f". No copy is left of the slots {empty}, which are now empty"
+        if kept := missing - empty:
+            text += f". No copy is left of the slots {kept}, which are not served until assigned"
         self._state.outbox.log(logging.WARNING, text)
         return command
 

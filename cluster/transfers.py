@@ -6,7 +6,8 @@ The receiver drives a transfer, and repeats unanswered requests:
     sender                    <-- SnapshotOffer                 <-- FileData ...
 
 So a transfer resumes at its offset after a broken connection. It is cancelled if the sender loses
-its leadership, or if the receiver no longer needs the copy.
+its leadership, or if the receiver no longer needs the copy. A complete snapshot may have to wait
+for others (cluster/replication/installs.py).
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ import attrs
 import trio
 
 from cluster.repairs import Repairs
-from cluster.replication import copies
+from cluster.replication import copies, installs
 from cluster.replication.copies import Need
 from cluster.replication.group import Group
 from cluster.replication.messages import (
@@ -75,6 +76,8 @@ class Transfer:
     keys: int = 0
     done_bytes: int = 0
     total_bytes: int = 0
+    snapshot: PartitionSnapshot | None = None
+    """The receiver's files, until they are installed or removed."""
     heard_at: float = attrs.field(factory=trio.current_time)
     inbox: deque[TransferMessage] = attrs.field(
         factory=lambda: deque(maxlen=4 * _PIECES_IN_FLIGHT)
@@ -133,6 +136,8 @@ class Transfers:
         #: Separate, so that a slow link to another datacenter delays no transfer at home.
         self._remote_senders = trio.Semaphore(1)
         self._has_transfer_failed = False
+        #: Complete snapshots that wait for others. They are tried again like failed transfers.
+        self._waiting: dict[Need, Transfer] = {}
         self._retry_at: dict[int, float] = {}
         self._count_wakeup = Wakeup()
         self._reclaim_wakeup = Wakeup()
@@ -147,14 +152,14 @@ class Transfers:
             while True:
                 self._engine.limit_snapshots(self._bytes_per_s())
                 self._read_inbox(nursery)
-                self._cancel_obsolete()
+                self._cancel_obsolete(nursery)
                 if state.needing and len(self.receiving) < TRANSFERS_MAX:
                     self._start_receiving(nursery)
-                for number in state.installing:
+                for number in state.installing.keys() & self.receiving.keys():
                     self.receiving[number].wakeup.ring()  # its journal record may be durable now
                 self._count_wakeup.ring()
                 self._reclaim_wakeup.ring()
-                is_busy = self.sending or self.receiving or state.needing
+                is_busy = self.sending or self.receiving or self._waiting or state.needing
                 await self._wakeup.wait(_POLL_S if is_busy else None)
 
     def _read_inbox(self, nursery: trio.Nursery) -> None:
@@ -189,18 +194,26 @@ class Transfers:
         elif isinstance(message, SnapshotRequest | FileRequest):
             self._post(peer, TransferEnd(message.transfer))
 
-    def _cancel_obsolete(self) -> None:
+    def _cancel_obsolete(self, nursery: trio.Nursery) -> None:
         state, now = self._state, trio.current_time()
         for transfer in self.sending.values():
             is_wanted = copies.may_send(state, transfer.peer, transfer.group, transfer.term)
             if not is_wanted or now > transfer.heard_at + _SILENCE_S:
                 transfer.scope.cancel()
         for transfer in self.receiving.values():
-            # A leader that is silent may be back soon, and then the transfer goes on.
-            group = state.groups[transfer.group]
-            is_silent = group.leader is None and now < transfer.heard_at + _SILENCE_S
-            if group.term != transfer.term or not (group in state.needing or is_silent):
+            if not self._is_needed(transfer):
                 transfer.scope.cancel()
+        for need, transfer in list(self._waiting.items()):
+            if need.group in state.needing:
+                transfer.heard_at = now
+            if not self._is_needed(transfer):
+                nursery.start_soon(self._remove_files, self._waiting.pop(need))
+
+    def _is_needed(self, transfer: Transfer) -> bool:
+        # A leader that is silent may be back soon, and then the transfer goes on.
+        group = self._state.groups[transfer.group]
+        is_silent = group.leader is None and trio.current_time() < transfer.heard_at + _SILENCE_S
+        return group.term == transfer.term and (group in self._state.needing or is_silent)
 
     def _post(self, peer: str, message: TransferMessage) -> None:
         link = self._state.links.get(peer)
@@ -295,39 +308,43 @@ class Transfers:
             busy = {transfer.peer for transfer in self.receiving.values()}
             need = next((need for need in needs if need.leader not in busy), needs[0])
             needs.remove(need)
-            if copies.has_room(state, need):
+            if installs.has_room(state, need, self._waiting):
                 number = need.group.number
-                transfer = Transfer(state.random.getrandbits(62), number, need.term, need.leader)
+                if need in self._waiting:
+                    transfer = self._waiting.pop(need)
+                else:
+                    token = state.random.getrandbits(62)
+                    transfer = Transfer(token, number, need.term, need.leader)
                 self.receiving[number] = transfer
                 nursery.start_soon(self._receive, transfer, need)
 
     async def _receive(self, transfer: Transfer, need: Need) -> None:
         pause_s = self._state.options.retry_s
-        snapshot, is_installed = None, False
         try:
             with self._engine.groups.backlog.hold() if need.group.is_damaged else nullcontext():
-                with transfer.scope:
-                    snapshot = await self._snapshots.receive(await self._ask(transfer))
-                    await self._download(transfer, snapshot)
-                self._post(transfer.peer, TransferEnd(transfer.number))
-                if snapshot is not None and not transfer.scope.cancelled_caught:
-                    is_installed = await self._install(transfer, need, snapshot)
+                if transfer.snapshot is None:
+                    with transfer.scope:
+                        offered = await self._ask(transfer)
+                        transfer.snapshot = await self._snapshots.receive(offered)
+                        await self._download(transfer, transfer.snapshot)
+                    self._post(transfer.peer, TransferEnd(transfer.number))
+                if transfer.scope.cancelled_caught or not await self._use(transfer, need):
+                    await self._remove_files(transfer)
         except (StorageError, OSError) as error:
             logger.error(
                 "Partition %d cannot be copied from %s: %s", transfer.group, transfer.peer, error
             )
             self._post(transfer.peer, TransferEnd(transfer.number))
             pause_s, self._has_transfer_failed = _AFTER_ERROR_S, True
-        if is_installed:
-            self._has_transfer_failed = False
-            self.installed += 1
-            text = "Partition %d was copied from %s: %d keys, %d bytes"
-            logger.info(text, transfer.group, transfer.peer, transfer.keys, transfer.total_bytes)
-        elif snapshot is not None:
-            await self._snapshots.remove(snapshot)
+            await self._remove_files(transfer)
         self._retry_at[transfer.group] = trio.current_time() + pause_s
         del self.receiving[transfer.group]
         self._wakeup.ring()
+
+    async def _remove_files(self, transfer: Transfer) -> None:
+        snapshot, transfer.snapshot = transfer.snapshot, None
+        if snapshot is not None:
+            await self._snapshots.remove(snapshot)
 
     async def _ask(self, transfer: Transfer) -> PartitionSnapshot:
         while True:
@@ -373,29 +390,50 @@ class Transfers:
                 self.received_bytes += size
                 await self._throttle(size)
 
-    async def _install(self, transfer: Transfer, need: Need, snapshot: PartitionSnapshot) -> bool:
-        state = self._state
-        save = copies.begin_install(state, need, snapshot.state)
-        if save is None:
+    async def _use(self, transfer: Transfer, need: Need) -> bool:
+        """Installs a complete snapshot, or lets it wait. Returns False if it is of no use."""
+        state, waiting = self._state, self._waiting
+        assert transfer.snapshot is not None
+        if not installs.is_usable(state, need, transfer.snapshot.state):
             return False
+        waiting[need] = transfer
+        snapshots = {one: it.snapshot for one, it in waiting.items() if it.snapshot is not None}
+        install = installs.begin_install(state, need, {n: it.state for n, it in snapshots.items()})
+        if install is None:
+            return True
+        parts = [waiting.pop(one) for one in install.needs]
+        damaged = [one.group for one in install.needs if one.group.is_damaged]
         try:
             self._request_tick()
-            if copies.keeps_log(need.group, snapshot.state):
-                await self._snapshots.repair(need.group.log, snapshot)
+            if install.keeps_log:
+                await self._snapshots.repair(need.group.log, transfer.snapshot)
             else:
-                while state.saved_number < save:
+                while state.saved_number < install.save:
                     await transfer.wakeup.wait()
-                await self._snapshots.install(need.group.number, snapshot)
-            if need.group.is_damaged:
-                need.group.is_damaged = False
-                self.repaired += 1
-                logger.warning(
-                    "The copy of partition %d was repaired from %s", transfer.group, transfer.peer
-                )
+                chosen = {one.group.number: snapshots[one] for one in install.needs}
+                await self._snapshots.install(chosen, install.dropped)
+        except (StorageError, OSError):
+            for part in parts:
+                await self._remove_files(part)
+            raise
+        else:
+            self._note_installed(parts, damaged)
         finally:
-            copies.end_install(state, need.group)
+            installs.end_install(state, install)
             self._request_tick()
         return True
+
+    def _note_installed(self, parts: list[Transfer], damaged: list[Group]) -> None:
+        self._has_transfer_failed = False
+        for part in parts:
+            self.installed += 1
+            text = "Partition %d was copied from %s: %d keys, %d bytes"
+            logger.info(text, part.group, part.peer, part.keys, part.total_bytes)
+            if (group := self._state.groups[part.group]) in damaged:
+                group.is_damaged = False
+                self.repaired += 1
+                text = "The copy of partition %d was repaired from %s"
+                logger.warning(text, part.group, part.peer)
 
     # Work on this node alone.
 

@@ -169,7 +169,7 @@ class BackupSource:
                     checkpoint = await stack.enter_async_context(pinning)
             if checkpoint is not None:
                 state, recent, inputs = checkpoint.state, Memtable(), checkpoint.inputs
-            elif logs.logs.get(log.group) is log and logs.replaced is not log:
+            elif logs.logs.get(log.group) is log and log not in logs.replaced:
                 copy = self._snapshots.freeze(log)
                 stack.push_async_callback(self._installer.unpin, copy.pin)
                 state, recent, inputs = copy.state, copy.recent, _all_tables(copy.pin)

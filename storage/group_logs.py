@@ -59,6 +59,12 @@ def value_name(group: int) -> str:
     return f"{_VALUE_NAME}{group}"
 
 
+def encode_values(logs: Iterable[GroupLog], dropped: Iterable[int]) -> dict[str, bytes]:
+    """Returns the named values of the manifest that store these groups and drop the others."""
+    values = {value_name(log.group): encode_state(log.state()) for log in logs}
+    return values | {value_name(number): _DROPPED for number in dropped}
+
+
 def has_entries(payload: bytes) -> bool:
     """Returns whether a record of the write-ahead log contains log entries, not a batch."""
     return payload[0] == FORMAT
@@ -71,7 +77,7 @@ class GroupLogs:
         logs: by group number.
         unwritten: groups whose position is not in the write-ahead log yet. It is a dict, because
             the order of a set is not deterministic.
-        replaced: a log that is being replaced by a snapshot. Its position must not be written
+        replaced: logs that are being replaced by snapshots. Their positions must not be written
             again.
         is_used: this node has or had a group, so segments may contain log entries.
         has_dropped: tables may have records of slots that no group here has any more.
@@ -87,7 +93,7 @@ class GroupLogs:
         """
         self.logs: dict[int, GroupLog] = {}
         self.unwritten: dict[GroupLog, None] = {}
-        self.replaced: GroupLog | None = None
+        self.replaced: list[GroupLog] = []
         self.is_used = self.has_dropped = False
         self.reshaped_offset = 0
         self._changed: dict[int, None] = {}
@@ -158,7 +164,7 @@ class GroupLogs:
             if number in positions:
                 continue  # the records drop the group and create it again
             end = begins.get(number, log.last + 1) - 1
-            if log is not self.replaced:
+            if log not in self.replaced:
                 positions[number] = min(log.applied, end)
             if end > log.applied:
                 waiting += islice(log.waiting, end - log.applied)

@@ -25,15 +25,8 @@ from storage.errors import CorruptionError, StorageError, WriteRefusedError
 from storage.filenames import table_name
 from storage.files import FileSystem
 from storage.group_log import GroupLog
-from storage.group_logs import value_name
-from storage.group_state import (
-    GroupState,
-    Slots,
-    decode_state,
-    encode_state,
-    key_ranges,
-    other_slots,
-)
+from storage.group_logs import encode_values, value_name
+from storage.group_state import GroupState, Slots, decode_state, key_ranges, other_slots
 from storage.iterators import merge_chunks
 from storage.keys import PREFIX_BYTES, SLOT_COUNT, is_metadata_key
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
@@ -46,7 +39,7 @@ from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 
     from storage.blocking import BlockingRunner
     from storage.compaction.compactor import Compactor
@@ -349,31 +342,34 @@ class Snapshots:
 
         await self._run_blocking(write)
 
-    async def install(self, number: int, snapshot: PartitionSnapshot) -> None:
-        """Atomically replaces this node's records in the group's slots with a snapshot.
+    async def install(
+        self, snapshots: Mapping[int, PartitionSnapshot], dropped: Sequence[int] = ()
+    ) -> None:
+        """Atomically replaces this node's records in the snapshots' slots, and drops groups.
 
-        The group has a new log afterwards. Until then, and after an error, the old copy is
-        complete. A crash leaves one or the other. During the call, the caller must not append or
-        apply entries of the group, and no other group may have these slots.
+        The groups have new logs afterwards. Until then, and after an error, the old copies are
+        complete. A crash leaves all old copies or all new ones. During the call, the caller must
+        not append or apply entries of these groups, and no other group may have these slots.
         """
         group_logs = self._store.group_logs
-        keys = key_ranges(snapshot.state.slots)
-        # After the installation, recovery skips the group's earlier records in the log. A split
+        slots = other_slots([other_slots(it.state.slots for it in snapshots.values())])
+        # After the installation, recovery skips the groups' earlier records in the log. A split
         # among them would be lost, so it must be flushed first.
-        if group_logs.reshaped_offset > self._flushed_offset or await self._is_in_memory(keys):
+        is_reshaped = group_logs.reshaped_offset > self._flushed_offset
+        if is_reshaped or await self._is_in_memory(key_ranges(slots)):
             await self._flush()
         async with self._worker():
             await self._compactor.set_damaged_aside()
             self._groups.mark()
-            old = group_logs.replaced = group_logs.logs.get(number)
-            if old is not None:
+            group_logs.replaced = [group_logs.logs[n] for n in snapshots if n in group_logs.logs]
+            for old in group_logs.replaced:
                 # Otherwise the next segment would repeat these old entries after the snapshot.
-                old.drop_after(snapshot.state.applied)
-                self._groups.backlog.note_replaced(number, old.last + 1)
+                old.drop_after(snapshots[old.group].state.applied)
+                self._groups.backlog.note_replaced(old.group, old.last + 1)
             try:
-                await self._replace_copy(number, snapshot)
+                await self._replace_copies(slots, snapshots, dropped)
             finally:
-                group_logs.replaced = None
+                group_logs.replaced = []
 
     async def repair(self, log: GroupLog, snapshot: PartitionSnapshot) -> None:
         """Like `install`, but keeps the group's log, which has applied all of the snapshot.
@@ -396,7 +392,8 @@ class Snapshots:
             await self._flush()
             async with self._worker():
                 await self._compactor.set_damaged_aside()
-                await self._exchange(snapshot, newer, {}, self._compactor.wakeup.ring)
+                ring = self._compactor.wakeup.ring
+                await self._exchange(log.slots, snapshot.tables, newer, {}, ring)
         except (StorageError, OSError):
             await self._remove_unlisted(newer)
             raise
@@ -415,34 +412,42 @@ class Snapshots:
             await trio.lowlevel.checkpoint()
         return index
 
-    async def _replace_copy(self, number: int, snapshot: PartitionSnapshot) -> None:
-        store, name = self._store, value_name(number)
+    async def _replace_copies(
+        self, slots: Slots, snapshots: Mapping[int, PartitionSnapshot], dropped: Sequence[int]
+    ) -> None:
         # Take the offset after a sync. After a failed one, old records get higher offsets.
         await self._sync()
-        log = GroupLog(number, replace(snapshot.state, offset=store.log.synced_offset))
-        log.forget(log.applied)
+        store, offset = self._store, self._store.log.synced_offset
+        logs = [GroupLog(n, replace(it.state, offset=offset)) for n, it in snapshots.items()]
+        for log in logs:
+            log.forget(log.applied)
+        values = encode_values(logs, dropped)
 
         def finish() -> None:
             for seal in store.seals:
-                seal.groups = {key: value for key, value in seal.groups.items() if key != name}
-            store.group_logs.install(log)
-            self._groups.backlog.note_restarted(log)
+                seal.groups = {key: it for key, it in seal.groups.items() if key not in values}
+            for number in dropped:
+                store.group_logs.remove(store.group_logs.logs[number], offset)
+            for log in logs:
+                store.group_logs.install(log)
+                self._groups.backlog.note_restarted(log)
 
-        await self._exchange(snapshot, (), {name: encode_state(log.state())}, finish)
+        tables = [table for it in snapshots.values() for table in it.tables]
+        await self._exchange(slots, tables, (), values, finish)
 
     async def _exchange(
         self,
-        snapshot: PartitionSnapshot,
+        slots: Slots,
+        received: Sequence[TableMetadata],
         newer: Sequence[TableMetadata],
         values: dict[str, bytes],
         on_installed: Callable[[], None],
     ) -> None:
-        """Replaces the records in the snapshot's slots, with one edit of the manifest.
+        """Replaces the records in these slots, with one edit of the manifest.
 
         Args:
-            newer: tables with changes since the snapshot, oldest first.
+            newer: tables with changes since the received ones, oldest first.
         """
-        slots = snapshot.state.slots
         keys = key_ranges(slots)
         deepest = self._store.options.levels_max - 1
         numbers = set()
@@ -462,7 +467,7 @@ class Snapshots:
             with trio.CancelScope(shield=True):
                 await self._installer.unlink([table_name(part.table.number) for part in added])
             raise
-        added += [AddedTable(deepest, table) for table in snapshot.tables]
+        added += [AddedTable(deepest, table) for table in received]
         added += [AddedTable(0, table) for table in newer]
         edit = VersionEdit(tuple(added), tuple(removed), values=values)
         await self._installer.install(lambda: edit, on_installed)

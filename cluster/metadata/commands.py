@@ -70,6 +70,12 @@ class AcceptLoss(Value, frozen=True, tag=19):
     at_epoch: Number
 
 
+class AcceptLossOfSlots(AcceptLoss, frozen=True, tag=34):
+    """Also lets the failover empty these slots if they have no copy. Needs protocol version 6."""
+
+    slots: SlotSet
+
+
 class AcceptOldCopy(Value, frozen=True, tag=25):
     """Lets a member start from an older copy of its data directory; newer writes are lost."""
 
@@ -264,6 +270,7 @@ MapCommand = Union[
     SetHome,
     DropCopies,
     ContinueFromCopies,
+    AcceptLossOfSlots,
 ]
 
 ID_BITS = 62

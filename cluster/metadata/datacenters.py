@@ -10,15 +10,18 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cluster.metadata.commands import DropCopies, SetCopies, SetHome
-from cluster.metadata.partition_changes import started, with_partitions
+from cluster.metadata.partition_changes import is_changing_home, started, with_partitions
 from cluster.metadata.rejection import require
 from cluster.metadata.values import (
     COPIES_PREFIX,
+    FENCING_PROTOCOL,
     REPLICAS_MAX,
+    TAKEN_BACK_PREFIX,
     ClusterMap,
     Placements,
     replicas_in,
 )
+from cluster.slots import SlotSet
 
 #: The first protocol version with remote copies.
 PROTOCOL = 5
@@ -31,6 +34,10 @@ def set_copies(current: ClusterMap, command: SetCopies) -> ClusterMap:
     require(not current.orphans(), FAILOVER_RUNS)
     require(count <= REPLICAS_MAX, f"a datacenter has at most {REPLICAS_MAX} copies")
     if not count:
+        require(
+            not current.taken_back,
+            "some partitions have yet to confirm that a switchover was taken back",
+        )
         others = {n: v for n, v in current.settings.items() if n != COPIES_PREFIX + name}
         return replace(current, settings=others)
     require(name != home, f"{name} is the home datacenter, which has {current.replicas} copies")
@@ -83,6 +90,11 @@ def set_home(current: ClusterMap, command: SetHome) -> ClusterMap:
             set(there) == set(replicas_in(partition.target, name)),
             f"the copies in {name} are moving; try again when the moves have finished",
         )
+    if current.protocol >= FENCING_PROTOCOL:
+        # These groups may have changed their voters without a report, or may still do so.
+        unfinished = [p.slots for p in current.partitions.values() if is_changing_home(current, p)]
+        slots = SlotSet.union([current.slots_in(TAKEN_BACK_PREFIX + home), *unfinished])
+        current = current.with_slots_in(TAKEN_BACK_PREFIX + home, slots)
     return with_home(current, name)
 
 

@@ -11,12 +11,16 @@ No remaining node has an entry of a later term than the chosen log. So the new l
 to all logs, and the ordinary comparison of logs finds where they differ.
 
 Copies may be behind the map's splits or ahead of them, so the partitions are rebuilt from the
-copies. Each slot goes to the newest group that has it.
+copies. Each slot goes to the newest group that has it. If only a shorter log of that group has it,
+the slot becomes a new partition, which the node makes of that copy.
+
+Slots without any copy are emptied if the operator has agreed. Otherwise they become unassigned.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from itertools import count
 
 from msgspec.structs import replace
 
@@ -25,9 +29,9 @@ from cluster.identity import NodeId
 from cluster.metadata.commands import ContinueFromCopies, Source
 from cluster.metadata.partition_changes import with_empty_partitions, with_partitions
 from cluster.metadata.rejection import known_member, require
-from cluster.metadata.values import ERA, ClusterMap, MapPartition
+from cluster.metadata.values import ERA, FENCING_PROTOCOL, MAY_EMPTY, ClusterMap, MapPartition
 from cluster.reports import CopiesReport, CopyReport, NodeReport
-from cluster.slots import SLOT_COUNT, SlotSet
+from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
 
 
 def awaited_members(current: ClusterMap, reports: Mapping[NodeId, NodeReport]) -> list[NodeId]:
@@ -47,11 +51,15 @@ def choose_sources(
     """Returns the command that continues these partitions from the best reported copies."""
     numbers = {partition.number for partition in orphans}
     left = SlotSet.union(partition.slots for partition in orphans)
-    held = [
+    reported = [
         (node, copy)
         for node, report in sorted(reports.items())
         if isinstance(report, CopiesReport) and node in current.members
         for copy in report.held
+    ]
+    held = [
+        (node, copy)
+        for node, copy in reported
         if (copy.number in numbers or copy.number >= current.next_partition) and copy.slots & left
     ]
 
@@ -59,15 +67,28 @@ def choose_sources(
         is_preferred = node == current.leader_of(copy.number)
         return copy.term, copy.index, not copy.is_damaged, is_preferred
 
+    def is_valid(node: NodeId, copy: CopyReport) -> bool:
+        """Whether the copy exists, or its split is in a log that continues."""
+        return copy.parent is None or (copy.parent in best and best[copy.parent][0] == node)
+
     best: dict[int, tuple[NodeId, CopyReport]] = {}
     for node, copy in sorted(held, key=lambda pair: pair[1].number):
-        if copy.parent is not None and (copy.parent not in best or best[copy.parent][0] != node):
-            continue  # the split is in a log that does not continue
+        if not is_valid(node, copy):
+            continue
         if copy.number not in best or rank(node, copy) > rank(*best[copy.number]):
             best[copy.number] = node, copy
+
+    def precedence(pair: tuple[NodeId, CopyReport]) -> tuple[int, bool, tuple[int, ...]]:
+        node, copy = pair
+        number = copy.number if copy.parent is None or is_valid(node, copy) else copy.parent
+        return number, best.get(copy.number) == pair, rank(node, copy)
+
     sources = []
-    for number, (node, copy) in reversed(best.items()):
+    unused = count(max([current.next_partition, *(copy.number + 1 for _, copy in reported)]))
+    usable = held if current.protocol >= FENCING_PROTOCOL else list(best.values())
+    for node, copy in sorted(usable, key=precedence, reverse=True):
         if slots := copy.slots & left:
+            number = copy.number if best.get(copy.number) == (node, copy) else next(unused)
             sources.append(Source(number, slots, node))
             left -= slots
     newest = max([0, *(p.configuration for p in orphans), *(c.configuration for _, c in held)])
@@ -106,5 +127,11 @@ def continue_from_copies(current: ClusterMap, command: ContinueFromCopies) -> Cl
         )
     others = {n: p for n, p in current.partitions.items() if n not in orphans}
     current = with_partitions(replace(current, partitions=others), *continued.values())
+    left &= slots_to_empty(current)
     empty = [slots for partition in orphans.values() if (slots := partition.slots & left)]
-    return with_empty_partitions(current, empty)
+    return with_empty_partitions(current.with_slots_in(MAY_EMPTY, SlotSet()), empty)
+
+
+def slots_to_empty(current: ClusterMap) -> SlotSet:
+    """Returns the slots that the failover empties if they have no copy."""
+    return current.slots_in(MAY_EMPTY) if current.protocol >= FENCING_PROTOCOL else ALL_SLOTS

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
-from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.commands import AcceptLoss, AcceptLossOfSlots
 from cluster.metadata.datacenters import with_home
 from cluster.metadata.failover import choose_sources, slots_without_source
 from cluster.metadata.member_changes import without_members
@@ -22,11 +22,13 @@ from cluster.metadata.partition_changes import (
     is_changing_home,
     placed_on_voters,
     with_empty_partitions,
+    with_known_voters,
     with_partitions,
 )
 from cluster.metadata.rejection import known_member, require
 from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
+    MAY_EMPTY,
     ClusterMap,
     MapPartition,
     leader_in,
@@ -40,11 +42,22 @@ from cluster.slots import SlotSet
 def partitions_lost_with(current: ClusterMap, nodes: Collection[NodeId]) -> list[MapPartition]:
     """Returns the partitions that have no voter besides these nodes, or may have none by now."""
     lost = set(nodes)
+    places = {member.datacenter for node, member in current.members.items() if node in lost}
+    taken_back = SlotSet.union(s for name, s in current.taken_back.items() if name in places)
     return [
         p
         for p in current.partitions.values()
-        if lost.issuperset(current.voters_of(p)) or _switches_to(current, p, lost)
+        if lost.issuperset(current.voters_of(p))
+        or _switches_to(current, p, lost)
+        or taken_back & _reporting(current, p).slots
     ]
+
+
+def _reporting(current: ClusterMap, partition: MapPartition) -> MapPartition:
+    """Returns the partition whose voters have the data: during a split, the parent."""
+    if partition.voters or partition.parent is None:
+        return partition
+    return current.partitions.get(partition.parent, partition)
 
 
 def _switches_to(current: ClusterMap, partition: MapPartition, nodes: set[NodeId]) -> bool:
@@ -103,7 +116,7 @@ def _find_switching(
     """Returns the partitions in which a switchover may have made some of these nodes voters."""
     partitions, lost = current.partitions, set(nodes)
     held = [copy for it in reports.values() if isinstance(it, CopiesReport) for copy in it.held]
-    # The map does not show a switchover that was taken back before its voters were reported.
+    # Before protocol version 6, the map does not show a switchover that was taken back.
     return {
         copy.number
         for copy in held
@@ -130,9 +143,9 @@ def _describe_failover(
 ) -> list[str]:
     lost = partitions_lost_with(current, nodes)
     lines = [
-        f"{len(lost)} of {len(current.partitions)} partitions have lost all voters. They continue "
-        "from their most advanced remaining copy. Writes that had not reached it are lost, even "
-        "if they were acknowledged."
+        f"{len(lost)} of {len(current.partitions)} partitions have lost all voters, or may have. "
+        "They continue from their most advanced remaining copy. Writes that had not reached it "
+        "are lost, even if they were acknowledged."
     ]
     if empty := slots_left_empty(current, nodes, reports):
         lines.append(f"All keys in the slots {empty} are lost, because no node reports a copy.")
@@ -168,7 +181,10 @@ def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
             "be lost",
         )
     if current.copies and any(member.is_storage for member in left.members.values()):
-        return _with_orphans(current, left, nodes)
+        left = _with_orphans(current, left, nodes)
+        if isinstance(command, AcceptLossOfSlots) and left.orphans():
+            left = left.with_slots_in(MAY_EMPTY, left.slots_in(MAY_EMPTY) | command.slots)
+        return left
     left = replace(left, partitions={n: p for n, p in left.partitions.items() if n not in lost})
     affected = [p for p in left.partitions.values() if p.nodes() & nodes]
     left = with_partitions(left, *(_without(left, partition, nodes) for partition in affected))
@@ -185,10 +201,13 @@ def _with_orphans(current: ClusterMap, left: ClusterMap, nodes: set[NodeId]) -> 
     # The new voters may be running, and have later terms. So the old ones must freeze, too.
     switching = [
         replace(p, voters=voters_wanted(p.placements, current.home_datacenter))
-        for p in current.partitions.values()
-        if left.voters_of(p) and _switches_to(current, p, nodes)
+        if _switches_to(current, p, nodes)
+        else replace(p, voters=tuple(sorted(nodes)))
+        for p in partitions_lost_with(current, nodes)
+        if left.voters_of(p)
     ]
     left = with_partitions(left, *switching)
+    left = with_known_voters(left, left.orphans())
     orphans = {partition.number for partition in left.orphans()}
     changed = {
         number: replace(_without(current, partition, nodes), epoch=current.epoch + 1)

@@ -24,6 +24,7 @@ from cluster.metadata.rejection import (
 )
 from cluster.metadata.spreading import spread_partitions, would_lead
 from cluster.metadata.values import (
+    TAKEN_BACK_PREFIX,
     ClusterMap,
     MapMember,
     MapPartition,
@@ -160,7 +161,15 @@ def report_voters(current: ClusterMap, command: commands.ReportVoters) -> Cluste
             continue  # an orphan, whose copies are frozen
         if not partition.voters or report.configuration > partition.configuration:
             changed.append(replace(partition, voters=voters, configuration=report.configuration))
-    return with_partitions(current, *changed)
+    return with_partitions(with_known_voters(current, changed), *changed)
+
+
+def with_known_voters(current: ClusterMap, partitions: Sequence[MapPartition]) -> ClusterMap:
+    """Notes that a switchover which was taken back can no longer change these partitions."""
+    for name, slots in current.taken_back.items():
+        left = slots - SlotSet.union(partition.slots for partition in partitions)
+        current = current.with_slots_in(TAKEN_BACK_PREFIX + name, left)
+    return current
 
 
 def _check_placements(current: ClusterMap, placements: Placements) -> None:

@@ -99,6 +99,7 @@ _HANDLERS: dict[type[MapCommand], Callable[[ClusterMap, Any], ClusterMap]] = {
     commands.SetWeight: member_changes.set_weight,
     commands.RemoveMember: member_changes.remove_member,
     commands.AcceptLoss: loss.accept_loss,
+    commands.AcceptLossOfSlots: loss.accept_loss,
     commands.AcceptOldCopy: member_changes.accept_old_copy,
     commands.ReplaceMember: member_changes.replace_member,
     commands.SetConfigEpoch: member_changes.set_config_epoch,

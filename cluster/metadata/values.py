@@ -41,6 +41,13 @@ DIGEST_BYTES = 16
 #: A setting with this prefix and the name of a datacenter is its number of copies. `SetSetting`
 #: rejects names with spaces.
 COPIES_PREFIX = "copies "
+#: With the name of a datacenter: the slots whose switchover to it was taken back, until their
+#: groups have reported their voters again.
+TAKEN_BACK_PREFIX = "taken back "
+#: The slots that the running failover may empty.
+MAY_EMPTY = "may empty"
+#: The first protocol version with these two settings.
+FENCING_PROTOCOL = 6
 #: A failover raises a partition's `configuration` to the next multiple of this.
 ERA = 1 << 32
 
@@ -311,6 +318,23 @@ class ClusterMap(Value, frozen=True):
             if name.startswith(COPIES_PREFIX)
         }
 
+    @property
+    def taken_back(self) -> dict[str, SlotSet]:
+        """By datacenter: the slots that may have voters there which the map does not show."""
+        return {
+            name.removeprefix(TAKEN_BACK_PREFIX): SlotSet.parse(slots)
+            for name, slots in self.settings.items()
+            if name.startswith(TAKEN_BACK_PREFIX)
+        }
+
+    def slots_in(self, setting: str) -> SlotSet:
+        """Returns the value of a setting that lists slots."""
+        return SlotSet.parse(self.settings.get(setting, ""))
+
+    def with_slots_in(self, setting: str, slots: SlotSet) -> ClusterMap:
+        others = {name: value for name, value in self.settings.items() if name != setting}
+        return replace(self, settings={**others, setting: str(slots)} if slots else others)
+
     def remote_of(self, placements: Placements) -> Replicas:
         """Returns the replicas that get data, but should not vote."""
         if len(placements) < 2:
@@ -393,6 +417,10 @@ class ClusterMap(Value, frozen=True):
         if not counts <= {str(count + 1) for count in range(REPLICAS_MAX)}:
             yield f"the copies of a datacenter are not 1 to {REPLICAS_MAX}"
             return
+        try:
+            _ = self.taken_back, self.slots_in(MAY_EMPTY)
+        except ValueError:
+            yield "a setting that lists slots is malformed"
         yield from self._flaws_of_slots()
         for number, partition in self.partitions.items():
             if number != partition.number:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from cluster.raft import Role
 from cluster.replication.configuration import decode_configuration
+from cluster.replication.copies import find_heirs
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import LaterTerm, LogTail, Match, Probe
@@ -29,6 +30,8 @@ from storage.group_state import decode_split
 #: Half the size of one read from the write-ahead log.
 _GROWTH_PER_READ = 16 << 10
 _READS_MAX = 64
+#: A part for another datacenter gets one more read for each such time since the last part.
+_WAIT_PER_READ_S = 0.004
 
 # The leader's side.
 
@@ -63,7 +66,7 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
     link.awaits_snapshot.discard(match.group)
     del link.probes[match.group]
     if not link.tails:
-        link.tail_offset = state.store.appended_offset
+        link.tail_offset, link.tail_at = state.store.appended_offset, state.now
     link.tails[match.group] = match.index + 1
 
 
@@ -105,14 +108,19 @@ def _read_tails(
 ) -> tuple[list[bytes], dict[int, int]]:
     """Returns the next entries, and the last index of each group among them.
 
-    Reading delays clients, so it is limited to about twice the rate at which the log grows.
+    Reading delays clients, so it is limited to about twice the rate at which the log grows. Over a
+    long round trip that would be one small read at a time, so the time counts there, too.
     """
     tails, store = link.tails, state.store
     growth, link.tail_offset = store.appended_offset - link.tail_offset, store.appended_offset
+    reads = 1 + growth // _GROWTH_PER_READ
+    if state.layout is not None and link.peer in state.layout.remote_nodes:
+        reads += int((state.now - link.tail_at) / _WAIT_PER_READ_S)
+    link.tail_at = state.now
     entries: list[bytes] = []
     sent = {}
     bytes_left = state.options.tail_bytes_max
-    for _ in range(min(1 + growth // _GROWTH_PER_READ, _READS_MAX)):
+    for _ in range(min(reads, _READS_MAX)):
         wanted = {
             g.log: tails[g.number] for g in groups if g.log.start < tails[g.number] <= g.log.last
         }
@@ -158,6 +166,8 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     group = state.find(probe.group)
     if group is None or group.target.is_frozen or link.peer in group.target.removed:
         return
+    if any(heir.slots & group.slots for heir in find_heirs(state)):
+        return  # this leader's log would take these slots away
     state.append_received()
     if probe.term < group.term:
         link.messages.append(LaterTerm(group.number, group.term))

@@ -1,4 +1,4 @@
-"""Creates and drops the copies of partitions on this node, and installs snapshots.
+"""Creates and drops the copies of partitions on this node.
 
 No two copies on a node share a slot. A node that gives up a log first saves the log's last term
 and index (`Group.floor`), so it never votes for a candidate that lacks an entry which this node
@@ -13,20 +13,17 @@ from itertools import takewhile
 import attrs
 from msgspec.structs import replace
 
-from cluster.replication.configuration import (
-    Configuration,
-    decode_configuration,
-    encode_configuration,
-)
+from cluster.metadata.values import MapPartition
+from cluster.replication.configuration import Configuration, encode_configuration
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.messages import Damaged
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.entry_format import EntryKind, KeyCounts
-from storage.errors import CorruptionError, StorageError
+from storage.errors import StorageError
 from storage.group_log import GroupLog
-from storage.group_state import GroupState, share_counts
+from storage.group_state import GroupState, Slots, share_counts
 
 #: New partitions get keyspace ids in [2^30, 1.5 * 2^30). Single nodes use small ids.
 _FIRST_KEYSPACE = 1 << 30
@@ -53,6 +50,7 @@ class Need:
 def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> None:
     """Removes dropped copies from the store, and creates the first copies of new partitions."""
     try:
+        _take_over_slots(state, layout)
         for number, save in list(state.dropping.items()):
             if save <= state.saved_number:
                 state.store.drop(state.store.logs[number])
@@ -70,6 +68,53 @@ def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> 
             state.attach_all()
     except StorageError:
         state.review(state.options.retry_s)
+
+
+def find_heirs(state: NodeState) -> list[MapPartition]:
+    """Returns the partitions that a failover continues here, and that have no copy yet."""
+    continued = state.layout.continued if state.layout else ()
+    return [partition for partition in continued if partition.number not in state.store.logs]
+
+
+def _take_over_slots(state: NodeState, layout: Layout) -> None:
+    """Turns copies that have missed a split into the partitions that a failover made of them.
+
+    Such a copy's group continues from a longer log, which no longer has these slots. A copy whose
+    group continues here applies its splits as a leader instead.
+    """
+    heirs, store = find_heirs(state), state.store
+    if not heirs:
+        return
+    slots, continued = SlotSet.union(p.slots for p in heirs), {p.number for p in layout.continued}
+    old = [
+        log for n, log in store.logs.items() if n not in continued and slots & SlotSet(log.slots)
+    ]
+    slots = SlotSet.union(SlotSet(log.slots) for log in old)
+    damaged = SlotSet.union(group.slots for group in state.copies.values() if group.is_damaged)
+    for log in old:
+        store.apply(log, log.last)  # WAIT may have confirmed these entries
+    old = [log for log in store.logs.values() if slots & SlotSet(log.slots)]
+    states = {
+        heir.number: GroupState(
+            cluster=layout.cluster,
+            slots=heir.slots.ranges,
+            counts=share_counts(log.counts, [heir.slots.ranges, log.slots])[0],
+            is_estimate=True,
+            configuration=(0, encode_configuration(Configuration((state.name,)))),
+            version=log.version,
+        )
+        for heir in heirs
+        for log in old
+        if not heir.slots - SlotSet(log.slots)
+    }
+    if states:
+        store.create(states, old)
+        for log in old:
+            state.dropping.pop(log.group, None)
+            if log.group in state.copies:
+                detach(state, state.copies[log.group])
+        for group in state.attach_all():
+            group.is_damaged = bool(group.slots & damaged)
 
 
 def _first_states(
@@ -142,25 +187,44 @@ def _first_keyspace(layout: Layout, group: Group) -> int:
 
 
 def drop_copies(state: NodeState, layout: Layout) -> None:
-    """Gives up the copies that neither the map nor their group needs."""
+    """Gives up the copies that neither the map nor their group needs.
+
+    A copy that has missed a split stays until snapshots replace it (installs.py).
+    """
     for number, group in state.groups.items():
-        target = group.target
-        listed = target.wanted + target.reported + target.remote
-        is_unlisted = bool(target.reported) and state.name not in listed and not target.is_frozen
-        if is_unlisted and group.leader not in (None, state.name) and group.probed_by is None:
+        is_led = group.leader not in (None, state.name)
+        if is_led and group.probed_by is None and _is_unlisted(state, group):
             state.lose_leader(group)  # its `Release` may have been lost with the connection
         if not group.has_copy or number in state.installing:
             continue
-        # If the log has a newer configuration than the map, this node may still be a voter. It
-        # then keeps the copy until the leader sends `Release`.
-        is_known = group.is_released or group.configuration.number <= target.configuration
-        if layout.is_given_up(number) or (is_unlisted and is_known and group.leader is None):
-            state.step_down(group, group.term)
-            save_floor(state, group)
-            group.use_log(GroupLog(number), has_copy=False)
-            del state.copies[number]
+        if layout.is_given_up(number) or (
+            is_abandoned(state, group) and not layout.wanted_slots(number, group.slots)
+        ):
+            detach(state, group)
             state.dropping[number] = state.save_number + 1
-            state.changed[number] = None
+
+
+def _is_unlisted(state: NodeState, group: Group) -> bool:
+    target = group.target
+    listed = target.wanted + target.reported + target.remote
+    return bool(target.reported) and state.name not in listed and not target.is_frozen
+
+
+def is_abandoned(state: NodeState, group: Group) -> bool:
+    """Whether this node has left a group."""
+    # If the log has a newer configuration than the map, this node may still be a voter. It then
+    # keeps the copy until the leader sends `Release`.
+    is_known = group.is_released or group.configuration.number <= group.target.configuration
+    return group.leader is None and is_known and _is_unlisted(state, group)
+
+
+def detach(state: NodeState, group: Group) -> None:
+    """Stops using a copy. The caller removes it from the store."""
+    state.step_down(group, group.term)
+    save_floor(state, group)
+    group.use_log(GroupLog(group.number), has_copy=False)
+    del state.copies[group.number]
+    state.changed[group.number] = None
 
 
 def save_floor(state: NodeState, group: Group) -> None:
@@ -184,23 +248,18 @@ def repair_copies(state: NodeState) -> None:
 
 
 def find_needs(state: NodeState) -> list[Need]:
-    """Returns the groups that need a snapshot. Those in which this node votes come first."""
-    groups = sorted(state.needing, key=lambda group: state.name not in group.target.reported)
-    return [Need(group, group.term, group.leader) for group in groups if group.leader is not None]
+    """Returns the groups that need a snapshot. Those in which this node votes come first.
 
-
-def is_needed(state: NodeState, need: Need) -> bool:
-    """Whether the group still waits for this leader. It may have caught up from the log."""
-    return need.group in state.needing and need.group.term == need.term
-
-
-def has_room(state: NodeState, need: Need) -> bool:
-    """Whether a snapshot can be installed without overlapping another local copy.
-
-    An overlapping copy may have a pending split, which then creates the needed copy.
+    The order of slots keeps the parts of a split together, so few snapshots wait for others.
     """
-    partition = state.layout.partitions.get(need.group.number) if state.layout else None
-    return partition is not None and not state.is_occupied(partition.number, partition.slots)
+    partitions = state.layout.partitions if state.layout else {}
+
+    def rank(group: Group) -> tuple[bool, Slots]:
+        slots = partitions[group.number].slots.ranges if group.number in partitions else ()
+        return state.name not in group.target.reported, slots
+
+    groups = sorted(state.needing, key=rank)
+    return [Need(group, group.term, group.leader) for group in groups if group.leader is not None]
 
 
 def may_send(state: NodeState, peer: str, number: int, term: int) -> bool:
@@ -221,55 +280,3 @@ def snapshot_index_min(state: NodeState, peer: str, group: Group) -> int:
     if link is not None and group.number in link.damaged:
         return log.applied
     return min(log.terms(state.options.probe_terms_max)[0][0], log.applied)
-
-
-def begin_install(state: NodeState, need: Need, snapshot: GroupState) -> int | None:
-    """Stops using a group's log until `end_install`.
-
-    Returns:
-        The number of the save that must be finished before the store installs the snapshot. None
-        if the snapshot must be discarded.
-
-    Raises:
-        CorruptionError: the snapshot is not from a correct leader of the group.
-    """
-    assert state.layout is not None
-    group, slots = need.group, SlotSet(snapshot.slots)
-    decode_configuration(snapshot.configuration[1])
-    partition = state.layout.partitions.get(group.number)
-    is_same = partition and partition.slots & slots and snapshot.cluster == state.layout.cluster
-    if not is_same or snapshot.terms[-1][1] > need.term:
-        raise CorruptionError("", None, f"this is not a snapshot of partition {group.number}")
-    if group.has_copy and slots & group.slots != slots:
-        return None  # the copy has applied a split meanwhile
-    if not is_needed(state, need) or state.is_occupied(group.number, slots):
-        return None
-    state.append_received()
-    is_log_kept = keeps_log(group, snapshot)
-    if is_log_kept and (snapshot.applied > group.log.applied or slots != group.slots):
-        return None  # the snapshot has arrived before the commit index
-    state.stop_following(group)  # a damaged copy was still following
-    state.installing[group.number] = slots
-    if is_log_kept:
-        state.commits.pop(group, None)
-        return state.saved_number
-    save_floor(state, group)
-    return state.save_number + 1
-
-
-def keeps_log(group: Group, snapshot: GroupState) -> bool:
-    """Whether a snapshot replaces only a copy's records. Call it right after `begin_install`.
-
-    A damaged copy acknowledges entries while it receives the snapshot. If it gave them up, the
-    leader might have their only copy.
-    """
-    return group.has_copy and group.can_catch_up and snapshot.applied <= group.log.last
-
-
-def end_install(state: NodeState, group: Group) -> None:
-    """Resumes with the installed snapshot, or with the old copy after a failure."""
-    del state.installing[group.number]
-    log = state.store.logs.get(group.number)
-    if log is not None:
-        state.attach(group, log)
-    state.review()

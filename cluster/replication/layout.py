@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import attrs
 
 from cluster.identity import NodeId
-from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
+from cluster.metadata.values import ERA, ClusterMap, MapPartition, voters_wanted
 from cluster.slots import SlotSet
 
 
@@ -27,6 +27,8 @@ class Target:
     """The nodes in other datacenters that should have a copy, but no vote."""
     is_frozen: bool = False
     """All voters were lost. The copies must not change until the map has chosen one."""
+    is_unconfirmed: bool = False
+    """A switchover was taken back, and a leader with an older map might still carry it out."""
 
 
 class Layout:
@@ -36,6 +38,7 @@ class Layout:
         cluster: the original cluster id, which a recovery does not change.
         own: the partitions in which the node votes, or should have a copy.
         orphans: the partitions that have lost all voters.
+        continued: the partitions for which a failover has just chosen this node's copy.
         remote_nodes: the members that have remote copies.
         set_backs: how often the node's data directory was restored from an older copy.
     """
@@ -53,7 +56,8 @@ class Layout:
         home = cluster_map.home_datacenter
         self.orphans = frozenset([partition.number for partition in cluster_map.orphans()])
         copies = cluster_map.copies
-        self._basis = self.removed, home, copies
+        self._unconfirmed = SlotSet.union(cluster_map.taken_back.values())
+        self._basis = self.removed, home, copies, self._unconfirmed
         self.remote_nodes = tuple(
             str(node)
             for node, other in cluster_map.members.items()
@@ -69,6 +73,11 @@ class Layout:
                 self.own.append(partition)
             if partition.parent is not None:
                 self._children.setdefault(partition.parent, []).append(partition)
+        self.continued = [
+            p
+            for p in self.own
+            if p.voters == (name,) and p.configuration and not p.configuration % ERA
+        ]
 
     def is_comparable(self, other: Layout) -> bool:
         """Whether a partition that is the same in both maps has the same target."""
@@ -82,8 +91,31 @@ class Layout:
         wanted = tuple(map(str, voters_wanted(partition.placements, self.map.home_datacenter)))
         reported = tuple(map(str, partition.voters))
         remote = tuple(map(str, self.map.remote_of(partition.placements)))
-        is_frozen = number in self.orphans
-        return Target(wanted, reported, partition.configuration, self.removed, remote, is_frozen)
+        return Target(
+            wanted,
+            reported,
+            partition.configuration,
+            self.removed,
+            remote,
+            is_frozen=number in self.orphans,
+            is_unconfirmed=bool(self._unconfirmed & partition.slots),
+        )
+
+    def wanted_slots(self, number: int, slots: SlotSet) -> SlotSet:
+        """Returns the slots of a local copy whose data the map wants on this node."""
+        partition = self.partitions.get(number)
+        if partition is not None and partition.slots == slots:
+            return slots if partition in self.own else SlotSet()
+        found = [p for p in self.own if p.slots & slots and not self._is_restarted(p, number)]
+        return slots & SlotSet.union(p.slots for p in found)
+
+    def _is_restarted(self, partition: MapPartition, number: int) -> bool:
+        """Whether a partition's slots were emptied after a group had them."""
+        while (parent := partition.parent) is not None:
+            if parent not in self.partitions or parent >= partition.number:
+                return False
+            partition = self.partitions[parent]
+        return partition.number > number
 
     def is_given_up(self, number: int) -> bool:
         """Whether a partition was removed from the map, as opposed to not being in it yet."""

@@ -69,6 +69,8 @@ class Link:
     """The tick in which the last part of a log tail was sent."""
     tail_offset: int = 0
     """Where the write-ahead log ended at that time."""
+    tail_at: float = 0.0
+    """When the last part of the log tail was read."""
 
     def start_probe(self, group: int) -> None:
         """Schedules a `Probe`, which restarts the peer's catch-up in a group led here."""

@@ -48,6 +48,13 @@ def reconfigure(state: NodeState, layout: Layout, group: Group) -> None:
         _release_others(state, group)
         if not target.reported or configuration.number > target.configuration:
             _report(state, group)
+        elif target.is_unconfirmed:
+            # A leader starts no change while its log has a newer configuration than its map. So
+            # this entry ends the switchover for leaders with older maps, too.
+            _change(state, group, configuration.voters)
+        elif set(configuration.voters) != set(target.reported):
+            # The voters that knew of the split were lost, and the last one has split again.
+            _change(state, group, configuration.voters)
         elif group.is_settled:
             _follow_map(state, layout, group)
         if group.log.is_estimate and group.is_settled:

@@ -12,11 +12,15 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from cluster import transfers
+from cluster.identity import Endpoint
+from cluster.metadata.values import MapMember
 from cluster.replication.copies import Adopted
 from cluster.replication.messages import (
     FileData,
+    LaterTerm,
     Message,
     SnapshotOffer,
+    SnapshotRequest,
     decode_messages,
     encode_messages,
 )
@@ -260,3 +264,45 @@ async def test_a_snapshot_that_is_damaged_on_the_senders_disk_is_made_again(
         await pair.run_to_end()
         assert pair.b.records() == pair.a.records()
         assert "the file of a snapshot is damaged" in caplog.text
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_the_snapshot_of_one_part_of_a_split_waits_for_the_other(
+    is_cancelled: bool, autojump_clock: MockClock
+) -> None:
+    async with running() as pair:
+        a, b, maps = pair.a, pair.b, pair.maps
+        pair.want("A")
+        copied = {
+            n: replace(p, placements=(*p.placements, ("far", ("B",))))
+            for n, p in maps.newest.partitions.items()
+        }
+        members = {name: MapMember(name, Endpoint(name, 1)) for name in "AB"}
+        maps.change(partitions=copied, members=members, settings={"copies far": "1"})
+        await pair.run_until(lambda: b.transfers.installed == 3)
+        old, held = b.records(), {"B"}
+        pair.change = lambda message: message if not held else LaterTerm(1, 0)
+        maps.split(1)
+        await pair.run_until(lambda: maps.newest.partitions[4].voters)
+        await pair.write([(key(0), encode_string(2, b"new"))])
+        await a.engine.flush()
+        a.core.groups[1].log.forget(a.core.groups[1].log.applied)
+
+        def hold_back(message: Message) -> Message:
+            is_held = held and isinstance(message, SnapshotRequest) and message.group == 4
+            return LaterTerm(1, 0) if is_held else message
+
+        pair.change, before = hold_back, b.transfers.received_bytes
+        pair.connect()
+        end = trio.current_time() + 30
+        await pair.run_until(lambda: trio.current_time() > end)
+        waiting = b.transfers.received_bytes - before
+        assert waiting > 15_000 and b.records() == old and b.transfers.installed == 3
+        if is_cancelled:
+            pair.want("A")
+            maps.move(4, "A")
+            await pair.run_until(lambda: not b.tables())
+            return
+        held.clear()
+        await pair.run_until(lambda: b.transfers.installed == 5 and b.records() == a.records())
+        assert b.transfers.received_bytes - before < 2 * waiting, "nothing is sent twice"

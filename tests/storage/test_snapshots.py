@@ -95,7 +95,7 @@ async def receive(
 
 async def install(engine: Engine, snapshot: PartitionSnapshot, contents: list[bytes]) -> None:
     """Write the files of a snapshot and exchange the old copy of group 2 for them."""
-    await engine.snapshots.install(2, await receive(engine, snapshot, contents))
+    await engine.snapshots.install({2: await receive(engine, snapshot, contents)})
 
 
 def catch_up(source: Engine, target: Engine) -> None:
@@ -107,9 +107,9 @@ def catch_up(source: Engine, target: Engine) -> None:
     target.groups.apply(behind, behind.last)
 
 
-async def make(engine: Engine) -> tuple[PartitionSnapshot, list[bytes]]:
-    """Return a snapshot of group 2 and its files, which are removed."""
-    snapshot = await engine.snapshots.make(engine.groups.logs[2])
+async def make(engine: Engine, group: int = 2) -> tuple[PartitionSnapshot, list[bytes]]:
+    """Return a snapshot of a group and its files, which are removed."""
+    snapshot = await engine.snapshots.make(engine.groups.logs[group])
     contents = [engine.store.files.read(table_name(table.number)) for table in snapshot.tables]
     await engine.snapshots.remove(snapshot)
     return snapshot, contents
@@ -187,6 +187,40 @@ async def test_a_crash_leaves_one_of_both_copies(
             assert live(engine, 2) == (new if log.start else old)
             assert live(engine, 1) | live(engine, 3) == others
             found.add(log.start > 0)
+    assert found == {False, True}
+
+
+@pytest.mark.parametrize("groups", [[1, 2, 3], [2, 3]])
+async def test_the_parts_of_a_missed_split_are_installed_together_at_any_crash(
+    groups: list[int], autojump_clock: trio.testing.MockClock
+) -> None:
+    rng, files = Random(7), CrashableFileSystem()
+    async with running(CrashableFileSystem()) as source, running(files) as target:
+        await write(source, rng, [1, 2, 3], 60, term=2)
+        await source.flush()
+        target.groups.create({1: GroupState(slots=((0, 7),))})
+        await write(target, rng, [1], 30)
+        log = target.groups.logs[1]
+        effects = [(PACK_SHORT_KEY[3](3, 0, b"old"), encode_string(9, b""))]
+        target.groups.append([log], [encode_effects(1, 1, log.last + 1, 99, effects)])
+        target.groups.apply(log, log.last)
+        await target.flush()
+        await write(target, rng, [1], 3)
+        target.groups.mark()
+        await target.sync()
+        old, new = ([live(engine, n) for n in groups] for engine in (target, source))
+        received = {n: await receive(target, *await make(source, n)) for n in groups}
+        crashes: list[CrashableFileSystem] = []
+        files.on_call = lambda *_: crashes.append(files.crash_clone(rng, "torn"))
+        await target.snapshots.install(received, [] if 1 in groups else [1])
+        await target.flush()
+        files.on_call = None
+    found = set()
+    for crashed in crashes[::-3]:
+        async with running(crashed) as engine:
+            found.add(is_new := 2 in engine.groups.logs)
+            assert sorted(engine.groups.logs) == (groups if is_new else [1])
+            assert [live(engine, n) for n in groups] == (new if is_new else old)
     assert found == {False, True}
 
 

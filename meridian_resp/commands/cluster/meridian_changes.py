@@ -13,6 +13,7 @@ from cluster import requests
 from cluster.encoding import NUMBER_MAX
 from cluster.metadata.commands import (
     AcceptLoss,
+    AcceptLossOfSlots,
     CancelMove,
     ReplaceMember,
     SetCopies,
@@ -24,7 +25,7 @@ from cluster.metadata.commands import (
 )
 from cluster.metadata.datacenters import PROTOCOL
 from cluster.metadata.loss import slots_left_empty
-from cluster.metadata.values import REPLICAS_MAX, MemberState
+from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, MemberState
 from cluster.placement.planning import live_members
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import bounded_integer_argument, shown
@@ -215,9 +216,13 @@ def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
     if len(words) > 2 and words[0].upper() == b"EMPTY":
         words, named = words[2:], slots_argument(words[1:2])
     nodes, current = _nodes(context, words), map_of(context)
-    accepts = ask(context, AcceptLoss(nodes, epoch))
+    if named and current.protocol >= FENCING_PROTOCOL:
+        accepts = ask(context, AcceptLossOfSlots(nodes, epoch, named))
+    else:
+        accepts = ask(context, AcceptLoss(nodes, epoch))
 
     async def work() -> Reply:
+        # This only spares the operator a surprise. The failover decides from the frozen copies.
         await collect_reports(port)
         empty = slots_left_empty(current, nodes, port.statistics().control.reports)
         if empty - named:

@@ -32,7 +32,7 @@ from tests.cluster.metadata.maps import (
 HOME, OTHERS = tuple(map(node_id, range(4))), tuple(map(node_id, range(4, 7)))
 
 
-def first_map(protocol: int = 5) -> ClusterMap:
+def first_map(protocol: int = 6) -> ClusterMap:
     members = [member(number, "dc1" if number < 4 else "dc2") for number in range(7)]
     return initial_map(initial_of([replace(it, protocol_max=protocol) for it in members]))
 
@@ -129,6 +129,9 @@ def test_random_commands_keep_the_invariants(copied: ClusterMap) -> None:
                     commands.SetHome(name),
                     commands.DropCopies(tuple(current.partitions), current.epoch),
                     commands.AcceptLoss(tuple(nodes[: rng.randrange(4)]), current.epoch),
+                    commands.AcceptLossOfSlots(
+                        tuple(nodes[:4]), current.epoch, SlotSet.span(0, 9)
+                    ),
                     choose_sources(current, orphans, {nodes[0]: CopiesReport(held=held)}),
                 )
             )
@@ -144,3 +147,62 @@ def test_a_switchover_that_was_taken_back_may_have_left_writes_behind(copied: Cl
     (line,) = describe_loss(copied, OTHERS, {HOME[0]: CopiesReport(held=held)})
     assert line.startswith("1 of 128 partitions may have been switching over")
     assert "no key is lost" in describe_loss(copied, OTHERS, {HOME[0]: CopiesReport()})[0]
+
+
+def test_partitions_fail_over_with_the_target_of_a_switchover_until_they_have_reported(
+    copied: ClusterMap,
+) -> None:
+    back = run(copied, commands.SetHome("dc2"), commands.SetHome("dc1"))
+    assert "yet to confirm" in refusal(back, commands.SetCopies("dc2", 0))
+    reports = [commands.VoterReport(n, p.voters, 1) for n, p in back.partitions.items() if n > 1]
+    back = run(back, commands.ReportVoters(tuple(reports)))
+    back = run(back, commands.SplitPartitions((1, 2), back.epoch))
+    lost = run(back, commands.AcceptLoss(OTHERS, back.epoch))
+    assert [partition.number for partition in lost.orphans()] == [0, 1, 128]
+    assert not lost.taken_back
+    assert not run(back, commands.AcceptLoss(HOME[:1], back.epoch)).orphans()
+    assert any(replace(copied, settings={"taken back dc2": "x"}).flaws())
+
+
+def test_maps_of_version_5_change_as_in_older_builds() -> None:
+    old = run(first_map(5), commands.SetCopies("dc2", 3))
+    assert not run(old, commands.SetHome("dc2"), commands.SetHome("dc1")).taken_back
+    lost = run(old, commands.AcceptLoss(HOME, old.epoch))
+    assert not run(lost, choose_sources(lost, lost.orphans(), {})).unassigned_slots()
+
+
+@pytest.mark.parametrize(("named", "unassigned"), [("", "0-255"), ("0-127 999", "128-255")])
+def test_frozen_copies_decide_which_slots_are_lost_and_only_named_ones_are_emptied(
+    copied: ClusterMap, named: str, unassigned: str
+) -> None:
+    lost = run(copied, commands.AcceptLossOfSlots(HOME, copied.epoch, SlotSet.parse(named)))
+    held = tuple(CopyReport(p.slots, n, 1, 1, 0) for n, p in copied.partitions.items() if n > 1)
+    done = run(lost, choose_sources(lost, lost.orphans(), {OTHERS[0]: CopiesReport(held=held)}))
+    assert str(done.unassigned_slots()) == unassigned
+    assert not done.orphans() and done.settings.keys() == {"copies dc1", "copies dc2"}
+    assert not run(
+        done, commands.AssignSlots(OTHERS[0], done.unassigned_slots())
+    ).unassigned_slots()
+
+
+def test_each_slot_continues_from_the_newest_copy_that_has_it(copied: ClusterMap) -> None:
+    """Partition 0 was split into 0 and 128, and that one into 128 and 129."""
+    lost = run(copied, commands.AcceptLoss(HOME, copied.epoch))
+    copies = [(0, "0-127", 5), (128, "64-127", 20), (128, "64-95", 30)]
+    reports = {
+        node: CopiesReport(held=(CopyReport(SlotSet.parse(slots), number, 1, index, 0),))
+        for node, (number, slots, index) in zip(OTHERS, copies, strict=True)
+    }
+    sources = choose_sources(lost, lost.orphans(), reports).sources
+    assert {(it.partition, str(it.slots), it.node) for it in sources} == {
+        (0, "0-63", OTHERS[0]),
+        (129, "96-127", OTHERS[1]),
+        (128, "64-95", OTHERS[2]),
+    }
+
+
+def test_a_removed_datacenter_is_not_shown(copied: ClusterMap) -> None:
+    assert [it.name for it in Overview(copied, HOME, {}).datacenters()] == ["dc2"]
+    for lost, left in ((HOME, OTHERS), (OTHERS, HOME)):
+        changed = run(copied, commands.AcceptLoss(lost, copied.epoch))
+        assert not Overview(changed, left, {}).datacenters()

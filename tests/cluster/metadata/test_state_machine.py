@@ -80,12 +80,13 @@ def test_all_commands_are_drawn() -> None:
             command = some_command(rng, current)
             current, result = apply(current, command)
             (applied if result.is_applied else rejected).add(type(command))
-    # These need members with protocol version 5; test_datacenters.py draws them.
+    # These need members with protocol version 5 or 6; test_datacenters.py draws them.
     known = set(get_args(commands.MapCommand)) - {
         commands.SetCopies,
         commands.SetHome,
         commands.DropCopies,
         commands.ContinueFromCopies,
+        commands.AcceptLossOfSlots,
     }
     assert known == applied
     assert known - rejected <= {

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from itertools import repeat
+
 import pytest
 
-from cluster.metadata.commands import AcceptLoss, SetHome
+from cluster.metadata.commands import AcceptLoss, AcceptLossOfSlots, SetHome
+from cluster.replication.quorum_waits import WITH_REMOTE
 from cluster.replication.remote import extend_report
 from cluster.reports import NodeReport
 from cluster.slots import SlotSet
@@ -27,7 +30,7 @@ class Datacenters(Script):
     def run_duties(self) -> bool:
         return self.maps.do_duties(reports_of(self.processes))
 
-    def lose_home(self) -> None:
+    def lose_home(self, may_empty: str = "") -> None:
         for name in "ABC":
             self.drop_messages(name)
             self.stop(name)
@@ -36,16 +39,29 @@ class Datacenters(Script):
         self.checkers.leaders.clear()
         self.checkers.owners.clear()
         self.stalled.clear()
-        assert self.maps.apply(AcceptLoss(tuple("ABC"), self.maps.newest.epoch))
+        command = AcceptLossOfSlots(tuple("ABC"), self.maps.newest.epoch, SlotSet.parse(may_empty))
+        assert self.maps.apply(command)
 
-    def fail_over(self) -> None:
-        self.lose_home()
+    def fail_over(self, may_empty: str = "") -> None:
+        self.lose_home(may_empty)
         assert self.run_ticks(until=self.run_duties)
         assert self.run_ticks(until=lambda: not (self.run_duties() or self.find_difference()))
 
     def split(self) -> None:
         self.maps.split(1)
         assert self.run_ticks(until=lambda: bool(self.maps.newest.partitions[2].voters))
+
+    def miss_split(self, name: str) -> None:
+        """Splits while a node is down. The leaders forget the entries that it lacks."""
+        self.stop(name)
+        self.split()
+        self.write(b"low", key=b"l")
+        self.run_ticks(seconds=0.2)
+
+    def restart_behind(self, name: str) -> None:
+        for leader in "ABC":
+            self.trim(leader, "")
+        self.start(name)
 
     def slots(self) -> dict[int, str]:
         return {number: str(p.slots) for number, p in self.maps.newest.partitions.items()}
@@ -145,9 +161,70 @@ def test_a_split_whose_map_was_lost_with_the_home_is_kept() -> None:
     assert script.values(2) == [{b"k": b"2"}] * 2
 
 
+@pytest.mark.parametrize("is_parent_moved", [False, True])
+def test_a_copy_that_missed_a_split_stays_until_all_its_parts_have_arrived(
+    is_parent_moved: bool,
+) -> None:
+    script = Datacenters("E")
+    script.miss_split("E")
+    if is_parent_moved:
+        script.maps.move(1, "F")
+        script.run_ticks(until=script.run_duties, seconds=0.5)
+        assert script.maps.remote(script.maps.newest.partitions[1]) == ("F",)
+    script.restart_behind("E")
+    script.processes["E"].jobs["copy", 2] = repeat("")  # this snapshot never arrives
+    script.run_ticks(seconds=0.5)
+    script.fail_over()
+    (upper,) = [n for n, p in script.maps.newest.partitions.items() if 7 in p.slots]
+    assert script.values(upper)[0][b"k"] == b"1"
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+def test_a_new_partition_replaces_the_copy_of_a_parent_that_has_moved(
+    make_disk: type[Disk],
+) -> None:
+    script = Datacenters("E", make_disk)
+    script.miss_split("E")
+    script.maps.move(1, "F")
+    script.run_ticks(until=script.run_duties, seconds=0.5)
+    script.restart_behind("E")
+    assert script.run_ticks(until=lambda: 2 in script.stores["E"].logs)
+    script.stop("E", is_power_lost=True)
+    assert script.stores["E"].logs.keys() == {2}
+    script.start("E")
+    assert script.is_healed()
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+@pytest.mark.parametrize("trouble", ["", "full disk", "power loss"])
+def test_slots_that_only_a_shorter_log_has_continue_as_a_new_partition(
+    make_disk: type[Disk], trouble: str
+) -> None:
+    script = Datacenters("E", make_disk)
+    operation = script.send(script.leader(), "SET", b"k", b"2", need=-WITH_REMOTE - 2)
+    assert script.is_answered(operation)
+    script.miss_split("E")
+    script.maps.move(1, "EF")
+    script.run_ticks(until=script.run_duties, seconds=0.5)
+    script.lose_home()
+    script.start("E")
+    assert script.stores["E"].logs[1].waiting, "E has the write, but not its commit"
+    assert script.run_ticks(until=script.run_duties)
+    assert script.slots() == {1: "4-5", 3: "6-7"}
+    script.disks["E"].is_full = trouble == "full disk"
+    script.run_ticks("E" if trouble == "power loss" else "", seconds=0.5, is_synced=False)
+    script.disks["E"].is_full = False
+    if trouble == "power loss":
+        script.stop("E", is_power_lost=True)
+        script.start("E")
+    assert script.is_healed()
+    assert script.values(1) == [{b"l": b"low"}] * 2
+    assert script.values(3) == [{b"k": b"2"}]
+
+
 def test_a_partition_without_any_copy_becomes_empty() -> None:
     script = Datacenters("")
-    script.fail_over()
+    script.fail_over(may_empty="4-7")
     assert script.slots() == {2: "4-7"}
     assert script.values(2) == [{}] * 3
 
@@ -197,3 +274,56 @@ def test_the_lost_target_of_a_switchover_cannot_take_back_a_node_with_an_old_map
     assert script.run_ticks(until=script.run_duties)
     assert script.is_healed()
     assert script.values() == [{b"k": b"2"}] * 3
+
+
+def test_the_lost_target_of_a_switchover_that_was_taken_back_undoes_no_write() -> None:
+    script = Datacenters("EFG")
+    script.maps.is_deaf = True
+    assert script.maps.apply(SetHome("dc2"))
+    assert script.run_ticks(until=lambda: script.leader() in set("EFG"))
+    script.write(b"2")
+    script.run_ticks(seconds=0.2)
+    script.cut(*[pair for a in "EFG" for b in "ABC" for pair in (a + b, b + a)])
+    script.maps.is_deaf, work = False, script.work
+    script.work = lambda process: work(process) if process.name == "A" else None
+    script.checkers.ignored = "EFG"
+    script.checkers.leaders.clear()
+    assert script.maps.apply(SetHome("dc1"))
+    assert script.maps.apply(AcceptLoss(tuple("EFG"), script.maps.newest.epoch))
+    assert not script.run_ticks(until=lambda: script.run_duties() or script.leads("A"))
+    script.work = lambda process: work(process) if process.name in "ABC" else None
+    script.names, script.stalled = "ABCEFG", {}  # the link returns, and E, F and G still run
+    assert script.run_ticks(until=script.run_duties)
+    assert script.run_ticks(until=lambda: script.leader() in set("ABC"))
+    script.write(b"3", key=b"after")
+    script.run_ticks(seconds=1)
+    for name in "EFG":
+        script.stop(name)
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2", b"after": b"3"}] * 3
+
+
+def test_a_group_confirms_that_it_never_began_a_switchover_that_was_taken_back() -> None:
+    script = Datacenters("EFG")
+    for name in "EFG":
+        script.isolate(name)
+    assert script.maps.apply(SetHome("dc2")) and script.maps.apply(SetHome("dc1"))
+    assert script.maps.newest.taken_back == {"dc2": SlotSet.parse("4-7")}
+    assert script.run_ticks(until=lambda: not script.maps.newest.taken_back)
+    assert script.maps.apply(AcceptLoss(tuple("EFG"), script.maps.newest.epoch))
+    assert not script.maps.newest.orphans()
+
+
+def test_a_distant_copy_catches_up_in_few_round_trips() -> None:
+    script = Datacenters("E")
+    script.stop("E")
+    for number in range(40):
+        script.write(b"%d" % number)
+    leader = script.leader()
+    store, read_tail = script.stores[leader], script.stores[leader].read_tail
+    store.read_tail = lambda positions, _: read_tail(positions, 1)  # as the engine, a small part
+    script.start("E")
+    for _ in range(8):
+        script.stalled["E" + leader] = script.now + 0.1
+        script.run_ticks(seconds=0.12)
+    assert script.stores["E"].logs[1].last == store.logs[1].last

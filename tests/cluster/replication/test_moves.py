@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import repeat
+
 import pytest
 from attrs import evolve
 from msgspec.structs import replace
 
 from cluster.identity import ClusterId
 from cluster.metadata.values import Predecessor
-from cluster.replication import copies
+from cluster.replication import copies, installs
+from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
 from tests.sim.replication.maps import Maps
@@ -88,7 +91,7 @@ def test_a_snapshot_is_discarded_after_catching_up_with_another_leader() -> None
     script.processes["C"].jobs.clear()
     script.stop("A")
     script.write(b"3")
-    assert copies.begin_install(state, need, snapshot) is None
+    assert not installs.is_usable(state, need, snapshot)
 
 
 def test_a_first_voter_that_starts_after_all_were_replaced_gets_no_votes() -> None:
@@ -181,7 +184,7 @@ def test_a_copy_that_missed_a_split_keeps_its_slots_until_it_is_replaced() -> No
     state = script.processes["C"].core.state
     assert script.run_ticks(until=lambda: 1 in state.installing)
     (need,) = [need for need in copies.find_needs(state) if need.group.number == 2]
-    assert copies.begin_install(state, need, script.stores["A"].logs[2].state()) is None
+    assert installs.begin_install(state, need, {need: script.stores["A"].logs[2].state()}) is None
     assert script.is_healed()
 
 
@@ -319,4 +322,47 @@ def test_all_nodes_lose_power_after_a_repair() -> None:
     assert script.disks["A"].synced < len(script.disks["A"].records)
     script.cut_power("AB")
     script.start("C")
+    assert script.is_healed()
+
+
+def test_the_last_voter_keeps_the_keys_of_a_split_that_it_has_missed() -> None:
+    script = written()
+    script.stop("C")
+    script.maps.split(1)
+    script.write(b"2", group=2)
+    script.trim("A", "")
+    script.start("C")
+    script.processes["C"].jobs["copy", 2] = repeat("")  # this snapshot never arrives
+    script.run_ticks(seconds=0.5)
+    assert script.counts["snapshots made"]
+    for name in "AB":
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.ignored = "AB"
+    script.maps.change(removed=("A", "B"))
+    for number in (1, 2):
+        script.maps.move(number, "C")
+    assert script.is_healed()
+    assert script.values(2) == [{b"k": b"1"}]
+
+
+def test_few_snapshots_wait_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(installs, "WAITING_MAX", 1)
+    script = Script("ABC", "ABC")
+    assert script.is_healed()
+    script.stop("C")
+    for number in (1, 2):
+        script.maps.split(number)
+        script.write(b"2", group=number + 2)
+    for name in "AB":
+        script.trim(name, "")
+    script.start("C")
+    process = script.processes["C"]
+    process.jobs |= {("copy", number): repeat("") for number in (3, 4)}
+    script.run_ticks(seconds=0.5)
+    state, (first, _) = process.core.state, process.received
+    allowed = [n for n in copies.find_needs(state) if installs.has_room(state, n, [first])]
+    assert [need.group.number for need in allowed] == [first.group.number, first.group.number + 2]
+    for number in (3, 4):
+        del process.jobs["copy", number]
     assert script.is_healed()

@@ -6,6 +6,9 @@ datacenter is lost. Its nodes may go on running, and may reach the others for a 
 In a *confirmed* history each reply waits for a remote copy, as with WAIT. Such a history must be
 linearizable across the failover. In the others, the clients begin again with new keys, and each
 group must keep all that any remaining node had applied.
+
+In all histories, a datacenter that has had a copy of each slot must always have one, and a
+failover may empty only the slots that the operator was shown.
 """
 
 from __future__ import annotations
@@ -19,15 +22,17 @@ from msgspec.structs import replace
 
 from cluster.identity import Endpoint, NodeId
 from cluster.metadata import commands, failover
-from cluster.metadata.loss import partitions_lost_with
+from cluster.metadata.loss import slots_left_empty
+from cluster.metadata.partition_changes import with_empty_partitions
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import COPIES_PREFIX, ClusterMap, MapMember, replicas_in
 from cluster.placement.planning import copies_to_drop, moves_to_start
 from cluster.replication.quorum_waits import WITH_REMOTE
 from cluster.replication.remote import extend_report
 from cluster.reports import NodeReport, PartitionReport
+from cluster.slots import SlotSet
 from cluster.versions import PROTOCOL_MAX
-from tests.sim.replication.checkers import Checkers
+from tests.sim.replication.checkers import Checkers, Violation
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.maps import Maps
@@ -41,6 +46,8 @@ class DatacenterMaps(Maps):
 
     def __init__(self, first: ClusterMap) -> None:
         self.all = [first]
+        self.is_deaf = False
+        """Reports of voters are lost."""
         first.check_invariants()
 
     def apply(self, command: commands.MapCommand) -> bool:
@@ -65,7 +72,8 @@ class DatacenterMaps(Maps):
         self.apply(commands.SplitPartitions((number,), self.newest.epoch))
 
     def report(self, report: commands.VoterReport) -> None:
-        self.apply(commands.ReportVoters((report,)))
+        if not self.is_deaf:
+            self.apply(commands.ReportVoters((report,)))
 
     def do_duties(self, reports: Mapping[NodeId, NodeReport]) -> bool:
         """Does what the leader of the metadata log does. Returns whether a failover has ended."""
@@ -120,7 +128,11 @@ def reports_of(processes: Mapping[str, Process]) -> dict[NodeId, NodeReport]:
 
 
 class DatacenterWorld(World):
-    """One history. `changes` may also set `switchovers`, `is_confirmed` and `loses`."""
+    """One history.
+
+    `changes` may also set `switchovers`, `is_confirmed`, `loses`, `checks_copies`, and `prelude`,
+    which is what happens just before the loss: "split", "switchover" or "".
+    """
 
     def __init__(
         self,
@@ -134,7 +146,15 @@ class DatacenterWorld(World):
         self.switchovers = changes.pop("switchovers", random.choice((0, 0, 0.005, 0.03)))
         self.is_confirmed = changes.pop("is_confirmed", random.random() < 0.4)
         self.loses = changes.pop("loses", random.random() < 0.75)
+        self.checks_copies = changes.pop("checks_copies", True)
+        preludes = ("", "split", "switchover" if self.switchovers else "split")
+        self.prelude = changes.pop("prelude", Random(f"prelude {seed}").choice(preludes))
         self.lost = ""
+        self.slots = SlotSet()
+        """The slots of which each datacenter must have a copy."""
+        self.shown_empty = SlotSet()
+        self.late = ""
+        """Nodes that cannot reach the metadata log."""
         self.nodes = {
             "dc1": random.choice(("ABC", "ABCD")),
             "dc2": random.choice(("EFG", "EFGH") if self.switchovers else ("E", "EF", "EFG")),
@@ -150,10 +170,6 @@ class DatacenterWorld(World):
         changes["steps"] = 2 * drawn.steps
         if self.is_confirmed:
             changes["linearizable"] = float(drawn.power != "none")
-            if drawn.splits:
-                # A copy that gets a snapshot after it has missed a split loses the slots of the
-                # new group until that is copied too.
-                changes |= {"trims": 0.0, "moves": 0.0, "repairs": 0.0}
         maps = DatacenterMaps(datacenter_map(self.nodes, groups))
         super().__init__(seed, changes=changes, maps=maps, make_disk=make_disk, trace=trace)
 
@@ -166,24 +182,76 @@ class DatacenterWorld(World):
             mixture = self.mixture
             self.heal()  # the remote copies are made
             self.mixture, self.is_healing = mixture, False
+            self.slots = SlotSet.union(p.slots for p in self.maps.newest.partitions.values())
         if self.loses:
             self._run_steps(self.random.randint(0, self.mixture.steps))
-            self._lose_datacenter()
+            name = self.random.choice([self.maps.newest.home_datacenter] * 5 + list(self.nodes))
+            if self.prelude == "split":
+                self._miss_split()
+            elif self.prelude == "switchover":
+                name = self._take_back_switchover()
+            self._lose_datacenter(name)
         super().run()
 
     def _run_steps(self, count: int) -> None:
         for _ in range(count):
             self.step()
 
+    def _run_until(self, is_done: Callable[[], bool], seconds: float) -> None:
+        end = self.now + seconds
+        while self.now < end and not is_done():
+            self.step()
+
+    def _is_led_from(self, names: str) -> bool:
+        cores = [process.core for name, process in self.processes.items() if name in names]
+        return any(group.is_settled for core in cores for group in core.groups.values())
+
     def step(self) -> None:
         super().step()
+        if self.checkers.ignored:
+            self._check_fence()
         if self.random.random() < self.mixture.background / 5:
             self._do_duties()
 
     def _do_duties(self) -> None:
         before = self.maps.newest
+        if self.checks_copies and not self.lost:
+            self._check_copies()
         if self.maps.do_duties(reports_of(self.processes)):
+            self._check_emptied(before)
             self._begin_era({partition.number for partition in before.orphans()})
+
+    def _check_fence(self) -> None:
+        """A leader among the lost nodes would replace what was written since the loss."""
+        for name, process in self.processes.items():
+            for number, group in process.core.groups.items() if name not in self.lost else ():
+                link, (index, term) = group.follows, self.checkers.acknowledged[number]
+                is_new = (number, term) in self.checkers.leaders
+                if link is not None and link.peer in self.lost and is_new:
+                    raise Violation(
+                        f"{name} follows the lost node {link.peer} in group {number}, although "
+                        f"entry {index} of term {term} was acknowledged after the loss"
+                    )
+
+    def _check_copies(self) -> None:
+        for datacenter, names in self.nodes.items():
+            logs = [log for name in names for log in self.stores[name].logs.values()]
+            if missing := self.slots - SlotSet.union(SlotSet(log.slots) for log in logs):
+                raise Violation(f"{datacenter} no longer has a copy of the slots {missing}")
+
+    def _check_emptied(self, before: ClusterMap) -> None:
+        partitions = self.maps.newest.partitions.values()
+        new = [p for p in partitions if p.number not in before.partitions and not p.configuration]
+        if emptied := SlotSet.union(p.slots for p in new) - self.shown_empty:
+            raise Violation(f"the slots {emptied} were emptied without consent")
+        unassigned = self.maps.newest.unassigned_slots() - before.unassigned_slots()
+        gone = self.slots & SlotSet.union([unassigned, *(p.slots for p in new)])
+        if gone and self.checks_copies:
+            raise Violation(f"the failover has not used the copies of the slots {gone}")
+        if unassigned:
+            self.counts["slots left unassigned"] += 1
+            assigned = with_empty_partitions(self.maps.newest, [unassigned])
+            self.maps.all[-1] = assigned  # the operator assigns them
 
     def draw_need(self) -> int:
         need = super().draw_need()
@@ -192,7 +260,9 @@ class DatacenterWorld(World):
         return -WITH_REMOTE - 2 if need else WITH_REMOTE + 2
 
     def work(self, process: Process) -> None:
-        if process.name not in self.lost:
+        if process.name in self.late:
+            process.work(self.processes)
+        elif process.name not in self.lost:
             super().work(process)
         known = self.maps.all[process.disk.epoch - 1]
         if known.removed and self.random.random() < 0.1:
@@ -233,24 +303,75 @@ class DatacenterWorld(World):
         self.log(f"group {partition.number} should be on {names}")
         self.maps.move(partition.number, names)
 
-    def _lose_datacenter(self) -> None:
-        """Declares a datacenter lost, mostly the home, and runs until the failover has ended."""
-        random, current = self.random, self.maps.newest
-        name = random.choice([current.home_datacenter] * 5 + list(self.nodes))
-        self.lost = self.nodes[name]
-        # Only orphans are frozen. Other partitions rely on the lost nodes being down.
-        is_frozen = len(partitions_lost_with(current, self.lost)) == len(current.partitions)
-        may_run = is_frozen or not self.counts["switchovers"]
-        if not may_run or random.random() < 0.5:
+    def _miss_split(self) -> None:
+        """Remote nodes miss a split. The loss comes while they get their snapshots."""
+        random, home = self.random, self.nodes[self.maps.newest.home_datacenter]
+        others = [name for name in self.names if name not in home]
+        away = _sample(random, others, random.choice((1, 2, 9)))
+        pairs = ["".join(pair) for a in away for b in home for pair in ((a, b), (b, a))]
+        self._hold(pairs, 1e9)
+        for _ in range(random.choice((1, 1, 2))):
+            self.split()
+            self._run_until(lambda: not self.maps.newest.splitting(), 1)
+            for _ in range(random.choice((0, 0, 4))):
+                self.move()
+                self._run_steps(60)
+        for name in home:
+            self.trim(name, "")
+        for pair in pairs:
+            self.reset(*pair)
+            self.stalled[pair] = self.now + random.choice((0, 0, 0.1))
+        made = self.counts["snapshots made"] + random.randint(0, 3)
+        self._run_until(lambda: self.counts["snapshots made"] >= made, 0.5)
+
+    def _take_back_switchover(self) -> str:
+        """Takes a switchover back before the map has its voters. Returns its target."""
+        random, home = self.random, self.nodes[self.maps.newest.home_datacenter]
+        switchovers = self.counts["switchovers"]
+        self.faults = tuple(pair for pair in self.faults if pair[0] != self.switch_over)
+        if random.random() < 0.6:  # other faults seldom leave time for all these steps
+            self.faults = ()
+            self.mixture = attrs.evolve(self.mixture, crashes=0.0, ambushes=0.0)
+            for disk in self.disks.values():
+                disk.is_full = False
+            self._run_until(lambda: not self.maps.newest.has_moves, 1)
+        self.switch_over()
+        target = self.maps.newest.home_datacenter
+        if self.counts["switchovers"] > switchovers:
+            self.maps.is_deaf = True
+            self._run_until(
+                lambda: self._is_led_from(self.nodes[target]), random.choice((0.1, 1, 1))
+            )
+            self.maps.is_deaf, self.late = False, self.nodes[target]
+            pairs = self._pairs(home[0])
+            self._hold(pairs + [pair[::-1] for pair in pairs], random.uniform(1.5, 2.5))
+            self.switch_over()
+            for name in self.nodes[target]:  # their terms rise
+                self.hand_over(name, "")
+                self._run_steps(40)
+            self.late = "".join(_sample(random, home, random.choice((0, 2, 2, 2))))
+        return target
+
+    def _lose_datacenter(self, name: str) -> None:
+        """Declares a datacenter lost, and runs until its nodes have stopped."""
+        random, lost = self.random, self.nodes[name]
+        self.shown_empty = slots_left_empty(self.maps.newest, lost, reports_of(self.processes))
+        self._run_steps(random.choice((0, 20, 100)) * (not self.late))  # the command takes time
+        self.lost = lost
+        if random.random() < (0.1 if self.late else 0.5):
             self._remove_lost()
             self._run_steps(random.choice((0, 100)))
         self.log(f"the loss of {name} is accepted")
-        orphans = failover_of(self.maps, self.lost)
-        if not may_run or not orphans:
+        if not failover_of(self.maps, lost, self.shown_empty):
             self._forget_lost()
-        if not orphans:
             self.counts["failovers"] += 1
         self._run_steps(200)
+        if self.late:  # the link returns before these nodes have the map
+            answers = self.counts["answers"]
+            self._run_until(lambda: self.counts["answers"] > answers + 5, 1)
+            self.stalled.clear()
+            self._run_steps(300)
+            self.late = ""
         self._remove_lost()
 
     def _remove_lost(self) -> None:
@@ -287,9 +408,9 @@ class DatacenterWorld(World):
                 )
 
 
-def failover_of(maps: DatacenterMaps, lost: str) -> bool:
+def failover_of(maps: DatacenterMaps, lost: str, empty: SlotSet) -> bool:
     """Accepts the loss of nodes. Returns whether partitions have lost all voters."""
-    assert maps.apply(commands.AcceptLoss(tuple(lost), maps.newest.epoch))
+    assert maps.apply(commands.AcceptLossOfSlots(tuple(lost), maps.newest.epoch, empty))
     return bool(maps.newest.orphans())
 
 

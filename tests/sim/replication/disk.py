@@ -53,7 +53,9 @@ class Store(GroupStore, Protocol):
 
     def make_snapshot(self, log: GroupLog, index: int) -> Snapshot: ...
 
-    def install(self, number: int, snapshot: Snapshot, *, keeps_log: bool) -> None: ...
+    def install(
+        self, snapshots: Mapping[int, Snapshot], dropped: Sequence[int], *, keeps_log: bool
+    ) -> None: ...
 
     def count_error(self, log: GroupLog) -> KeyCounts: ...
 
@@ -160,11 +162,15 @@ class MemoryStore:
                 self.request_sync()
 
     def create(self, states: Mapping[int, GroupState], replaced: Sequence[GroupLog] = ()) -> None:
-        for log in replaced:
-            self.drop(log)
+        if replaced:
+            self.write_committed()
         states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
         kind = EntryKind.CREATED
-        self._write([encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()])
+        entries = [encode_entry(EntryKind.DROPPED, log.group, 0, 0, 0, b"") for log in replaced]
+        entries += [encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()]
+        self._write(entries)
+        for log in replaced:
+            self._groups.remove(log, self.appended_offset)
         for number, state in states.items():
             self._groups.add(GroupLog(number, state), self.appended_offset)
 
@@ -217,19 +223,23 @@ class MemoryStore:
         disk.synced = len(disk.records)
         return decode_state(disk.manifest[name]), _select(disk.table, log.slots)
 
-    def install(self, number: int, snapshot: Snapshot, *, keeps_log: bool) -> None:
+    def install(
+        self, snapshots: Mapping[int, Snapshot], dropped: Sequence[int], *, keeps_log: bool
+    ) -> None:
         if self.disk.is_full:
             raise DiskFullError("the disk is full")
-        state, records = snapshot
-        if keeps_log:
-            self._repair(self.logs[number], state.applied, dict(records))
-            return
-        for key in self.scan(state.slots):
-            del self._records[key]
-        self._records.update(records)
-        log = GroupLog(number, replace(state, offset=self.appended_offset))
-        log.forget(log.applied)
-        self._groups.install(log)
+        for number in dropped:
+            self._groups.remove(self.logs[number], self.appended_offset)
+        for number, (state, records) in snapshots.items():
+            if keeps_log:
+                self._repair(self.logs[number], state.applied, dict(records))
+                return
+            for key in self.scan(state.slots):
+                del self._records[key]
+            self._records.update(records)
+            log = GroupLog(number, replace(state, offset=self.appended_offset))
+            log.forget(log.applied)
+            self._groups.install(log)
         self._flush()
 
     def _repair(self, log: GroupLog, index: int, records: Records) -> None:

@@ -115,22 +115,26 @@ class EngineStore:
 
         return self._run_with_background(make)
 
-    def install(self, number: int, snapshot: Snapshot, *, keeps_log: bool) -> None:
-        snapshots = self.engine.snapshots
-        made, contents = snapshot[1]
-        if keeps_log and made.state.applied < self.logs[number].start:
+    def install(
+        self, snapshots: Mapping[int, Snapshot], dropped: Sequence[int], *, keeps_log: bool
+    ) -> None:
+        store = self.engine.snapshots
+        number, (state, _) = next(iter(snapshots.items()))
+        if keeps_log and state.applied < self.logs[number].start:
             raise WriteRefusedError("the log no longer has the entries after the snapshot")
 
         async def install() -> None:
-            received = await snapshots.receive(made)
-            for table, content in zip(received.tables, contents, strict=True):
-                await snapshots.write(table, 0, content)
+            received = {}
+            for group, (_, (made, contents)) in snapshots.items():
+                received[group] = await store.receive(made)
+                for table, content in zip(received[group].tables, contents, strict=True):
+                    await store.write(table, 0, content)
             if keeps_log:
-                before = self.scan(made.state.slots)
-                await snapshots.repair(self.logs[number], received)
-                assert self.scan(made.state.slots) == before
+                before = self.scan(state.slots)
+                await store.repair(self.logs[number], received[number])
+                assert self.scan(state.slots) == before
             else:
-                await snapshots.install(number, received)
+                await store.install(received, dropped)
 
         self._run_with_background(install)
 

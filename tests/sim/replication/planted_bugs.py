@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from unittest.mock import patch
 
@@ -13,26 +13,31 @@ import attrs
 from msgspec.structs import replace
 
 from cluster.metadata import failover
-from cluster.metadata.values import MapPartition
+from cluster.metadata.values import ClusterMap, MapPartition
 from cluster.raft import Role
 from cluster.replication import (
     catch_up,
     copies,
     elections,
+    installs,
     quorum_waits,
     receiver,
     reconfiguration,
     remote,
     sender,
 )
+from cluster.replication.copies import Need
 from cluster.replication.group import Group
+from cluster.replication.layout import Layout
 from cluster.replication.link import Link
 from cluster.replication.messages import Match, Message
 from cluster.replication.replicator import Replicator
 from cluster.replication.state import NodeState
 from cluster.reports import CopyReport
+from cluster.slots import SlotSet
 from storage.entry_format import EntryKind
 from storage.errors import StorageError
+from storage.group_state import GroupState
 from tests.sim.replication.server import Cache, Process
 from tests.sim.replication.world import World
 
@@ -359,12 +364,19 @@ def pause_for_split() -> Iterable[Patcher]:
     "no snapshot is installed over the slots of another copy", seeds=1000, splits=0.02, trims=0.05
 )
 def separate_slots() -> Iterable[Patcher]:
-    yield patch.object(NodeState, "is_occupied", lambda self, *_: bool(self.dropping))
+    def only_own(state: NodeState, first: Need, received: Mapping[Need, GroupState]) -> object:
+        return {} if state.dropping else {first: SlotSet(received[first].slots)}
+
+    yield patch.object(installs, "has_room", lambda *_: True)
+    yield patch.object(installs, "_overlapping", lambda *_: [])
+    yield patch.object(installs, "_choose", only_own)
 
 
 # Several datacenters. Rules whose names begin with `remote` need a `DatacenterWorld`.
 
 CONFIRMED: dict[str, object] = {"loses": True, "is_confirmed": True}
+MISSING: dict[str, object] = {"loses": True, "prelude": "split", "switchovers": 0, "steps": 100}
+TAKING_BACK: dict[str, object] = {"loses": True, "prelude": "switchover", "switchovers": 0.005}
 
 
 @rule("a remote copy does not count for a quorum", seeds=100, loses=False)
@@ -411,6 +423,22 @@ def remote_longest_log() -> Iterable[Patcher]:
 @rule("copies are frozen before a failover chooses one", seeds=1000, **CONFIRMED)
 def remote_frozen_copies() -> Iterable[Patcher]:
     yield patch.object(failover, "awaited_members", lambda *_: [])
+
+
+@rule("a copy that missed a split stays until all its parts are replaced", seeds=300, **MISSING)
+def remote_whole_copies() -> Iterable[Patcher]:
+    yield patch.object(Layout, "wanted_slots", lambda *_: SlotSet())
+
+
+@rule("a failover empties only the named slots", seeds=500, checks_copies=False, **MISSING)
+def remote_consent() -> Iterable[Patcher]:
+    yield from remote_whole_copies()  # so that a copy can vanish after the command's check
+    yield patch.object(failover, "FENCING_PROTOCOL", 255)
+
+
+@rule("the target of a switchover that was taken back is fenced", seeds=500, **TAKING_BACK)
+def remote_taken_back() -> Iterable[Patcher]:
+    yield patch.object(ClusterMap, "taken_back", property(lambda _: {}))
 
 
 @rule("a configuration from before a failover is void")

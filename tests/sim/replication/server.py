@@ -15,7 +15,7 @@ from random import Random
 import attrs
 
 from cluster.metadata.values import ClusterMap
-from cluster.replication import copies
+from cluster.replication import copies, installs
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Vote, decode_messages, encode_messages
@@ -27,7 +27,7 @@ from storage.errors import StorageError
 from storage.keys import PACK_SHORT_KEY
 from storage.records import encode_string
 from tests.sim.replication.commands import run
-from tests.sim.replication.disk import Disk, Store
+from tests.sim.replication.disk import Disk, Snapshot, Store
 from tests.sim.replication.linearizability import Operation
 
 
@@ -105,6 +105,8 @@ class Process:
         self.core.place(cluster_map, now)
         self.jobs: dict[tuple[str, int], Iterator[str]] = {}
         """Background work by kind and group. Each yields the steps that it has finished."""
+        self.received: dict[copies.Need, Snapshot] = {}
+        """Snapshots that wait for others."""
         self.connections: dict[str, tuple[Connection, Link]] = {}
         self.caches: dict[int, Cache] = {}
         self.requests: deque[Request] = deque()
@@ -236,7 +238,7 @@ class Process:
 
     def _copy(self, need: copies.Need, processes: Mapping[str, Process]) -> Iterator[str]:
         state, number, sender = self.core.state, need.group.number, processes.get(need.leader)
-        if sender is None or not copies.has_room(state, need):
+        if sender is None or not installs.has_room(state, need, self.received):
             return
         if not copies.may_send(sender.core.state, self.name, number, need.term):
             return
@@ -244,18 +246,32 @@ class Process:
         index = copies.snapshot_index_min(sender.core.state, self.name, led)
         snapshot = sender.store.make_snapshot(led.log, index)
         yield "snapshots made"
-        save = copies.begin_install(state, need, snapshot[0])
-        if save is None:
-            yield "snapshots discarded"
-            return
-        keeps_log = copies.keeps_log(need.group, snapshot[0])
-        while state.saved_number < save:
+        self.received[need] = snapshot
+        install = None
+        try:
+            while install is None:
+                if need not in self.received:
+                    return  # it is installed with another one
+                if not installs.is_usable(state, need, snapshot[0]):
+                    yield "snapshots discarded"
+                    return
+                states = {one: it[0] for one, it in self.received.items()}
+                install = installs.begin_install(state, need, states)
+                if install is None:
+                    yield ""
+            snapshots = {one.group.number: self.received.pop(one) for one in install.needs}
+        finally:
+            self.received.pop(need, None)
+        while state.saved_number < install.save:
             yield ""
         with suppress(StorageError):
-            self.store.install(number, snapshot, keeps_log=keeps_log)
-            yield "repairs" if keeps_log else "snapshots installed"
-            need.group.is_damaged = False
-        copies.end_install(state, need.group)
+            self.store.install(snapshots, install.dropped, keeps_log=install.keeps_log)
+            for one in install.needs:
+                yield "repairs" if install.keeps_log else "snapshots installed"
+                one.group.is_damaged = False
+            if install.dropped or len(snapshots) > 1:
+                yield "missed splits"
+        installs.end_install(state, install)
 
     def _count(self, group: Group) -> Iterator[str]:
         leadership, correction = (group.term, group.first), self.store.count_error(group.log)

@@ -62,9 +62,15 @@ def run_failover(options: argparse.Namespace) -> Iterator[Line]:
         nodes = [it.node for it in cluster.nodes() if it.is_member and it.datacenter == name]
         if not nodes:
             raise Failure(f"no member is in datacenter {name}; meridian-ctl nodes lists them")
+        unowned = cluster.status().slots_unowned
         yield from accept_loss(cluster, nodes, options)
         if options.wait:
             yield from _wait_until(cluster, _is_at_home)
+            if (count := cluster.status().slots_unowned - unowned) > 0:
+                raise Failure(
+                    f"the failover has found no copy of {count} slots, so they are not served. "
+                    "meridian-ctl map lists them. CLUSTER ADDSLOTSRANGE starts them without keys"
+                )
 
 
 def _is_in_sync(status: Status, name: str) -> bool:
@@ -77,7 +83,9 @@ def _is_in_sync(status: Status, name: str) -> bool:
 
 def _is_at_home(status: Status) -> bool:
     is_moving = any(move.state != "queued" for move in status.moves.items)
-    return status.is_formed and not (status.unserved or is_moving)
+    # Waiting does not help slots without an owner, which are one of the reasons.
+    is_served = len(status.unserved) <= bool(status.slots_unowned)
+    return status.is_formed and is_served and not is_moving
 
 
 def _wait_until(cluster: Cluster, is_done: Callable[[Status], bool]) -> Iterator[Line]:

@@ -10,6 +10,7 @@ from cluster import requests as r
 from cluster.identity import Endpoint
 from cluster.metadata.commands import (
     AcceptLoss,
+    AcceptLossOfSlots,
     CancelMove,
     ReplaceMember,
     SetCopies,
@@ -168,4 +169,5 @@ def test_a_failover_empties_only_the_slots_that_were_named(
     else:
         with pytest.raises(CommandError, match="--accept-empty '0-127'"):
             trio.run(work)
-    assert cluster.asked == [AcceptLoss(datacenters.HOME, 14)] * is_accepted
+    named = SlotSet.parse(consent[6:])
+    assert cluster.asked == [AcceptLossOfSlots(datacenters.HOME, 14, named)] * is_accepted

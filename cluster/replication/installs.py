@@ -1,0 +1,184 @@
+"""Decides when received snapshots replace the copies on this node.
+
+A copy that has missed a split has the slots of several partitions, and may be the last one of them
+that survives. So a snapshot waits until there are snapshots of all its slots that the map wants on
+this node. They replace the copy together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+import attrs
+
+from cluster.replication.configuration import decode_configuration
+from cluster.replication.copies import Need, detach, is_abandoned, save_floor
+from cluster.replication.group import Group
+from cluster.replication.state import NodeState
+from cluster.slots import SlotSet
+from storage.errors import CorruptionError
+from storage.group_state import GroupState
+
+#: Waiting snapshots take disk space. With so many, only the copies that they replace get more.
+WAITING_MAX = 8
+
+
+@attrs.frozen
+class Install:
+    """One atomic change of the store."""
+
+    needs: tuple[Need, ...]
+    """Their snapshots are installed."""
+    dropped: tuple[int, ...]
+    """Groups that this node has left. Their copies only stood in for those that are installed."""
+    keeps_log: bool
+    """The only snapshot repairs the records of a damaged copy."""
+    save: int
+    """The number of the save that must be finished first."""
+
+
+def has_room(state: NodeState, need: Need, waiting: Collection[Need]) -> bool:
+    """Whether a snapshot may replace the other local copies that have some of its slots.
+
+    A copy that can catch up creates the needed one when it applies the split.
+
+    Args:
+        waiting: their snapshots are complete, and wait for others.
+    """
+    partitions = state.layout.partitions if state.layout else {}
+    partition = partitions.get(need.group.number)
+    if partition is None or _is_busy(state, need.group, partition.slots):
+        return False
+    if len(waiting) >= WAITING_MAX:
+        old = SlotSet.union(group.slots for group in _overlapping(state, partition.slots))
+        begun = [partitions[n].slots for it in waiting if (n := it.group.number) in partitions]
+        if old - partition.slots and not old & SlotSet.union(begun):
+            return False
+    return _may_replace(state, need.group, partition.slots)
+
+
+def is_usable(state: NodeState, need: Need, snapshot: GroupState) -> bool:
+    """Whether a received snapshot is worth keeping.
+
+    Raises:
+        CorruptionError: the snapshot is not from a correct leader of the group.
+    """
+    assert state.layout is not None
+    group, slots = need.group, SlotSet(snapshot.slots)
+    decode_configuration(snapshot.configuration[1])
+    partition = state.layout.partitions.get(group.number)
+    is_same = partition and partition.slots & slots and snapshot.cluster == state.layout.cluster
+    if not is_same or snapshot.terms[-1][1] > need.term:
+        raise CorruptionError("", None, f"this is not a snapshot of partition {group.number}")
+    return _is_current(state, need, snapshot)
+
+
+def _is_current(state: NodeState, need: Need, snapshot: GroupState) -> bool:
+    group, slots = need.group, SlotSet(snapshot.slots)
+    if group not in state.needing or group.term != need.term:
+        return False  # it may have caught up from the log
+    if group.has_copy and slots & group.slots != slots:
+        return False  # the copy has applied a split meanwhile
+    state.append_received()
+    if _keeps_log(group, snapshot):
+        # Otherwise the snapshot has arrived before the commit index.
+        return snapshot.applied <= group.log.applied and slots == group.slots
+    return all(other.number <= group.number for other in _overlapping(state, slots))
+
+
+def begin_install(
+    state: NodeState, need: Need, received: Mapping[Need, GroupState]
+) -> Install | None:
+    """Stops using the copies that a usable snapshot replaces, until `end_install`.
+
+    Args:
+        received: this snapshot, and all others that wait.
+
+    Returns:
+        None if the snapshot must wait, too.
+    """
+    chosen = _choose(state, need, received)
+    if not chosen:
+        return None
+    keeps_log = _keeps_log(need.group, received[need])
+    groups = {one.group: slots for one, slots in chosen.items()}
+    dropped = [g for g in _overlapping(state, SlotSet.union(groups.values())) if g not in groups]
+    for group, slots in (groups | {group: group.slots for group in dropped}).items():
+        state.stop_following(group)  # a damaged copy was still following
+        state.installing[group.number] = slots
+        state.commits.pop(group, None)
+        if not keeps_log:
+            save_floor(state, group)
+    save = state.saved_number if keeps_log else state.save_number + 1
+    return Install(tuple(chosen), tuple([group.number for group in dropped]), keeps_log, save)
+
+
+def end_install(state: NodeState, install: Install) -> None:
+    """Resumes with the installed snapshots, or with the old copies after a failure."""
+    for number in install.dropped:
+        del state.installing[number]
+        if number not in state.store.logs:
+            detach(state, state.groups[number])
+    for need in install.needs:
+        del state.installing[need.group.number]
+        log = state.store.logs.get(need.group.number)
+        if log is not None:
+            state.attach(need.group, log)
+    state.review()
+
+
+def _choose(
+    state: NodeState, first: Need, received: Mapping[Need, GroupState]
+) -> dict[Need, SlotSet]:
+    """Returns the snapshots that must be installed with this one; none if some are missing."""
+    assert state.layout is not None
+    ready = {
+        need: slots
+        for need, snapshot in received.items()
+        if _is_current(state, need, snapshot)
+        if not _is_busy(state, need.group, slots := SlotSet(snapshot.slots))
+        if _may_replace(state, need.group, slots)
+    }
+    chosen: dict[Need, SlotSet] = {}
+    need = first if first in ready else None
+    while need is not None:
+        chosen[need] = ready[need]
+        covered = SlotSet.union(chosen.values())
+        replaced = _overlapping(state, covered)
+        wanted = [state.layout.wanted_slots(group.number, group.slots) for group in replaced]
+        missing = SlotSet.union(wanted) - covered
+        if not missing:
+            groups = {need.group for need in chosen}
+            return chosen if all(g in groups or is_abandoned(state, g) for g in replaced) else {}
+        need = next((n for n, s in ready.items() if s & missing and not s & covered), None)
+    return {}
+
+
+def _may_replace(state: NodeState, group: Group, slots: SlotSet) -> bool:
+    """Whether all other copies with these slots have missed a split, and will never apply it."""
+    return all(
+        other.number < group.number
+        and ((other in state.needing and not other.can_catch_up) or is_abandoned(state, other))
+        for other in _overlapping(state, slots)
+        if other is not group
+    )
+
+
+def _is_busy(state: NodeState, group: Group, slots: SlotSet) -> bool:
+    """Whether a drop is pending, or an installation changes a copy with these slots."""
+    if state.dropping or group.number in state.installing:
+        return True
+    return any((slots & (new | state.groups[n].slots)) for n, new in state.installing.items())
+
+
+def _overlapping(state: NodeState, slots: SlotSet) -> list[Group]:
+    return [group for group in state.copies.values() if (group.slots & slots).ranges]
+
+
+def _keeps_log(group: Group, snapshot: GroupState) -> bool:
+    """Whether a snapshot replaces only a copy's records.
+
+    A damaged copy acknowledges entries while it receives the snapshot. If it gave them up, the
+    leader might have their only copy.
+    """
+    return group.has_copy and group.can_catch_up and snapshot.applied <= group.log.last
