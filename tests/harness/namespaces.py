@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
@@ -65,6 +66,18 @@ class Hub:
         """Ends the partition."""
         for host in self.hosts:
             self._plug(host, "first")
+
+    @contextmanager
+    def delayed(self, delay_s: float) -> Iterator[None]:
+        """Joins the sides of `divide` by a link that has this delay in each direction."""
+        line = (sys.executable, "-m", "tests.harness.delay_line", str(delay_s))
+        command = ("ip", "netns", "exec", self._namespace, *line)
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+            try:
+                assert process.stdout is not None and process.stdout.readline() == b"ready\n"
+                yield
+            finally:
+                process.kill()
 
     def _plug(self, host: Host, bridge: str) -> None:
         _must("-n", self._namespace, "link", "set", f"port{host.number}", "master", bridge)
