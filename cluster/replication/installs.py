@@ -2,7 +2,8 @@
 
 A copy that has missed a split has the slots of several partitions, and may be the last one of them
 that survives. So a snapshot waits until there are snapshots of all its slots that the map wants on
-this node. They replace the copy together.
+this node. They replace the copy together. The exception: a part whose voters are down does not
+hold up a part that needs this node for its majority.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Collection, Mapping
 
 import attrs
 
-from cluster.replication.configuration import decode_configuration
+from cluster.replication.configuration import Configuration, Quorum, decode_configuration
 from cluster.replication.copies import Need, detach, is_abandoned, save_floor
 from cluster.replication.group import Group
 from cluster.replication.state import NodeState
@@ -49,6 +50,8 @@ def has_room(state: NodeState, need: Need, waiting: Collection[Need]) -> bool:
     partition = partitions.get(need.group.number)
     if partition is None or _is_busy(state, need.group, partition.slots):
         return False
+    if _is_held_up(state, need.group, partition.slots):
+        return need in waiting  # then `is_usable` frees its room
     if len(waiting) >= WAITING_MAX:
         old = SlotSet.union(group.slots for group in _overlapping(state, partition.slots))
         begun = [partitions[n].slots for it in waiting if (n := it.group.number) in partitions]
@@ -70,7 +73,7 @@ def is_usable(state: NodeState, need: Need, snapshot: GroupState) -> bool:
     is_same = partition and partition.slots & slots and snapshot.cluster == state.layout.cluster
     if not is_same or snapshot.terms[-1][1] > need.term:
         raise CorruptionError("", None, f"this is not a snapshot of partition {group.number}")
-    return _is_current(state, need, snapshot)
+    return _is_current(state, need, snapshot) and not _is_held_up(state, group, slots)
 
 
 def _is_current(state: NodeState, need: Need, snapshot: GroupState) -> bool:
@@ -131,7 +134,6 @@ def _choose(
     state: NodeState, first: Need, received: Mapping[Need, GroupState]
 ) -> dict[Need, SlotSet]:
     """Returns the snapshots that must be installed with this one; none if some are missing."""
-    assert state.layout is not None
     ready = {
         need: slots
         for need, snapshot in received.items()
@@ -145,13 +147,50 @@ def _choose(
         chosen[need] = ready[need]
         covered = SlotSet.union(chosen.values())
         replaced = _overlapping(state, covered)
-        wanted = [state.layout.wanted_slots(group.number, group.slots) for group in replaced]
-        missing = SlotSet.union(wanted) - covered
+        missing = _wanted_slots(state, replaced) - covered
+        if missing and _lacks_majority(state, first.group):
+            missing -= _stranded(state, missing)
         if not missing:
             groups = {need.group for need in chosen}
             return chosen if all(g in groups or is_abandoned(state, g) for g in replaced) else {}
         need = next((n for n, s in ready.items() if s & missing and not s & covered), None)
     return {}
+
+
+def _wanted_slots(state: NodeState, groups: list[Group]) -> SlotSet:
+    assert state.layout is not None
+    return SlotSet.union(state.layout.wanted_slots(group.number, group.slots) for group in groups)
+
+
+def _is_held_up(state: NodeState, group: Group, slots: SlotSet) -> bool:
+    """Whether a snapshot would have to wait until the voters of another part are back."""
+    others = _wanted_slots(state, _overlapping(state, slots)) - slots
+    return bool(others and _stranded(state, others)) and not _lacks_majority(state, group)
+
+
+def _stranded(state: NodeState, slots: SlotSet) -> SlotSet:
+    """Returns those of the slots of which no snapshot can come, because their voters are down."""
+    assert state.layout is not None
+    parts = [(state.groups[p.number], p.slots) for p in state.layout.own if p.slots & slots]
+    return slots & SlotSet.union(
+        own
+        for group, own in parts
+        if group.leader is None and group.target.reported and not group.target.is_frozen
+        if not _has_majority(state, group, counts_self=True)
+    )
+
+
+def _lacks_majority(state: NodeState, group: Group) -> bool:
+    """Whether a group is not served until this node has its snapshot."""
+    is_voter = state.name in group.target.reported
+    return is_voter and not _has_majority(state, group, counts_self=False)
+
+
+def _has_majority(state: NodeState, group: Group, *, counts_self: bool) -> bool:
+    """Whether enough of the map's voters are alive, among them another node."""
+    quorum = Quorum.of(Configuration(group.target.reported), group.target.removed)
+    alive = {name: state.is_alive(name) for name in quorum.voters if name != state.name}
+    return any(alive.values()) and bool(quorum.reached(alive | {state.name: counts_self}))
 
 
 def _may_replace(state: NodeState, group: Group, slots: SlotSet) -> bool:

@@ -366,3 +366,42 @@ def test_few_snapshots_wait_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     for number in (3, 4):
         del process.jobs["copy", number]
     assert script.is_healed()
+
+
+def miss_splits(script: Script, *numbers: int) -> None:
+    """Lets C miss splits. The new partitions move to B, C and D, and then B and D stop."""
+    assert script.is_healed()
+    script.stop("C")
+    for number in numbers:
+        child = script.maps.newest.next_partition
+        script.maps.split(number)
+        script.write(b"2", group=child)
+        script.maps.move(child, "BCD")
+        assert script.run_ticks(until=lambda n=child: script.checkers.logs(n).keys() == set("BD"))
+    script.run_ticks(seconds=0.5)
+    for name in script.processes:
+        script.trim(name, "")
+    script.stop("B")
+    script.stop("D")
+
+
+def test_a_part_without_a_majority_does_not_keep_another_from_its_majority() -> None:
+    script = Script("ABC", spare="D")
+    miss_splits(script, 1)
+    script.start("C")
+    script.write(b"3")
+    script.start("B")
+    script.start("D")
+    assert script.is_healed()
+    assert script.values(2) == [{b"k": b"2"}] * 3
+
+
+def test_parts_without_a_majority_hold_up_no_other_split(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(installs, "WAITING_MAX", 1)
+    script = Script("AEC", "ABC", spare="D")
+    miss_splits(script, 1, 2)
+    script.start("C")
+    script.processes["C"].jobs["copy", 2] = repeat("")
+    script.run_ticks(seconds=1)
+    del script.processes["C"].jobs["copy", 2]
+    script.write(b"3", group=2)
