@@ -51,8 +51,7 @@ def test_histories(first: int) -> None:
 @pytest.mark.slow
 def test_histories_with_datacenters() -> None:
     counts = sum((run_seed(s, has_datacenters=True) for s in range(effort(12, 500))), Counter())
-    assert counts["failovers"] and counts["switchovers"]
-    assert counts["undecided"] <= effort(0, 2)  # a long history can be too hard to check
+    assert counts["failovers"] and counts["switchovers"] and not counts["undecided"]
 
 
 def test_histories_with_the_storage_engine() -> None:

@@ -92,7 +92,7 @@ class Clients:
         """
         undecided = 0
         for history, (_, _, keys) in zip(self._histories, self._workload.objects, strict=True):
-            result = is_linearizable(history, (), apply, has_all_results=True)
+            result = is_linearizable(history, (), apply, 100_000, has_all_results=True)
             if result is False:
                 text = "\n".join(map(str, history))
                 raise Violation(f"the history of {keys} is not linearizable:\n{text}")
