@@ -2,7 +2,8 @@
 
 The target is 5, 3 or 1 voters, depending on the number of eligible members. Current voters stay.
 New ones are spread over machines and racks, and are learners until they have caught up. A dead or
-leaving voter stays until there is a replacement.
+leaving voter stays until there is a replacement. If one machine has a majority of the voters, one
+of them is exchanged for a member on a machine with fewer.
 
 All voters change in one step, and only if a majority of the new set is alive. A live voter becomes
 a learner before its removal, so that it learns of the change and stops campaigning.
@@ -11,6 +12,7 @@ a learner before its removal, so that it learns of the change and stops campaign
 from __future__ import annotations
 
 import enum
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Union
 
@@ -104,7 +106,26 @@ def target_voters(view: VoterView) -> list[NodeId]:
     if new and (len(kept) + len(new)) % 2 == 0 and not _replaceable(view, voters, fit):
         new.pop()  # an even number of voters tolerates no additional failure
     chosen = [*kept, *new]
-    return [*chosen, *_replaceable(view, voters, fit)[: count - len(chosen)]]
+    wanted = [*chosen, *_replaceable(view, voters, fit)[: count - len(chosen)]]
+    return _without_crowding(view, wanted) if set(wanted) == set(voters) else wanted
+
+
+def _without_crowding(view: VoterView, voters: list[NodeId]) -> list[NodeId]:
+    """Exchanges one voter if the loss of its machine would leave no majority."""
+    members = view.map.members
+    per_machine = Counter(_machine(view, node) for node in voters if node in members)
+    for crowded, count in per_machine.most_common(1):
+        if not crowded[2] or 2 * count <= len(voters) or not all(map(view.is_healthy, voters)):
+            break
+        others = [
+            (per_machine[place], node not in view.status.configuration.learners, node)
+            for node in view.eligible.difference(voters)
+            if view.is_healthy(node) and (place := _machine(view, node))[0] == crowded[0]
+        ]
+        if others and min(others)[0] + 1 < count:
+            old = max(n for n in voters if n != view.node and _machine(view, n) == crowded)
+            return [min(others)[2] if node == old else node for node in voters]
+    return voters
 
 
 def _replaceable(view: VoterView, voters: Sequence[NodeId], fit: Sequence[NodeId]) -> list[NodeId]:

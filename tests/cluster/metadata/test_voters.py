@@ -204,3 +204,19 @@ def test_some_member_is_always_eligible() -> None:
     assert eligible_members(replace(current, members=roleless)) == {N2}
     del roleless[N2]
     assert eligible_members(replace(current, members=roleless)) == {N1, N3}
+
+
+def test_voters_leave_a_machine_that_has_a_majority() -> None:
+    def machines_of_voters(machines: str) -> str:
+        current = map_of(len(machines))
+        names = dict(zip(sorted(current.members), machines, strict=True))
+        members = {n: replace(current.members[n], machine=name) for n, name in names.items()}
+        current, voters = replace(current, members=members), [N1, N2, N3, N4, N5]
+        for _ in range(4):
+            before, voters = voters, target_voters(view_of(current, Configuration.of(*voters)))
+        assert set(voters) == set(before) and N1 in voters
+        return "".join(sorted(names[node] for node in voters))
+
+    assert machines_of_voters("aaaaabbcc") in ("aabbc", "aabcc")
+    assert machines_of_voters("aaaaabbbb") == "aaabb"
+    assert machines_of_voters("aaaaaa") == "aaaaa"
