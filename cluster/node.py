@@ -264,6 +264,11 @@ class ClusterNode:
         state = self._plane.state
         return state.is_unverified and state.map is not None
 
+    @property
+    def is_detached(self) -> bool:
+        """Whether this node was removed or reset, and has not been invited since."""
+        return self._plane.state.is_detached
+
     def slot_view(self) -> SlotView | None:
         current = self.map()
         if current is None:

@@ -23,6 +23,7 @@ class BootstrapOptions:
         replicas: copies per datacenter in the new cluster.
         is_bootstrap: form a single-node cluster if no other node is known at the start.
         members_min: fewer nodes form a cluster only if an operator asks for it.
+        machines_min: the same for the machines of these nodes.
         warning_interval_s: interval between warnings that this node cannot proceed.
         aborted_max: how many aborted proposals are remembered.
     """
@@ -39,6 +40,7 @@ class BootstrapOptions:
     replicas: int = 3
     is_bootstrap: bool = False
     members_min: int = 0
+    machines_min: int = 0
     warning_interval_s: float = 60.0
     aborted_max: int = 256
 

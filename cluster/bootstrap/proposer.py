@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import enum
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from cluster.bootstrap.state import BootstrapState, is_empty
 from cluster.identity import ClusterId, NodeId, new_id
@@ -70,14 +70,13 @@ class Proposer:
             state.warn_rarely(_DATA_WITHOUT_ROLE if state.has_data() else _NO_CANDIDATE)
         elif state.has_data() or not state.unformed():
             self._commit(self._compose(()))
-        elif self._are_enough(len(state.unformed())):
+        elif self._are_enough(state.unformed()):
             self._collect_claims()
         else:
             self._retry_at = state.now + state.options.stable_s
             state.warn_rarely(
-                f"No cluster is formed yet: seeds names {state.options.members_min} nodes, and "
-                f"{len(state.unformed()) + 1} are connected. Start the others, or run "
-                "meridian-ctl form"
+                f"No cluster is formed yet: {self._shortage(state.unformed())} are connected. "
+                "Start the others, or run meridian-ctl form"
             )
 
     def deadline(self) -> float | None:
@@ -191,12 +190,23 @@ class Proposer:
         is_configured = self._state.options.is_bootstrap and not durable.is_detached
         return is_configured or bool(self._requests) or len(durable.claim.slots) == SLOT_COUNT
 
-    def _are_enough(self, others: int) -> bool:
-        """Returns whether this node may form a cluster with this many others.
+    def _are_enough(self, others: Collection[MemberView]) -> bool:
+        """Returns whether this node may form a cluster with these others.
 
         With fewer than `members_min` nodes, the missing ones could form a second cluster.
         """
-        return others + 1 >= self._state.options.members_min or self._may_form_alone()
+        return not self._shortage(others) or self._may_form_alone()
+
+    def _shortage(self, others: Collection[MemberView]) -> str:
+        """Describes what is missing to form a cluster with these others; empty if nothing is."""
+        state, options = self._state, self._state.options
+        if len(others) + 1 < options.members_min:
+            return f"seeds names {options.members_min} nodes, and {len(others) + 1}"
+        places = (member.metadata for member in (state.live[state.own], *others))
+        machines = len({(place.datacenter, place.rack, place.machine) for place in places})
+        if machines < options.machines_min:
+            return f"it needs {options.machines_min} machines with different names, and {machines}"
+        return ""
 
     def _collect_claims(self) -> None:
         state = self._state
@@ -217,7 +227,7 @@ class Proposer:
             for node, reply in self._replies.items()
             if not reply.has_data and not reply.is_bound
         }
-        if not self._are_enough(len(self._asked)):
+        if not self._are_enough(self._asked.values()):
             self._skipped.clear()
             self._fail("too few nodes can take part")
         elif self._asked:
