@@ -28,7 +28,10 @@ def main(arguments: list[str] | None = None) -> int:
     )
     from meridian_resp.config.errors import StartError
     from meridian_resp.config.loading import load_command_line
+    from meridian_resp.config.workers import SOCKETS_VARIABLE
 
+    if SOCKETS_VARIABLE in os.environ:
+        return _run_worker()
     texts = {
         Action.HELP: help_text,
         Action.HELP_ALL: full_help_text,
@@ -49,6 +52,20 @@ def main(arguments: list[str] | None = None) -> int:
     from meridian_resp.app import main as serve
 
     return serve(settings)
+
+
+def _run_worker() -> int:
+    """Runs a process that a server with `workers` has started."""
+    from meridian_resp.app import main as serve
+    from meridian_resp.config.errors import StartError
+    from meridian_resp.workers.worker import take_assignment
+
+    try:
+        assignment = take_assignment()
+    except StartError as error:
+        sys.stderr.write(f"meridian: {error.problems[0]}\n")
+        return 1
+    return serve(assignment.settings, assignment)
 
 
 def _end_at_once(number: int, frame: FrameType | None) -> None:

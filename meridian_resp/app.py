@@ -10,10 +10,13 @@ no more connections are accepted, and the server nursery is cancelled. Clients g
 replies (for at most `shutdown-timeout`), the node leaves the cluster, the engine syncs its log and
 closes, and the process exits with 0. A second signal, or one before clients are served, ends the
 process immediately (`__main__.py`). SIGHUP reopens the log file.
+
+With `workers`, `run_workers` takes the place of `run`, and each worker is a process with `run`.
 """
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import errno
 import gc
@@ -54,9 +57,13 @@ from meridian_resp.server.tls_contexts import TlsContextSource
 from meridian_resp.session.handlers import Command
 from meridian_resp.session.permissions import rule_names
 from meridian_resp.session.registry import CommandTable
+from meridian_resp.workers.directories import require_complete, require_no_workers, workers_in
+from meridian_resp.workers.main_process import MainProcess
+from meridian_resp.workers.worker import Assignment, Worker
 from storage import StorageError
 from storage.engine import Engine
-from storage.filenames import CURRENT
+from storage.filenames import CURRENT, LOCK
+from storage.os_files import OsFileSystem
 
 logger = logging.getLogger("meridian")
 
@@ -71,14 +78,14 @@ _SWITCH_INTERVAL_S = 0.0005
 _DESCRIPTORS_RESERVED = 512
 
 
-def main(settings: Settings) -> int:
-    """Serves clients until stopped; returns the exit code of the process."""
+def main(settings: Settings, assignment: Assignment | None = None) -> int:
+    """Serves clients until stopped; returns the exit code. Only a worker has an assignment."""
     try:
         log = set_up_logging(settings)
     except OSError as failure:
         sys.stderr.write(f"meridian: cannot open the logfile {_text(failure)}\n")
         return 1
-    supervisor = find_supervisor(settings.supervised, os.environ)
+    supervisor = Supervisor() if assignment else find_supervisor(settings.supervised, os.environ)
     signal.signal(signal.SIGHUP, lambda number, frame: _reload(log, supervisor))
     try:
         table = renamed_table(settings.rename_command)
@@ -96,7 +103,10 @@ def main(settings: Settings) -> int:
     _follow_maxclients(settings)
     code = 1
     try:
-        code = trio.run(run, settings, table, supervisor)
+        if settings.workers and assignment is None:
+            code = trio.run(run_workers, settings, log, supervisor)
+        else:
+            code = trio.run(run, settings, table, supervisor, assignment)
     except* (StorageError, OSError, ClusterError) as group:
         for cause in _causes(group):
             logger.critical("Meridian cannot run: %s", _text(cause))
@@ -132,7 +142,65 @@ def _reload(log: Log, supervisor: Supervisor) -> None:
     supervisor.reloaded()
 
 
-async def run(settings: Settings, table: CommandTable[Command], supervisor: Supervisor) -> int:
+async def run_workers(settings: Settings, log: Log, supervisor: Supervisor) -> int:
+    """Opens the shared ports and runs the workers; returns the exit code."""
+    _introduce(settings)
+    if not workers_in(settings.dir):
+        _look_for_redis_files(settings.dir)
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(OsFileSystem(settings.dir).lock(LOCK).release)
+        require_complete(settings.dir, settings.workers)
+        shared = [(one, False) for one in _listen_on_port(settings, settings.port, "port")]
+        shared += [(one, True) for one in _listen_on_port(settings, settings.tls_port, "tls-port")]
+        if settings.unixsocket:
+            shared.append((_listen_on_unix(settings), False))
+            cleanup.callback(_remove, settings.located(settings.unixsocket))
+        _write_pidfile(settings)
+        process = MainProcess(settings, [(one.listening, is_tls) for one, is_tls in shared])
+
+        def on_hangup(number: int, frame: object) -> None:
+            process.reopen_logs()
+            _reload(log, supervisor)
+
+        def on_ready() -> None:
+            _greet(settings)
+            supervisor.ready("Ready to accept connections")
+
+        def on_stop() -> None:
+            supervisor.stopping("Stopping the workers")
+            for listener, _ in shared:
+                listener.close()
+
+        signal.signal(signal.SIGHUP, on_hangup)
+        await process.run(on_ready, on_stop)
+    logger.info("All workers have stopped. Bye.")
+    return 0
+
+
+def _write_pidfile(settings: Settings) -> None:
+    """Must follow the opening of ports, so that a failed start leaves another server's file.
+
+    As in Redis, a failure does not stop the server.
+    """
+    if path := settings.located(settings.pidfile):
+        try:
+            Path(path).write_text(f"{os.getpid()}\n")
+            atexit.register(_remove, path)
+        except OSError as failure:
+            logger.warning("The pidfile cannot be written: %s", _text(failure))
+
+
+def _remove(path: str) -> None:
+    with contextlib.suppress(OSError):  # another process may have removed it
+        os.unlink(path)
+
+
+async def run(
+    settings: Settings,
+    table: CommandTable[Command],
+    supervisor: Supervisor,
+    assignment: Assignment | None = None,
+) -> int:
     """Opens the engine, serves clients and closes the engine; returns the exit code."""
     _introduce(settings)
     engine = _engine(settings)
@@ -147,7 +215,7 @@ async def run(settings: Settings, table: CommandTable[Command], supervisor: Supe
             )
         io = SystemIo()
         try:
-            await _serve(engine, io, settings, table, supervisor)
+            await _serve(engine, io, settings, table, supervisor, assignment)
         finally:
             io.close()
         storage_nursery.cancel_scope.cancel()
@@ -164,6 +232,7 @@ def _engine(settings: Settings) -> Engine:
     """
     _look_for_redis_files(settings.dir)
     _look_for_lost_data(settings.dir)
+    require_no_workers(settings.dir)
     try:
         return Engine(storage_options(settings))
     except OSError as failure:
@@ -227,6 +296,7 @@ async def _serve(
     settings: Settings,
     table: CommandTable[Command],
     supervisor: Supervisor,
+    assignment: Assignment | None,
 ) -> None:
     """Runs the node on an open engine until it is stopped."""
     keyspace = open_keyspace(engine, settings, io.wall_ms())
@@ -243,14 +313,16 @@ async def _serve(
     )
     data.require_one_database()
     _look_for_own_keys(engine, keyspace.undivided, settings.dir)
-    cluster = await open_node(cluster_options(settings), io, data)
+    options = cluster_options(settings)
+    cluster = await open_node(assignment.adjust(options) if assignment else options, io, data)
     parts = ClusterParts(cluster, cluster.peers, _boot_id())
     async with trio.open_nursery() as cluster_nursery:
         node = Node(engine, io, keyspace, settings, table, random.Random(), parts)
         await cluster_nursery.start(cluster.run)
         history = ClusterHistory(cluster, node.cluster_events, io.wall_ms)
         cluster_nursery.start_soon(history.run, Path(settings.dir, DIRECTORY_NAME))
-        await _serve_clients(node, settings, supervisor)
+        worker = Worker(assignment, node, cluster) if assignment else None
+        await _serve_clients(node, settings, supervisor, worker)
         assert node.serving is not None
         await node.serving.save_clean_stop(engine)
         await cluster.leave()
@@ -268,7 +340,9 @@ def _boot_id() -> str:
         return os.urandom(16).hex()
 
 
-async def _serve_clients(node: Node, settings: Settings, supervisor: Supervisor) -> None:
+async def _serve_clients(
+    node: Node, settings: Settings, supervisor: Supervisor, worker: Worker | None = None
+) -> None:
     """Serves clients until a signal or SHUTDOWN, then sends their pending replies."""
     async with trio.open_nursery() as server_nursery:
         stop = server_nursery.cancel_scope
@@ -276,8 +350,8 @@ async def _serve_clients(node: Node, settings: Settings, supervisor: Supervisor)
             # Start this before clients can connect, so that a signal always stops the server
             # gracefully.
             await server_nursery.start(_stop_on_signal, node)
-            server_nursery.start_soon(_stop_on_request, node, stop)
-            _listen(node, settings)
+            server_nursery.start_soon(_stop_on_request, node, stop, worker)
+            _listen(node, settings, worker.assignment if worker else None)
             gc.collect()
             gc.freeze()
             gc.set_threshold(*_GC_THRESHOLDS)
@@ -285,8 +359,13 @@ async def _serve_clients(node: Node, settings: Settings, supervisor: Supervisor)
             await server_nursery.start(node.run)
             if settings.http_port:
                 await server_nursery.start(serve_http, node)
-            _greet(settings)
-            supervisor.ready("Ready to accept connections")
+            if worker is not None:
+                server_nursery.start_soon(worker.run)
+                logger.info("Own port: %d", settings.port or settings.tls_port)
+            else:
+                _write_pidfile(settings)
+                _greet(settings)
+                supervisor.ready("Ready to accept connections")
         except BaseException:
             stop.cancel()
             raise
@@ -295,8 +374,7 @@ async def _serve_clients(node: Node, settings: Settings, supervisor: Supervisor)
     await _drain(node, settings)
     node.reactor.close_all()
     if settings.unixsocket:
-        with contextlib.suppress(FileNotFoundError):  # another process may have removed it
-            os.unlink(settings.located(settings.unixsocket))
+        _remove(settings.located(settings.unixsocket))
 
 
 async def _drain(node: Node, settings: Settings) -> None:
@@ -310,22 +388,18 @@ async def _drain(node: Node, settings: Settings) -> None:
         logger.warning("Some clients did not read their replies within shutdown-timeout")
 
 
-def _listen(node: Node, settings: Settings) -> None:
+def _listen(node: Node, settings: Settings, assignment: Assignment | None = None) -> None:
     """Opens all client listeners. Raises OSError, with the address in its message."""
     listeners = node.listeners
     contexts = TlsContextSource(settings)
     opened = _listen_on_ports(node, settings, contexts)
     for listener in opened:
         listeners.add(listener)
-    if settings.unixsocket:
-        mode, backlog = settings.unixsocketperm, settings.tcp_backlog
-        path = settings.located(settings.unixsocket)
-        try:
-            unix = listen_unix(path, mode=mode, backlog=backlog)
-        except OSError as failure:
-            reason = failure.strerror or str(failure)
-            raise OSError(f"cannot listen on unixsocket {path}: {reason}") from None
-        listeners.add(unix)
+    if assignment is not None:
+        listeners.add(assignment.listener(is_tls=False))
+        listeners.add(_with_tls(node, [assignment.listener(is_tls=True)], contexts))
+    elif settings.unixsocket:
+        listeners.add(_listen_on_unix(settings))
     elif not opened:
         raise OSError("nothing to listen on: set port, or unixsocket")
     served = settings.port, settings.tls_port, settings.bind
@@ -360,20 +434,33 @@ def _listen_on_ports(node: Node, settings: Settings, contexts: TlsContextSource)
     opened: list[Listener] = [*_listen_on_port(settings, settings.port, "port")]
     try:
         if encrypted := _listen_on_port(settings, settings.tls_port, "tls-port"):
-            tls = TlsListener(
-                encrypted,
-                lambda channel: TlsConnection(
-                    channel, contexts.current(), settings.turn_bytes_max
-                ),
-                free_places=lambda: settings.maxclients - len(node.registry.by_number),
-                monotonic=node.io.monotonic,
-            )
-            opened.append(tls)
+            opened.append(_with_tls(node, encrypted, contexts))
     except OSError:
         for listener in opened:
             listener.close()
         raise
     return opened
+
+
+def _with_tls(
+    node: Node, listeners: list[SocketListener], contexts: TlsContextSource
+) -> TlsListener:
+    settings = node.settings
+    return TlsListener(
+        listeners,
+        lambda channel: TlsConnection(channel, contexts.current(), settings.turn_bytes_max),
+        free_places=lambda: settings.maxclients - len(node.registry.by_number),
+        monotonic=node.io.monotonic,
+    )
+
+
+def _listen_on_unix(settings: Settings) -> SocketListener:
+    path = settings.located(settings.unixsocket)
+    try:
+        return listen_unix(path, mode=settings.unixsocketperm, backlog=settings.tcp_backlog)
+    except OSError as failure:
+        reason = failure.strerror or str(failure)
+        raise OSError(f"cannot listen on unixsocket {path}: {reason}") from None
 
 
 def _listen_on_port(settings: Settings, port: int, option: str) -> list[SocketListener]:
@@ -427,9 +514,11 @@ def _greet(settings: Settings) -> None:
         logger.info("Ready. Connect with: redis-cli --tls -h %s -p %d", host, settings.tls_port)
 
 
-async def _stop_on_request(node: Node, stop: trio.CancelScope) -> None:
+async def _stop_on_request(node: Node, stop: trio.CancelScope, worker: Worker | None) -> None:
     """Stops gracefully after SHUTDOWN or a signal."""
     await node.stop_wanted.wait()
+    if worker is not None:
+        worker.report_stop()
     if node.serving is not None:
         await node.serving.prepare_stop()
     stop.cancel()

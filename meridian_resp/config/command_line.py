@@ -157,7 +157,8 @@ examples:
 """
 
 _COMMON = (
-    "port", "bind", "requirepass", "dir", "appendfsync", "logfile", "cluster-enabled", "seeds",
+    "port", "bind", "requirepass", "dir", "appendfsync", "logfile", "workers", "cluster-enabled",
+    "seeds",
 )  # fmt: skip
 
 _OTHER_OPTIONS = """

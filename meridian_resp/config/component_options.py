@@ -58,11 +58,11 @@ def storage_options(settings: Parameters) -> StorageOptions:
         bloom_bits_per_level=settings.bloom_bits_per_level,
         compression_level=settings.compression_level if is_compressed else 0,
         block_bytes=settings.block_size_bytes,
-        cache_size_mb=settings.block_cache_size_mb,
+        cache_size_mb=settings.share(settings.block_cache_size_mb),
         compaction=_STRATEGIES[settings.compaction_style],
         compaction_throughput_mb=settings.compaction_throughput_mb,
         workers=settings.compaction_workers,
-        data_bytes_max=settings.maxmemory_bytes,
+        data_bytes_max=settings.share(settings.maxmemory_bytes),
     )
     options.validate()
     return options

@@ -18,7 +18,7 @@ _ANNOUNCED_NAMES = "clients get addresses; cluster-announce-ip can be a host nam
 _PROCESS = "Meridian runs in the foreground, under a service manager"
 _SYSLOG = "use logfile, or let the service manager collect the standard output"
 _MEMORY = "cache-size-mb, block-cache-size-mb and memtable-size-mb limit the memory"
-_THREADS = "commands run on one core"
+_THREADS = "a node runs its commands on one core; see workers"
 _CPU = "use taskset or the service manager"
 _MODULES = "modules are not supported"
 _ENCODINGS = "Meridian has its own encodings"
@@ -70,7 +70,7 @@ _NAMES_BY_REASON: dict[str, str] = {
     ),
     "TLS handshakes get a millisecond in each tick": "max-new-tls-connections-per-cycle=1",
     _PROCESS: (
-        "daemonize=no pidfile always-show-logo=no set-proc-title=yes proc-title-template"
+        "daemonize=no always-show-logo=no set-proc-title=yes proc-title-template"
         " shutdown-on-sigterm shutdown-on-sigint crash-log-enabled=yes"
         " crash-memcheck-enabled=yes ignore-warnings locale-collate"
     ),

@@ -43,6 +43,7 @@ from meridian_resp.config.sources import (
     with_includes,
 )
 from meridian_resp.config.user_files import UsersType, read_acl_file
+from meridian_resp.config.workers import broken_with_workers
 
 PORT_MAX = 65535
 _OTHER_PASSWORDS = (
@@ -84,6 +85,7 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
     if is_toml:
         problems += [_unknown_key(given) for given in applied.unknown]
     settings.record_provenances(applied.provenances)
+    settings.cluster_enabled |= bool(settings.workers)
     problems = problems or _load_acl_file(settings) or broken_relations(settings)
     if problems:
         raise StartError(tuple(problems))
@@ -352,5 +354,8 @@ def _broken_in_clusters(parameters: Parameters) -> list[str]:
     missing = [name for name, path in tls.items() if not path]
     if 0 < len(missing) < len(tls):
         problems.append(f"TLS between nodes needs {', '.join(tls)}; missing: {', '.join(missing)}")
-    bypass = protection_bypass(parameters, host) if host else None
+    if parameters.workers and not problems:
+        problems += broken_with_workers(parameters, PORT_MAX)
+    has_random_secret = parameters.workers and not parameters.seeds
+    bypass = protection_bypass(parameters, host) if host and not has_random_secret else None
     return [*problems, bypass] if bypass else problems

@@ -37,6 +37,7 @@ from meridian_resp.config.parameter import (
     row,
     switch,
 )
+from meridian_resp.config.process_parameters import ProcessParameters
 from meridian_resp.config.redis_values import (
     BufferLimit,
     BufferLimits,
@@ -48,7 +49,6 @@ from meridian_resp.config.redis_values import (
     SavePoint,
     SavePointsType,
 )
-from meridian_resp.config.user_parameters import UserParameters
 from meridian_resp.config.values import (
     INT32_MAX,
     INT64_MAX,
@@ -77,7 +77,7 @@ _ENCODING_UNUSED = "Meridian has its own encodings"
 
 
 @attrs.define(eq=False, kw_only=True)
-class Parameters(UserParameters):
+class Parameters(ProcessParameters):
     """All options as typed attributes. They use `__slots__`, so reading one is fast."""
 
     # Network

@@ -41,11 +41,15 @@ class Settings(Parameters):
         config_file: the file that CONFIG REWRITE changes, if there is one.
         start_warnings: paragraphs to log once logging is set up.
         is_like_redis: whether the defaults are those of Redis.
+        worker: the number of this worker; 0 if the process is not a worker.
     """
 
     config_file: Path | None = None
     start_warnings: tuple[str, ...] = ()
     is_like_redis: bool = False
+    worker: int = 0
+    #: By attribute, the server's values of the options for which a worker has its own.
+    _configured: dict[str, object] = attrs.field(factory=dict, init=False)
     _provenances: dict[str, Provenance] = attrs.field(factory=dict, init=False)
     _hooks: dict[str, list[ChangeHook]] = attrs.field(factory=dict, init=False)
     _reloads: dict[str, ChangeHook] = attrs.field(factory=dict, init=False)
@@ -67,20 +71,41 @@ class Settings(Parameters):
         value: object = getattr(self, parameter.attribute)
         return value
 
+    def replace_for_worker(self, values: Mapping[str, object]) -> None:
+        """Sets options by name. CONFIG shows and writes the old values, and cannot change them."""
+        for name, value in values.items():
+            parameter = _known(name)
+            self._configured[parameter.attribute] = self.value(parameter)
+            setattr(self, parameter.attribute, value)
+
+    def as_configured(self) -> Settings:
+        """Returns a copy without hooks, and without the values of `replace_for_worker`."""
+        copy = attrs.evolve(self, worker=0, user=dict(self.user))
+        for attribute, value in self._configured.items():
+            setattr(copy, attribute, value)
+        copy.record_provenances(self._provenances)
+        return copy
+
+    @property
+    def server_dir(self) -> str:
+        """The option `dir` as it was given. In a worker, `dir` is a subdirectory of it."""
+        return str(self._configured.get("dir", self.dir))
+
     def located(self, path: str) -> str:
         """Resolves the path of `logfile`, `unixsocket`, `aclfile` or a `tls-*` option.
 
         With the defaults of Redis and an explicit `dir`, the path is relative to `dir`.
         """
         is_inside = self.is_like_redis and self.origin("dir").origin is not Origin.DEFAULT
-        return os.path.join(self.dir, path) if path and is_inside else path
+        return os.path.join(self.server_dir, path) if path and is_inside else path
 
     def shown(self, name: bytes) -> bytes | None:
         """The value as CONFIG GET returns it; None for unknown and hidden options."""
         parameter = find(name.decode("utf-8", "surrogateescape"))
         if parameter is None or not parameter.visible:
             return None
-        text: str = parameter.type.format(self.value(parameter))
+        value = self._configured.get(parameter.attribute, self.value(parameter))
+        text: str = parameter.type.format(value)
         return text.encode("utf-8", "surrogateescape")
 
     def on_change(self, name: str, hook: ChangeHook) -> None:
@@ -155,6 +180,8 @@ class Settings(Parameters):
         return requests
 
     def _is_changeable(self, parameter: Parameter) -> bool:
+        if parameter.attribute in self._configured:
+            return False
         if parameter.change is Change.HOOK:
             return parameter.attribute in self._hooks
         return parameter.change is Change.LIVE

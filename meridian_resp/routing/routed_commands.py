@@ -190,8 +190,8 @@ class RoutedCommands:
         try:
             slot = common_slot(keys_of(spec, arguments))
         except CommandError:
-            is_plain_client = not (context.settings.cluster_redirects or _must_run_here(context))
-            if spec.name not in SPLIT_COMMANDS or not is_plain_client:
+            stays_here = self._routing.redirects(context.session) or _must_run_here(context)
+            if spec.name not in SPLIT_COMMANDS or stays_here:
                 raise
             level = self._replicas.level_of(context.session, command.is_write)
             if level in ONE and _may_be_cached(command, context):
@@ -283,8 +283,9 @@ class RoutedCommands:
                 return outcome
         if _must_run_here(context):
             raise CommandError(NOT_READY)
-        if context.settings.cluster_redirects and command.spec.full_name not in BACKUP_COMMANDS:
-            self._routing.redirect(slot, is_tls=session.is_tls)
+        is_redirected = session.is_direct or context.settings.cluster_redirects
+        if is_redirected and command.spec.full_name not in BACKUP_COMMANDS:
+            self._routing.redirect(slot, session)
         if command.is_script:
             user = self._user_of_scripts(session)
             track_forwarded(context, command.spec, arguments)
@@ -388,10 +389,10 @@ class RoutedCommands:
             partitions, database = [session.partition], session.partition.database
         elif replicas.awaits_map:
             raise CommandError("CLUSTERDOWN This node does not serve any keys yet")
-        elif all(map(replicas.serves, covered := self._routing.find_covered())):
+        elif all(map(replicas.serves, covered := self._routing.find_covered(session))):
             partitions, database = list(replicas.served.values()), session.database
         elif context.server.is_in_transaction:
-            if context.settings.cluster_redirects:
+            if self._routing.redirects(session):
                 raise CommandError(NOT_READY)
             raise CommandError(
                 f"ERR A transaction or script cannot reach the keys of other nodes. Send "
@@ -466,7 +467,7 @@ class RoutedCommands:
     def _check_slot(self, session: Session, slot: int | None) -> None:
         if slot is not None:
             self._routing.partition_of(slot)
-            self._routing.redirect(slot, is_tls=session.is_tls)
+            self._routing.redirect(slot, session)
 
     def _watch(self, command: _Command, context: Context, arguments: list[bytes]) -> Outcome:
         session, keys = context.session, arguments[1:]

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.routing.connections import Connections, Peer
     from meridian_resp.routing.replicas import Replicas
+    from meridian_resp.session.session import Session
 
 CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
@@ -143,7 +144,7 @@ class Routing:
             raise CommandError(CLUSTER_DOWN)
         return cluster_map.partitions[number]
 
-    def find_covered(self) -> list[MapPartition]:
+    def find_covered(self, session: Session) -> list[MapPartition]:
         """Returns the partitions that a command such as KEYS covers.
 
         With `cluster-redirects`, clients send it to all nodes. Each node covers the partitions
@@ -155,7 +156,7 @@ class Routing:
         covered = []
         for partition in cluster_map.partitions.values():
             route = self.by_slot[partition.slots.ranges[0][0]]
-            if not self._settings.cluster_redirects or (
+            if not self.redirects(session) or (
                 route.peer is own if route else own.node in cluster_map.voters_of(partition)
             ):
                 covered.append(partition)
@@ -199,16 +200,21 @@ class Routing:
     def count_reachable(self, partition: MapPartition) -> int:
         return sum([self._connections.find(node) is not None for node in partition.voters])
 
-    def redirect(self, slot: int, *, is_tls: bool) -> None:
+    def redirects(self, session: Session) -> bool:
+        """Returns whether a client is expected to send each request to the right node."""
+        return session.is_direct or self._settings.cluster_redirects
+
+    def redirect(self, slot: int, session: Session) -> None:
         """Raises MOVED if another node leads the slot and clients want to be redirected.
 
         Returns if that node has no port of the client's kind, so the request is forwarded.
         """
         route, cluster_map = self.by_slot[slot], self._replicas.map
-        if not self._settings.cluster_redirects or route is None or cluster_map is None:
+        if not self.redirects(session) or route is None or cluster_map is None:
             return
         member = cluster_map.members.get(route.peer.node)
         if member is not None and route.peer is not self._connections.own:
+            is_tls = session.is_tls
             port = self._connections.tls_port_of(member.node) if is_tls else member.client_port
             if port:
                 raise CommandError(f"MOVED {slot} {member.endpoint.host}:{port}")

@@ -129,18 +129,17 @@ class SocketListener:
     """A listening TCP or Unix socket. Sets the options of accepted connections."""
 
     def __init__(self, listening: socket.socket, *, keepalive_s: Callable[[], int]) -> None:
-        self._socket = listening
+        self.listening = listening
         self._keepalive_s = keepalive_s
-        self.is_unix = listening.family == socket.AF_UNIX
 
     def fileno(self) -> int:
-        return self._socket.fileno()
+        return self.listening.fileno()
 
     def accept(self) -> tuple[socket.socket, str, str]:
-        connection, peer = self._socket.accept()
+        connection, peer = self.listening.accept()
         connection.setblocking(False)
         own = connection.getsockname()
-        if self.is_unix:
+        if isinstance(own, str):  # the path of a Unix socket
             return connection, f"{own}:0", f"{own}:0"
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         keepalive_s = self._keepalive_s()
@@ -154,7 +153,7 @@ class SocketListener:
         return connection, address_text(peer), address_text(own)
 
     def close(self) -> None:
-        self._socket.close()
+        self.listening.close()
 
 
 def address_text(address: tuple[str, int] | tuple[str, int, int, int]) -> str:

@@ -9,6 +9,7 @@ from typing import Final, TextIO
 
 from meridian_resp.config.choices import LogLevel
 from meridian_resp.config.settings import Settings
+from meridian_resp.config.workers import worker_name
 
 _LEVELS: Final = {
     LogLevel.DEBUG: logging.DEBUG,
@@ -80,9 +81,10 @@ def set_up_logging(settings: Settings) -> Log:
     """Configures logging from the settings and follows `loglevel`. Raises OSError."""
     path = settings.located(settings.logfile)
     if path != settings.logfile:
-        os.makedirs(settings.dir, exist_ok=True)
+        os.makedirs(settings.server_dir, exist_ok=True)
     log = Log(path)
-    line = "%(process)d %(asctime)s.%(msecs)03d %(levelname)-7s %(name)s: %(message)s"
+    worker = f"{worker_name(settings.worker)} " if settings.worker else ""
+    line = f"%(process)d %(asctime)s.%(msecs)03d %(levelname)-7s {worker}%(name)s: %(message)s"
     log.setFormatter(logging.Formatter(line, datefmt="%Y-%m-%d %H:%M:%S"))
     root = logging.getLogger()
     root.handlers[:] = [log]

@@ -91,7 +91,7 @@ def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
         engine.store,
         collection_classes(),
         databases=settings.databases,
-        cache_bytes_max=settings.cache_size_mb << 20,
+        cache_bytes_max=settings.share(settings.cache_size_mb << 20),
     )
     keyspace.open(now_ms)
     return keyspace
@@ -316,11 +316,11 @@ class Node:
         self.slow_log.resize(self.settings.slowlog_max_len)
 
     def _take_cache_size(self) -> None:
-        self.keyspace.cache_bytes_max = self.settings.cache_size_mb << 20
+        self.keyspace.cache_bytes_max = self.settings.share(self.settings.cache_size_mb << 20)
 
     def _take_memory_limit(self) -> None:
-        settings = self.settings
-        self.keyspace.memory_limit.set(settings.maxmemory_bytes, settings.maxmemory_policy)
+        settings, limit = self.settings, self.keyspace.memory_limit
+        limit.set(settings.share(settings.maxmemory_bytes), settings.maxmemory_policy)
         self.dispatcher.follow_memory()
         self.value_loading.wake()
 

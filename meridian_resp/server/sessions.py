@@ -58,7 +58,7 @@ class Sessions:
         self._first_database = first_database
         self.by_number: dict[int, Session] = {}
         self._by_identifier: dict[int, Session] = {}
-        self._last_identifier = 0
+        self.last_identifier = 0
         self.accepted_count = 0
         self.rejected_count = 0
         self._outlet = outlet
@@ -80,10 +80,10 @@ class Sessions:
             self._turn_away(connection, _DENIED)
             return None
         self.accepted_count += 1
-        self._last_identifier += 1
+        self.last_identifier += 1
         is_authenticated = user.is_free
         session = Session(
-            self._last_identifier,
+            self.last_identifier,
             connection,
             RequestParser(self._limits, authenticated=is_authenticated),
             self._first_database,
@@ -95,6 +95,9 @@ class Sessions:
         )
         session.is_authenticated = is_authenticated
         session.is_tls = isinstance(connection, TlsConnection)
+        if self._settings.worker:
+            own_ports = self._settings.port, self._settings.tls_port
+            session.is_direct = not is_unix and int(own.rpartition(":")[2]) in own_ports
         session.permissions = permissions_of(session.user, user)
         self._conditions.change_state(session)
         self.by_number[session.fd] = session

@@ -157,6 +157,7 @@ class Session:
         "is_blocked",
         "is_busy",
         "is_closing",
+        "is_direct",
         "is_dirty",
         "is_gone",
         "is_monitor",
@@ -321,6 +322,8 @@ class Session:
 
     def _begin_routing(self) -> None:
         """Initializes the state that only cluster nodes use."""
+        #: The client uses a worker's own port, so it is served as with `cluster-redirects`.
+        self.is_direct = False
         #: After READONLY, any replica may answer reads.
         self.is_readonly = False
         #: The quorums that the replies of this tick need, as in `Replicator.wait`.

@@ -85,6 +85,14 @@ def test_shutdown_by_command(tmp_path: Path) -> None:
         assert server.wait_end() == 0
 
 
+def test_pidfile_exists_while_the_server_runs(tmp_path: Path) -> None:
+    file = tmp_path / "pid"
+    with running(tmp_path, "--pidfile", str(file)) as server:
+        assert file.read_text() == f"{server.process.pid}\n"
+        assert server.stop() == 0
+    assert not file.exists()
+
+
 def test_the_start_is_logged(tmp_path: Path) -> None:
     with running(tmp_path) as server:
         told = "".join(server.log)

@@ -55,6 +55,8 @@ def config_get(context: Context, arguments: list[bytes]) -> Reply:
         is_name = _WILDCARDS.isdisjoint(pattern)
         for name in [pattern] if is_name else filter(matcher(pattern.lower()), SHOWN_NAMES):
             value = context.settings.shown(name)
+            if context.session.is_direct and name.lower() == b"cluster-redirects":
+                value = b"yes"
             if value is not None:
                 found[name] = value
     return Map([(bulk(name), bulk(value)) for name, value in found.items()])
@@ -91,7 +93,7 @@ def config_set(context: Context, arguments: list[bytes]) -> Reply:
 def config_rewrite(context: Context, arguments: list[bytes]) -> Reply:
     """CONFIG REWRITE."""
     try:
-        rewrite(context.settings)
+        rewrite(context.settings.as_configured())
     except RewriteError as refusal:
         raise CommandError(refusal.text) from None
     return OK

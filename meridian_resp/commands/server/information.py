@@ -124,6 +124,10 @@ def human(size: int) -> str:
 def _server(state: InfoState) -> Fields:
     uptime_s = int(state.server.uptime_s)
     file = state.settings.config_file
+    workers = (
+        ("meridian_worker", state.settings.worker),
+        ("meridian_workers", state.settings.workers),
+    )
     return [
         ("redis_version", REDIS_VERSION),
         ("meridian_version", __version__),
@@ -143,6 +147,7 @@ def _server(state: InfoState) -> Fields:
         ("executable", state.executable),
         ("config_file", "" if file is None else str(file)),
         ("io_threads_active", 0),
+        *(workers if state.settings.worker else ()),
     ]
 
 
@@ -161,7 +166,7 @@ def _clients(state: InfoState) -> Fields:
 def _memory(state: InfoState) -> Fields:
     process, server, storage = state.process, state.server, state.storage
     resident, peak = process.resident_bytes, process.resident_bytes_peak
-    limit = state.settings.maxmemory_bytes
+    limit = state.settings.share(state.settings.maxmemory_bytes)
     # With `maxmemory`, report the memory that it limits, because dashboards show the ratio.
     used = server.cache_bytes if limit else resident
     cached = server.cache_bytes + storage.cache_bytes

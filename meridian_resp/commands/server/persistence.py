@@ -44,7 +44,7 @@ def redis_files(directory: str) -> list[str]:
 
 def _warn_about_dumps(context: Context) -> None:
     """Logs that no dump is written; raises CommandError if there is a dump of another server."""
-    names = redis_files(context.settings.dir)
+    names = redis_files(context.settings.server_dir)
     if names:
         raise CommandError(
             "ERR Meridian writes no RDB file, and the data directory holds one of Redis"

@@ -47,7 +47,8 @@ class Server:
             if self._option("cluster-redirects") == b"yes":
                 raise Failure(
                     f"{connection.address} does not forward requests to other nodes. Run"
-                    " `meridian-ctl config set cluster-redirects no` on it first"
+                    " `meridian-ctl config set cluster-redirects no` on it first. With workers,"
+                    " use their shared port"
                 )
             connection.call("CONSISTENCY", "QUORUM")
         seconds, microseconds = map(as_bytes, as_list(connection.call("TIME")))

@@ -1,0 +1,152 @@
+"""The messages between the main process and a worker, on a socket pair.
+
+Both ends are the same build, and no other process can reach the sockets. So the messages have no
+versions, and settings travel as pickles.
+"""
+
+from __future__ import annotations
+
+import enum
+import pickle
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+import trio
+
+from meridian_resp.config.settings import Settings
+
+_LENGTH_BYTES: Final = 8
+
+
+class State(enum.Enum):
+    #: The directory is open, and the worker answers clients. Some slots may have no leader.
+    LISTENING = "listening"
+    #: The worker has seen a leader for every slot.
+    READY = "ready"
+    #: It has left its cluster, and has no keys.
+    RETIRED = "retired"
+    STOPPING = "stopping"
+
+
+class Start(msgspec.Struct, tag=True):
+    """The first message to a worker. `serial` counts the starts of all workers."""
+
+    version: str
+    parent: int
+    number: int
+    serial: int
+    settings: bytes
+    addresses: tuple[str, str]
+    secret: bytes
+
+
+class Stop(msgspec.Struct, tag=True):
+    """Asks a worker to stop as after SIGTERM."""
+
+
+class Report(msgspec.Struct, tag=True):
+    """A worker's new state, and the id of its cluster if it has one."""
+
+    state: State
+    cluster: str = ""
+
+
+class Run(msgspec.Struct, tag=True):
+    """A command for all workers. The main process gets it from one and sends it to each.
+
+    Attributes:
+        call: the answer has the same number.
+        name: the command's full name.
+        origin: the value of `call` on the client's worker.
+        is_change: it changes settings or users.
+        is_first: the receiver is the worker of the client.
+    """
+
+    call: int
+    name: str
+    arguments: list[bytes]
+    origin: int
+    timeout_s: float
+    is_change: bool
+    is_first: bool = False
+
+
+class Result(msgspec.Struct, tag=True):
+    """One worker's reply in RESP2. After a change, the first worker adds the new settings."""
+
+    call: int
+    reply: bytes
+    settings: bytes = b""
+
+
+class Results(msgspec.Struct, tag=True):
+    """The replies to `Run` by worker, and the workers that are down or did not answer in time."""
+
+    call: int
+    replies: dict[int, bytes]
+    down: list[int] = []
+    late: list[int] = []
+
+
+Message = Start | Stop | Report | Run | Result | Results
+_decode: Final = msgspec.msgpack.Decoder(Message).decode
+
+
+def pack_settings(settings: Settings) -> bytes:
+    return pickle.dumps(settings.as_configured())
+
+
+def unpack_settings(data: bytes) -> Settings:
+    settings = pickle.loads(data)
+    assert isinstance(settings, Settings)
+    return settings
+
+
+def read_start(end: socket.socket) -> Start | None:
+    """Blocks until the first message has arrived; returns None if the main process has ended."""
+    length = int.from_bytes(end.recv(_LENGTH_BYTES, socket.MSG_WAITALL))
+    data = bytearray()
+    while len(data) < length and (part := end.recv(length - len(data))):
+        data += part
+    if not length or len(data) < length:
+        return None
+    start = _decode(data)
+    assert isinstance(start, Start)
+    return start
+
+
+class Channel:
+    """One end of the socket pair. Its users limit the number of unanswered messages."""
+
+    def __init__(self, end: socket.socket) -> None:
+        self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(end))
+        self._queue, self._queued = trio.open_memory_channel[bytes](float("inf"))
+
+    def send(self, message: Message) -> None:
+        data = msgspec.msgpack.encode(message)
+        self._queue.send_nowait(len(data).to_bytes(_LENGTH_BYTES) + data)
+
+    async def run(self, on_message: Callable[[Message], None]) -> None:
+        """Sends and receives messages, in order, until the other end is closed."""
+        buffer = bytearray()
+        async with self._stream, trio.open_nursery() as nursery:
+            nursery.start_soon(self._write)
+            with suppress(trio.BrokenResourceError):
+                async for data in self._stream:
+                    buffer += data
+                    while (end := _end_of_first(buffer)) <= len(buffer):
+                        on_message(_decode(buffer[_LENGTH_BYTES:end]))
+                        del buffer[:end]
+            nursery.cancel_scope.cancel()
+
+    async def _write(self) -> None:
+        with suppress(trio.BrokenResourceError):
+            async for data in self._queued:
+                await self._stream.send_all(data)
+
+
+def _end_of_first(buffer: bytearray) -> int:
+    return _LENGTH_BYTES + int.from_bytes(buffer[:_LENGTH_BYTES])

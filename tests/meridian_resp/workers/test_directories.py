@@ -1,0 +1,56 @@
+"""No start on the directory of workers may hide keys."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from meridian_resp.workers.directories import mark, require_complete, require_no_workers
+
+
+@pytest.fixture
+def three(tmp_path: Path) -> Path:
+    for number in (1, 2, 3):
+        (tmp_path / f"worker-{number}/cluster").mkdir(parents=True)
+        for name in ("CURRENT", "cluster/node"):
+            (tmp_path / f"worker-{number}" / name).touch()
+        mark(str(tmp_path), number, is_retired=False)
+    return tmp_path
+
+
+def test_fewer_workers_need_the_others_to_be_retired(three: Path) -> None:
+    require_complete(str(three), 4)
+    mark(str(three), 3, is_retired=True)
+    require_complete(str(three), 2)
+    with pytest.raises(OSError, match="Start with --workers 2"):
+        require_complete(str(three), 1)
+    mark(str(three), 3, is_retired=False)
+    with pytest.raises(OSError, match="Start with --workers 3"):
+        require_complete(str(three), 2)
+
+
+def test_directories_count_without_their_markers(three: Path) -> None:
+    for marker in three.glob("*.member"):
+        marker.unlink()
+    with pytest.raises(OSError, match="Start with --workers 3"):
+        require_complete(str(three), 2)
+    with pytest.raises(OSError, match="Start with --workers 3"):
+        require_no_workers(str(three))
+
+
+@pytest.mark.parametrize("count", [2, 3, 4])
+def test_a_missing_or_empty_directory_is_refused(three: Path, count: int) -> None:
+    shutil.rmtree(three / "worker-3")
+    for _ in range(2):
+        with pytest.raises(OSError, match="worker-3 is missing"):
+            require_complete(str(three), count)
+        (three / "worker-3").mkdir(exist_ok=True)
+
+
+@pytest.mark.parametrize("name", ["CURRENT", "segment_0000000001.wal", "table_0000000001.sst"])
+def test_data_of_a_single_server_is_refused(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).touch()
+    with pytest.raises(OSError, match="data of a server without workers"):
+        require_complete(str(tmp_path), 2)

@@ -1,0 +1,429 @@
+"""`--workers N`, with real processes and redis-py."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import socket
+import threading
+import urllib.request
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from compat_tests.ports import free_port_range
+from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
+from tests.harness.cluster_processes import PATIENT, wait_until
+from tests.harness.server_process import PATIENCE_S, ServerProcess, Wire, launch, running
+from tools.ctl.__main__ import main as ctl
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+KEYS = {f"key:{number}".encode(): b"%d" % number for number in range(300)}
+
+
+class Server:
+    """A server with up to three workers. Its ports are laid out like the default ones."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory / "data"
+        self.log = directory / "log"
+        self.port = free_port_range(35) + 1
+        directory.mkdir(exist_ok=True)
+
+    def launch(self, workers: int, *options: str, **environment: str) -> ServerProcess:
+        self.log.write_text("")
+        return launch(
+            self.directory, *options, "--workers", str(workers), "--logfile", str(self.log),
+            "--gossip-port", str(self.port - 1), "--http-port", str(self.port + 1),
+            "--memtable-size-mb", "1", "--rebalance-settle", "0",
+            port=self.port, environment=environment,
+        )  # fmt: skip
+
+    @contextmanager
+    def started(self, workers: int, *options: str, **environment: str) -> Iterator[ServerProcess]:
+        main = self.launch(workers, *options, **environment)
+        try:
+            yield main
+        finally:
+            if main.process.returncode is None:
+                children = workers_of(main).values()
+                main.stop(signal.SIGKILL)
+                wait_until(lambda: not any(map(is_alive, children)), PATIENCE_S, "no orphans")
+
+    @contextmanager
+    def running(self, workers: int, *options: str, **environment: str) -> Iterator[ServerProcess]:
+        with self.started(workers, *options, **environment) as main:
+            self.wait_logged("Ready. Connect with")
+            yield main
+
+    def wait_logged(self, text: str) -> None:
+        with suppress(AssertionError):
+            wait_until(lambda: any(it in self.log.read_text() for it in (text, "CRIT")), 90, text)
+        assert text in self.log.read_text(), self.log.read_text()
+
+    def refusal(self, workers: int) -> str:
+        with self.started(workers) as main:
+            assert main.wait_end() == 1
+        return self.log.read_text()
+
+    def client(self, worker: int = 0, **options: object) -> redis.Redis:
+        """One connection to the shared port, or to a worker's own port."""
+        return redis.Redis(
+            "127.0.0.1", self.port + 10 * worker, single_connection_client=True,
+            retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE_S, **options,
+        )  # fmt: skip
+
+    def wire(self, worker: int = 0) -> Wire:
+        return Wire(("127.0.0.1", self.port + 10 * worker))
+
+    def own_keys(self, worker: int) -> int:
+        with self.client(worker) as client:
+            return client.dbsize()
+
+    def check_keys(self) -> None:
+        with self.client() as client:
+            assert client.mget(KEYS) == list(KEYS.values())
+
+
+def workers_of(main: ServerProcess) -> dict[int, int]:
+    """Returns process ids by worker."""
+    found = {}
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if f"\nPPid:\t{main.process.pid}\n" in (process / "status").read_text():
+                last = (process / "cmdline").read_text().rstrip("\0").rpartition("\0")[2]
+                if last.startswith("worker-"):
+                    found[int(last.removeprefix("worker-"))] = int(process.name)
+    return found
+
+
+def is_alive(process: int) -> bool:
+    """A zombie keeps its files until its other threads have ended."""
+    try:
+        status = Path(f"/proc/{process}/status").read_text()
+    except OSError:
+        return False
+    return "State:\tZ" not in status or "Threads:\t1\n" not in status
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    directory = tmp_path_factory.mktemp("workers")
+    server, file = Server(directory), directory / "meridian.toml"
+    file.write_text("")
+    with server.running(2, str(file), "--unixsocket", str(directory / "socket"), *PATIENT):
+        yield server
+
+
+@pytest.fixture
+def pair(shared: Server) -> Iterator[tuple[redis.Redis, redis.Redis]]:
+    """Two clients of the shared port, which have different workers. The database has KEYS."""
+    with shared.client() as one, shared.client() as other:
+        assert {client.info()["meridian_worker"] for client in (one, other)} == {1, 2}
+        assert one.flushall() and other.mset(KEYS)
+        yield one, other
+
+
+Pair = tuple[redis.Redis, redis.Redis]
+
+
+def test_plain_clients_reach_all_keys_which_have_one_copy(shared: Server, pair: Pair) -> None:
+    for client in pair:
+        assert [client.get(key) for key in KEYS] == list(KEYS.values())
+        assert sorted(client.scan_iter(count=100)) == sorted(client.keys()) == sorted(KEYS)
+        assert client.dbsize() == client.info()["db0"]["keys"] == len(KEYS)
+        assert client.info("clients")["blocked_clients"] == 0
+    assert 100 < shared.own_keys(1) == len(KEYS) - shared.own_keys(2) < 200
+    assert json.loads(pair[0].execute_command("MERIDIAN", "CLUSTER-STATUS"))["replicas"] == 1
+    with Wire(str(shared.directory.parent / "socket")) as wire:
+        wire.send(*[f"SET new:{number} 1" for number in range(10)], "DBSIZE")
+        assert [wire.reply() for _ in range(11)][-1] == b":310"
+
+
+def test_cluster_clients_use_the_own_ports(shared: Server, pair: Pair) -> None:
+    with redis.RedisCluster("127.0.0.1", shared.port) as client:
+        assert {node.port - shared.port for node in client.get_nodes()} == {10, 20}
+        assert [client.get(key) for key in KEYS] == list(KEYS.values())
+        assert sorted(client.scan_iter(count=100)) == sorted(KEYS)
+        assert client.dbsize(target_nodes=client.PRIMARIES) == len(KEYS)
+    with shared.wire(1) as wire:
+        assert any(wire.ask(f"GET {key.decode()}").startswith(b"-MOVED") for key in KEYS)
+
+
+def test_export_needs_the_shared_port(shared: Server, pair: Pair, tmp_path: Path) -> None:
+    for port, code in ((shared.port + 10, 1), (shared.port, 0)):
+        assert ctl(["--server", f"127.0.0.1:{port}", "export", str(tmp_path / "a.rdb")]) == code
+    assert all(key in (tmp_path / "a.rdb").read_bytes() for key in KEYS)
+
+
+def test_settings_are_those_of_the_whole_server(shared: Server, pair: Pair) -> None:
+    one, other = pair
+    assert one.config_set("maxmemory", "100mb")
+    assert other.config_get("maxmemory") == {"maxmemory": str(100 << 20)}
+    assert other.info()["maxmemory"] == 100 << 20
+    with shared.client(2) as direct:
+        assert direct.info()["maxmemory"] == 50 << 20
+        assert direct.info()["meridian_object_cache_bytes_max"] <= 128 << 20
+        assert direct.config_set("maxmemory", "0", "timeout", "777")
+    assert [client.config_get("timeout")["timeout"] for client in pair] == ["777", "777"]
+    assert other.config_get("dir", "port") == {
+        "dir": str(shared.directory),
+        "port": str(shared.port),
+    }
+    assert other.config_rewrite()
+    written = (shared.directory.parent / "meridian.toml").read_text()
+    assert "timeout = 777" in written and f"\nport = {shared.port}\n" in written
+    assert not any(word in written for word in ("worker-", "seeds", "secret", "replicas"))
+
+
+def test_users_change_on_all_workers(shared: Server, pair: Pair) -> None:
+    assert pair[0].execute_command("ACL", "SETUSER", "ann", "on", ">pw", "+@all", "~*")
+    with shared.wire() as one, shared.wire() as other:
+        assert one.ask("AUTH ann pw") == other.ask("AUTH ann pw") == b"+OK"
+        assert one.ask("ACL DELUSER ann") == b":1"
+        assert one.read(1) == other.read(1) == b""
+
+
+def test_clients_of_other_workers_can_be_controlled(shared: Server, pair: Pair) -> None:
+    with shared.wire() as one, shared.wire() as other:
+        ids = [int(wire.ask("CLIENT ID")[1:]) for wire in (one, other)]
+        listed = [int(client["id"]) for client in pair[0].client_list()]
+        assert set(ids) <= set(listed) and len(set(listed)) == len(listed)
+        other.send("BLPOP nothing 0")
+        wait_until(lambda: one.ask(f"CLIENT UNBLOCK {ids[1]}") == b":1", PATIENCE_S, "unblocked")
+        assert other.reply() == b"*-1"
+        assert one.ask("CLIENT PAUSE 60000 WRITE") == b"+OK"
+        other.send("SET paused 1")
+        assert pair[0].get("paused") is pair[1].get("paused") is None
+        assert one.ask("CLIENT UNPAUSE") == other.reply() == b"+OK"
+        assert one.ask("CLIENT KILL 10.0.0.1:1") == b"-ERR No such client"
+        assert one.ask(f"CLIENT KILL 127.0.0.1:{other.socket.getsockname()[1]}") == b"+OK"
+        assert other.read(1) == b""
+        assert one.ask(f"CLIENT KILL ID {ids[0]}") == b":0"
+        assert one.ask(f"CLIENT KILL ID {ids[0]} SKIPME no") == b":1"
+        assert one.read(1) == b""
+
+
+def test_scripts_subscribers_and_saving_cover_all_workers(shared: Server, pair: Pair) -> None:
+    one, other = pair
+    digest = one.script_load("return redis.call('GET', KEYS[1])")
+    assert [other.evalsha(digest, 1, key) for key in KEYS] == list(KEYS.values())
+    with shared.wire() as first, shared.wire() as second:
+        assert first.ask("SUBSCRIBE a b") == second.ask("SUBSCRIBE a") == b"*3"
+        assert one.pubsub_numsub("a", "b", "c") == [(b"a", 2), (b"b", 1), (b"c", 0)]
+        assert sorted(other.pubsub_channels()) == [b"a", b"b"]
+    assert one.save()
+    assert all(any(path.glob("*.sst")) for path in shared.directory.glob("worker-?"))
+
+
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [
+        ("MONITOR", b"-ERR MONITOR applies to one worker"),
+        ("SYNC", b"-ERR"),
+        ("SCRIPT KILL", b"-ERR SCRIPT KILL applies to one worker"),
+        ("CLUSTER COUNTKEYSINSLOT 1", b"-ERR CLUSTER COUNTKEYSINSLOT applies to one worker"),
+        ("CLUSTER RESET", b"-ERR CLUSTER RESET applies to one worker"),
+        ("CLIENT TRACKING ON REDIRECT 1", b"-ERR REDIRECT cannot be used"),
+        ("CLIENT TRACKING ON BCAST PREFIX redirect", b"+OK"),
+        ("SELECT 1", b"-ERR SELECT is not allowed in cluster mode"),
+        ("CONFIG SET port 1", b"-ERR CONFIG SET failed (possibly related to argument 'port')"),
+        ("CONFIG SET cluster-redirects yes", b"-ERR CONFIG SET failed"),
+        ("CONFIG SET timeout x", b"-ERR CONFIG SET failed"),
+        ("CLIENT PAUSE x", b"-ERR timeout is not an integer"),
+        ("EVAL return(redis.call('DBSIZE')) 0", b"-ERR A transaction or script cannot reach"),
+    ],
+)
+def test_refusals_on_the_shared_port(shared: Server, command: str, reply: bytes) -> None:
+    with shared.wire() as wire:
+        assert wire.ask(command).startswith(reply)
+
+
+def test_a_transaction_cannot_change_one_worker(shared: Server, pair: Pair) -> None:
+    with shared.wire(1) as wire:
+        wire.send("MULTI", "CONFIG SET requirepass secret", "EXEC")
+        assert [wire.reply() for _ in range(4)][-1].startswith(b"-ERR A transaction")
+    assert [client.config_get("requirepass")["requirepass"] for client in pair] == ["", ""]
+
+
+def test_each_worker_has_metrics_and_its_name_in_the_log(shared: Server) -> None:
+    for number in (1, 2):
+        url = f"http://127.0.0.1:{shared.port + 1 + 10 * (number - 1)}/metrics"
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as page:
+            assert b"meridian_" in page.read()
+        assert f"worker-{number} meridian: Own port" in shared.log.read_text()
+    assert shared.log.read_text().count("Connect with: redis-cli -h") == 1
+
+
+def test_a_second_server_gets_neither_port_nor_directory(shared: Server, tmp_path: Path) -> None:
+    second = Server(tmp_path)
+    port, second.port = second.port, shared.port
+    assert "Address already in use" in second.refusal(2)
+    second.port, second.directory = port, shared.directory
+    assert "another process" in second.refusal(2)
+
+
+def test_killed_processes_lose_no_writes_and_no_password(tmp_path: Path) -> None:
+    server, acknowledged, is_done = Server(tmp_path), [], threading.Event()
+
+    def write() -> None:
+        with server.client(password="new") as client:
+            for number in iter(lambda: None if is_done.is_set() else os.urandom(8), None):
+                with suppress(redis.RedisError):
+                    client.set(number, "1")
+                    acknowledged.append(number)
+
+    with server.running(2, "--cluster-forward-timeout", "500") as main:
+        with server.wire() as wire:
+            assert wire.ask("CONFIG SET requirepass new") == b"+OK"
+        writer = threading.Thread(target=write)
+        writer.start()
+        try:
+            wait_until(lambda: len(acknowledged) > 100, PATIENCE_S, "writes")
+            # Without its directory the worker stays down.
+            os.kill(workers_of(main)[2], signal.SIGSTOP)
+            (server.directory / "worker-2").rename(tmp_path / "away")
+            os.kill(workers_of(main)[2], signal.SIGKILL)
+            server.wait_logged("is missing. Restore that directory")
+        finally:
+            is_done.set()
+            writer.join()
+        with server.client(password="new") as client:
+            with pytest.raises(redis.ResponseError, match="NOQUORUM"):
+                client.mget(acknowledged)
+            with pytest.raises(redis.ResponseError, match="worker-2 is not running"):
+                client.dbsize()
+            assert client.info()["meridian_workers_answering"] == 1
+            assert client.config_set("requirepass", "newer")
+            server.wait_logged("started again in 0.4 s")
+            (tmp_path / "away").rename(server.directory / "worker-2")
+            wait_until(lambda: _answers(client, "DBSIZE"), 60, "the worker is back")
+            assert all(client.mget(acknowledged))
+        with server.wire(2) as wire:
+            assert wire.ask("AUTH new").startswith(b"-WRONGPASS")
+            assert wire.ask("AUTH newer") == b"+OK"
+    with server.running(2), server.client() as client:
+        assert all(client.mget(acknowledged))
+
+
+def _answers(client: redis.Redis, *command: str) -> bool:
+    with suppress(redis.ResponseError):
+        client.execute_command(*command)
+        return True
+    return False
+
+
+def test_a_worker_that_cannot_start_stops_the_server(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    with socket.create_server(("127.0.0.1", server.port + 10)):
+        log = server.refusal(1)
+    assert "Address already in use" in log and "worker-1 has exited with 1" in log
+
+
+def test_signals_and_a_hanging_worker(tmp_path: Path) -> None:
+    server, pidfile = Server(tmp_path), tmp_path / "pid"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(address := str(tmp_path / "notify"))
+        systemd.settimeout(90)
+        with server.started(2, "--pidfile", str(pidfile), NOTIFY_SOCKET=address) as main:
+            assert systemd.recv(999).startswith(b"READY=1")
+            assert pidfile.read_text() == f"{main.process.pid}\n"
+            with server.client() as client:
+                assert client.mset(KEYS)
+            os.kill(workers_of(main)[2], signal.SIGSTOP)
+            with server.wire(1) as wire:
+                assert wire.ask("CONFIG SET timeout 777").startswith(b"-UNKNOWN worker-2 has not")
+            os.kill(workers_of(main)[2], signal.SIGCONT)
+            with server.client(2) as client:
+                wait_until(lambda: client.config_get("timeout")["timeout"] == "777", 20, "set")
+            main.process.send_signal(signal.SIGHUP)
+            wait_until(lambda: server.log.read_text().count("was reopened") == 3, 20, "SIGHUP")
+            assert main.stop() == 0
+        assert [systemd.recv(999)[:5] for _ in range(3)] == [b"RELOA", b"READY", b"STOPP"]
+    assert server.log.read_text().count("The log is synced and closed") == 2
+    assert not pidfile.exists()
+    assert "Start with --workers 2, or" in server.refusal(0)
+
+
+@pytest.mark.extended
+def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    with running(server.directory) as single:
+        with redis.Redis("127.0.0.1", single.port) as client:
+            assert client.mset(KEYS)
+        assert single.stop() == 0
+    server.directory.rename(tmp_path / "old")
+    server.directory.mkdir()
+    (tmp_path / "old").rename(server.directory / "worker-1")
+    with server.running(2) as main:
+        server.check_keys()
+        wait_until(lambda: server.own_keys(2) > 100, 90, "the new worker has its share")
+        with server.wire() as wire:
+            wire.send("SHUTDOWN")
+            assert main.wait_end() == 0
+    assert "Start with --workers 2. To use fewer" in server.refusal(1)
+    with server.running(2) as main:
+        address = f"127.0.0.1:{server.port + 10}"
+        assert ctl(["--server", address, "decommission", "worker-2", "--wait"]) == 0
+        server.wait_logged("worker-2 has left the cluster")
+        server.check_keys()
+        server.check_keys()
+        assert main.stop() == 0
+    shutil.rmtree(server.directory / "worker-2")
+    with server.running(1):
+        server.check_keys()
+
+
+@pytest.mark.extended
+@pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
+def test_tls_port_is_shared(tmp_path: Path) -> None:
+    server, files = Server(tmp_path), Authority(tmp_path / "keys").sign("ours")
+    options = ("--tls-port", str(server.port + 2), "--tls-auth-clients", "no")
+    options += ("--tls-cert-file", files.certificate, "--tls-key-file", files.key)
+    tls = {"port": server.port + 2, "ssl": True, "ssl_ca_certs": files.authority}
+    with server.running(2, *options):
+        with redis.Redis("127.0.0.1", **tls) as one, redis.Redis("127.0.0.1", **tls) as other:
+            assert one.mset(KEYS) and other.dbsize() == len(KEYS)
+            assert one.info()["meridian_worker"] != other.info()["meridian_worker"]
+        with redis.RedisCluster("127.0.0.1", **tls) as client:
+            assert {node.port - server.port for node in client.get_nodes()} == {12, 22}
+            assert [client.get(key) for key in KEYS] == list(KEYS.values())
+
+
+@pytest.mark.extended
+def test_three_machines_survive_the_loss_of_one(tmp_path: Path) -> None:
+    servers = [Server(tmp_path / name) for name in "abc"]
+    seeds = ("--seeds", *(f"127.0.0.1:{server.port - 1}" for server in servers))
+    with ExitStack() as stack:
+        mains = []
+        for name, server in zip("abc", servers, strict=True):
+            mains.append(
+                stack.enter_context(server.started(2, "--machine", name, *seeds, *PATIENT))
+            )
+            if name == "b":
+                wait_until(
+                    lambda: any("it needs 3 machines" in s.log.read_text() for s in servers[:2]),
+                    90, "four nodes on two machines form no cluster",
+                )  # fmt: skip
+        for server in servers:
+            server.wait_logged("Ready. Connect with")
+        client = stack.enter_context(servers[0].client())
+        assert client.mset(KEYS)
+        nodes = json.loads(client.execute_command("MERIDIAN", "NODES"))
+        machine = {node["node"]: node["machine"] for node in nodes}
+        for partition in json.loads(client.execute_command("MERIDIAN", "MAP"))["partitions"]:
+            assert sorted(machine[node] for node in partition["voters"]) == ["a", "b", "c"]
+        voters = Counter(node["machine"] for node in nodes if node["is_metadata_voter"])
+        assert 2 * max(voters.values()) < voters.total()
+        mains[2].stop(signal.SIGKILL)
+        wait_until(lambda: _answers(client, "KEYS", "*"), 60, "new leaders")
+        servers[1].check_keys()
