@@ -48,7 +48,7 @@ class Stop(msgspec.Struct, tag=True):
 
 
 class Report(msgspec.Struct, tag=True):
-    """A worker's new state, and the id of its cluster if it has one."""
+    """A worker's state, and the id of its cluster if it has one. Repeated as a sign of life."""
 
     state: State
     cluster: str = ""
@@ -124,6 +124,10 @@ class Channel:
     def __init__(self, end: socket.socket) -> None:
         self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(end))
         self._queue, self._queued = trio.open_memory_channel[bytes](float("inf"))
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._queue.statistics().current_buffer_used
 
     def send(self, message: Message) -> None:
         data = msgspec.msgpack.encode(message)

@@ -55,6 +55,8 @@ _LONG_RUN_S: Final = 60.0
 _HOLD_S: Final = 10.0
 #: Time to stop beyond `shutdown-timeout`. Then a worker is killed.
 _STOP_S: Final = 60.0
+#: A worker without a report for this time gets no new clients, unless all are silent.
+_SILENT_S: Final = 2.0
 _POLL_S: Final = 0.02
 #: Unanswered commands of one worker.
 _CALLS_MAX: Final = 1000
@@ -82,6 +84,7 @@ class _Worker:
         self.number, self.name = start.number, worker_name(start.number)
         self.state: State | None = None
         self.cluster = ""
+        self.reported_s = 0.0
         self._is_closed = False
         self.calls: dict[int, _Call] = {}
         kinds = (socket.SOCK_STREAM, socket.SOCK_DGRAM, socket.SOCK_DGRAM)
@@ -276,8 +279,10 @@ class MainProcess:
                 worker.state = State.STOPPING
                 self._stop_wanted.set()
             case Report(state, cluster):
+                if state is not worker.state:
+                    self._mark(worker, is_retired=state is State.RETIRED)
                 worker.state, worker.cluster = state, cluster
-                self._mark(worker, is_retired=state is State.RETIRED)
+                worker.reported_s = trio.current_time()
             case Run():
                 nursery.start_soon(self._run_on_all, worker, message)
             case Result():
@@ -313,6 +318,8 @@ class MainProcess:
         if not self._is_ready and trio.current_time() < self._hold_until_s:
             return False
         workers = self._in_state(State.READY) or self._in_state(State.LISTENING)
+        recent_s = trio.current_time() - _SILENT_S
+        workers = [worker for worker in workers if worker.reported_s > recent_s] or workers
         for _ in workers:
             self._turn += 1
             if workers[self._turn % len(workers)].take(client, is_tls=is_tls):

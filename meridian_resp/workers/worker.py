@@ -181,6 +181,8 @@ class Worker:
                 self._channel.send(report)
                 if report.state is State.READY and current is not None:
                     self._check_copies(current.replicas)
+            elif self._channel.is_idle:
+                self._channel.send(report)
             await trio.sleep(_STARTING_S if self._state is State.LISTENING else _READY_S)
 
     def _find_state(self) -> State:

@@ -89,6 +89,10 @@ class Server:
         with self.client(worker) as client:
             return client.dbsize()
 
+    def next_worker(self) -> int:
+        with self.client() as client:
+            return int(client.info()["meridian_worker"])
+
     def check_keys(self) -> None:
         with self.client() as client:
             assert client.mget(KEYS) == list(KEYS.values())
@@ -342,9 +346,13 @@ def test_signals_and_a_hanging_worker(tmp_path: Path) -> None:
             os.kill(workers_of(main)[2], signal.SIGSTOP)
             with server.wire(1) as wire:
                 assert wire.ask("CONFIG SET timeout 777").startswith(b"-UNKNOWN worker-2 has not")
+            for _ in range(4):
+                with server.wire() as wire:
+                    assert wire.ask("PING") == b"+PONG"
             os.kill(workers_of(main)[2], signal.SIGCONT)
             with server.client(2) as client:
                 wait_until(lambda: client.config_get("timeout")["timeout"] == "777", 20, "set")
+            wait_until(lambda: server.next_worker() == 2, 20, "it gets clients again")
             main.process.send_signal(signal.SIGHUP)
             wait_until(lambda: server.log.read_text().count("was reopened") == 3, 20, "SIGHUP")
             assert main.stop() == 0
