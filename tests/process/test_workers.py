@@ -169,6 +169,15 @@ def test_export_needs_the_shared_port(shared: Server, pair: Pair, tmp_path: Path
     assert all(key in (tmp_path / "a.rdb").read_bytes() for key in KEYS)
 
 
+def test_own_ports_send_snapshots_of_their_keys(shared: Server, pair: Pair) -> None:
+    snapshots = []
+    for number in (1, 2):
+        with shared.wire(number) as wire:
+            wire.send("SYNC")
+            snapshots.append(wire.read(1 << 20))  # until the worker closes the connection
+    assert all(sum(bytes([len(key)]) + key in one for one in snapshots) == 1 for key in KEYS)
+
+
 def test_settings_are_those_of_the_whole_server(shared: Server, pair: Pair) -> None:
     one, other = pair
     assert one.config_set("maxmemory", "100mb")
@@ -233,7 +242,8 @@ def test_scripts_subscribers_and_saving_cover_all_workers(shared: Server, pair: 
     ("command", "reply"),
     [
         ("MONITOR", b"-ERR MONITOR applies to one worker"),
-        ("SYNC", b"-ERR"),
+        ("SYNC", b"-ERR SYNC applies to one worker"),
+        ("PSYNC ? -1", b"-ERR PSYNC applies to one worker"),
         ("SCRIPT KILL", b"-ERR SCRIPT KILL applies to one worker"),
         ("CLUSTER COUNTKEYSINSLOT 1", b"-ERR CLUSTER COUNTKEYSINSLOT applies to one worker"),
         ("CLUSTER RESET", b"-ERR CLUSTER RESET applies to one worker"),
