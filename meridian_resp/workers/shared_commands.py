@@ -115,6 +115,13 @@ def _sum(replies: list[bytes]) -> Reply:
     return integer(sum(int(reply[1:]) for reply in replies))
 
 
+def _keys(replies: list[bytes]) -> Reply:
+    keys, slots, totals = zip(*(map(int, _items(reply)) for reply in replies), strict=True)
+    if max(totals) not in (0, sum(slots)):
+        raise CommandError("TRYAGAIN Some keys are moving between workers, or have no leader")
+    return integer(sum(keys))
+
+
 def _least(replies: list[bytes]) -> Reply:
     return integer(min(int(reply[1:]) for reply in replies))
 
@@ -195,7 +202,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("pubsub|numsub", "pubsub|shardnumsub"), Rule(_subscribers)),
     "client|kill": Rule(_killed),
     "client|list": Rule(_lines),
-    "dbsize": Rule(_sum, needs_all=True),
+    "dbsize": Rule(_keys, needs_all=True),
     "lastsave": Rule(_least, needs_all=True),
     "save": Rule(_first, timeout_s=3600.0, needs_all=True),
     # Some client libraries send it on each new connection.

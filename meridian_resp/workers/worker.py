@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
+from cluster.slots import SLOT_COUNT
 from meridian_resp import __version__
 from meridian_resp.config.errors import StartError
 from meridian_resp.config.workers import (
@@ -25,7 +26,7 @@ from meridian_resp.config.workers import (
     worker_name,
 )
 from meridian_resp.errors import CommandError
-from meridian_resp.protocol.replies import encode, error
+from meridian_resp.protocol.replies import array, encode, error, integer
 from meridian_resp.routing.replicas import count_stored_keys
 from meridian_resp.server.io import SocketListener
 from meridian_resp.session.outcomes import Later, Outcome, Slices, WaitForKeys
@@ -284,9 +285,8 @@ class Worker:
         context.enter(self._session if call is None else call.session)
         runnable = self._node.runnables.by_full_name[run.name]
         try:
-            if run.name == "dbsize" and self._state is State.LISTENING:
-                raise CommandError("CLUSTERDOWN Not all keys are served yet")
-            outcome = runnable.spec.handler(context, run.arguments)
+            handler = self._count_keys if run.name == "dbsize" else runnable.spec.handler
+            outcome = handler(context, run.arguments)
         except Exception as failure:
             refusal = self._node.dispatcher.fail(runnable, failure)
             assert refusal is not None, "these commands load no data"
@@ -298,6 +298,21 @@ class Worker:
             return outcome
         settings = pack_settings(context.settings) if run.is_change and run.is_first else b""
         return Result(run.call, encode(outcome, 2), settings)
+
+    def _count_keys(self, context: Context, arguments: list[bytes]) -> Outcome:
+        """Returns the keys, their slots, and the slots that all workers must lead together.
+
+        The last number is 0 if the cluster has other nodes.
+        """
+        if self._state is State.LISTENING:
+            raise CommandError("CLUSTERDOWN Not all keys are served yet")
+        assert self._node.serving is not None
+        replicas, total = self._node.serving.replicas, 0
+        if (current := replicas.map) and len(current.members) <= context.settings.workers:
+            machines = {member.machine for member in current.members.values()}
+            total = SLOT_COUNT - len(current.unassigned_slots()) if len(machines) == 1 else 0
+        slots = sum(len(partition.slots) for partition in replicas.served.values())
+        return array([integer(context.database.count), integer(slots), integer(total)])
 
     async def _answer(
         self, run: Run, outcomes: trio.MemoryReceiveChannel[Result | Slices | Later]

@@ -384,7 +384,15 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
     (tmp_path / "old").rename(server.directory / "worker-1")
     with server.running(2) as main:
         server.check_keys()
-        wait_until(lambda: server.own_keys(2) > 100, 90, "the new worker has its share")
+        with server.client() as client:
+
+            def has_share() -> bool:
+                for _ in range(20):
+                    with suppress(redis.exceptions.TryAgainError):
+                        assert client.dbsize() == len(KEYS)
+                return server.own_keys(2) > 100
+
+            wait_until(has_share, 90, "the new worker has its share")
         with server.wire() as wire:
             wire.send("SHUTDOWN")
             assert main.wait_end() == 0
