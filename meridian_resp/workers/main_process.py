@@ -28,8 +28,15 @@ import trio
 from msgspec.structs import replace
 
 import meridian_resp
+from cluster.transport.network import listen_failure
 from meridian_resp.config.settings import Settings
-from meridian_resp.config.workers import SOCKETS_VARIABLE, local_addresses, worker_name
+from meridian_resp.config.workers import (
+    SOCKETS_VARIABLE,
+    local_addresses,
+    worker_name,
+    worker_ports,
+)
+from meridian_resp.server.io import listen_tcp
 from meridian_resp.server.supervisor import ADDRESS_VARIABLE
 from meridian_resp.workers import directories
 from meridian_resp.workers.channel import (
@@ -180,6 +187,7 @@ class MainProcess:
 
     async def run(self, on_ready: Callable[[], None], on_stop: Callable[[], None]) -> None:
         """Returns when all workers have stopped. Raises OSError if one could not start or stop."""
+        self._require_gossip_ports()
         async with trio.open_nursery() as workers_nursery:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._stop_on_signal)
@@ -205,6 +213,19 @@ class MainProcess:
         for worker in list(self._running.values()):
             if worker.state is not None:
                 worker.process.send_signal(signal.SIGHUP)
+
+    def _require_gossip_ports(self) -> None:
+        """Raises OSError if one is taken. The other workers could join the cluster that has it."""
+        host = self._addresses[0]
+        for number in self._numbers:
+            port = worker_ports(self._settings, number)["gossip-port"]
+            try:
+                listen_tcp(host, port, backlog=0, keepalive_s=lambda: 0).close()
+            except OSError as failure:
+                place = f"for {worker_name(number)} on {host} port {port}"
+                raise listen_failure(
+                    failure, place, port_option="gossip-port", address_option="gossip-bind"
+                ) from None
 
     def _fail(self, reason: str) -> None:
         self._failure = self._failure or reason

@@ -343,6 +343,14 @@ def test_a_worker_that_cannot_start_stops_the_server(tmp_path: Path) -> None:
     assert "Address already in use" in log and "worker-1 has exited with 1" in log
 
 
+def test_no_worker_starts_if_a_gossip_port_is_taken(tmp_path: Path) -> None:
+    """With an equal secret, the others would join the cluster that has the port."""
+    server = Server(tmp_path)
+    with socket.create_server(("127.0.0.1", server.port + 9)):
+        assert "choose another port with gossip-port" in server.refusal(2)
+    assert not any(server.directory.glob("worker-*"))
+
+
 def test_signals_and_a_hanging_worker(tmp_path: Path) -> None:
     server, pidfile = Server(tmp_path), tmp_path / "pid"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
