@@ -324,6 +324,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "the same time.",
     ),
     KnownDifference(
+        "expiry-during-exec",
+        "a blocked pop, after a transaction that pushes to its key and outlasts the key's expiry",
+        "stays blocked",
+        "gets the element",
+        "Blocked clients are served in the tick of the transaction, which has one time.",
+    ),
+    KnownDifference(
         "script-pattern-errors",
         "errors of string.find, match, gmatch and gsub in a script",
         "name the line",
