@@ -25,7 +25,7 @@ class CorruptionError(StorageError):
     """Durable bytes have changed or are missing.
 
     Args:
-        name: file name in the data directory.
+        name: file name in the data directory; empty if it is not known.
         offset: position of the damage, or None if it concerns the whole file.
         detail: what was expected and what was found.
     """
@@ -38,7 +38,7 @@ class CorruptionError(StorageError):
 
     def __str__(self) -> str:
         where = self.name if self.offset is None else f"{self.name} at byte {self.offset}"
-        return f"{where} is damaged: {self.detail}"
+        return f"{where or 'the data'} is damaged: {self.detail}"
 
 
 class FormatVersionError(StorageError):

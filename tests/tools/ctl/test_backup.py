@@ -389,6 +389,28 @@ def test_a_damaged_table_fails_the_backup(tmp_path: Path, capsys: Capture) -> No
     assert not (tmp_path / "b").exists()
 
 
+def test_the_backup_succeeds_once_the_key_that_it_names_is_deleted(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    key = "a long name " * 10
+    with running(tmp_path / "data") as server, client_of(server.port) as client:
+        client.set(key, "intact")
+        client.select(3)
+        client.hset(key, mapping={str(n): Random(n).randbytes(500) for n in range(200)})
+        client.save()
+        server.stop()
+    (table,) = (tmp_path / "data").glob("*.sst")
+    flip(table, 50_000)
+    assert main(["sstable", "repair", str(table), "--accept-loss", "keep-older"]) == 0
+    with running(tmp_path / "data") as server, client_of(server.port) as client:
+        assert ctl(client, "backup", tmp_path / "b") == 1
+        expected = f'meridian-ctl: the key "{key}" in database 3 is damaged: it has '
+        assert capsys.readouterr().err.startswith(expected)
+        client.select(3)
+        assert client.delete(key) == 1
+        assert ctl(client, "backup", tmp_path / "b") == 0
+
+
 # --- damage ---
 
 

@@ -15,6 +15,7 @@ import msgspec
 
 from meridian_resp.transfer.backups import Opened
 from storage.codec import checksum
+from storage.errors import CorruptionError
 from storage.group_state import other_slots
 from storage.keys import SLOT_COUNT
 from tools.connection import Connection, ConnectionLost, ErrorReply, as_list
@@ -49,7 +50,7 @@ class Fetching:
         self._parts: list[Part] = []
 
     def run(self) -> Generator[Line, None, Manifest]:
-        """Yields progress. Raises Failure, ConnectionLost, ErrorReply, StorageError or OSError."""
+        """Yields progress. Raises Failure, ConnectionLost, ErrorReply or OSError."""
         try:
             self._connected()  # a wrong address is not retried
             while missing := other_slots([part.slots for part in self._parts]):
@@ -75,6 +76,8 @@ class Fetching:
         while True:
             try:
                 return (yield from self._fetch(slot))
+            except CorruptionError as error:
+                raise Failure(error.detail) from error
             except (ConnectionLost, ErrorReply) as error:
                 if isinstance(error, ErrorReply) and not is_passing(error):
                     raise

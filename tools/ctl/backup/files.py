@@ -25,7 +25,7 @@ from storage.group_state import Slots, other_slots
 from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
 from storage.read_view import Entry
 from storage.records import HEADER_BYTES, RecordType, generation_of
-from tools.ctl.output import Failure, quoted
+from tools.ctl.output import Failure, quoted, readable
 
 FORMAT: Final = 1
 MANIFEST: Final = "backup.manifest"
@@ -182,6 +182,7 @@ class Contents:
         self._databases = {keyspace: number for number, keyspace in enumerate(keyspaces)}
         self._collections = collection_classes()
         self._last = self._name = b""
+        self._database: int | None = None
         #: The prefix of the elements of the last key; empty if it has none.
         self._prefix = b""
         self._check: ElementCheck | None = None
@@ -227,7 +228,7 @@ class Contents:
     def _add_key(self, key: bytes, record: bytes) -> None:
         parsed, counts = parse_key(key), self.counts
         self._name = parsed.user_key
-        database = self._databases.get(parsed.keyspace_id)
+        database = self._database = self._databases.get(parsed.keyspace_id)
         if database is None or key != metadata_key(parsed.keyspace_id, parsed.user_key):
             raise self._error("has a record that belongs to no key")
         if parsed.slot != self.slot:
@@ -237,7 +238,8 @@ class Contents:
         try:
             live = checked_value(record, self._collections)
         except CorruptionError as error:
-            raise self._error(f"is damaged, or needs a newer meridian-ctl ({error})") from None
+            problem = f"is damaged, or needs a newer meridian-ctl: {error.detail}"
+            raise self._error(problem) from None
         if not isinstance(live, bytes) and isinstance(live.value, Unloaded):
             self._check = ElementCheck(live.value)
         generation = generation_of(record)
@@ -246,7 +248,9 @@ class Contents:
         counts.key_bytes_max = max(counts.key_bytes_max, len(parsed.user_key))
 
     def _error(self, problem: str) -> CorruptionError:
-        return CorruptionError("", None, f"the key {quoted(self._name)} {problem}")
+        """Names the key in full, because it must be deleted before a backup can succeed."""
+        where = f" in database {self._database}" if self._database else ""
+        return CorruptionError("", None, f'the key "{readable(self._name)}"{where} {problem}')
 
 
 class PartWriter:
