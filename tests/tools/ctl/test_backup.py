@@ -34,7 +34,7 @@ from tests.tools.ctl.test_transfer import (
     fill,
     port_of,
 )
-from tools.connection import Address, Connection
+from tools.connection import Address, Connection, Request
 from tools.ctl.__main__ import main
 from tools.ctl.backup.fetching import Fetching
 from tools.ctl.backup.files import (
@@ -51,6 +51,7 @@ from tools.ctl.backup.files import (
 from tools.ctl.backup.restoring import check
 from tools.ctl.output import Failure
 from tools.ctl.progress import Pace
+from tools.ctl.transfer.server import Server
 
 DEBUG = ("--enable-debug-command", "yes")
 GOLDEN = Path(__file__).parents[2] / "golden" / "backup-1"
@@ -268,6 +269,24 @@ def test_a_server_with_a_full_disk_is_backed_up(target: redis.Redis, tmp_path: P
         assert ctl(target, "restore", tmp_path / "b") == 0
         assert digest(target) == digest(client)
         assert target.function_list() == client.function_list()
+
+
+def test_a_batch_of_short_elements_ends_long_before_a_forwarded_request_times_out(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a timeout, the tool sends the same batch again, so it would never get further."""
+    source.sadd("set", *range(15_000))
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    repeat, elements = Server.repeat, []
+
+    def counting(self: Server, requests: Sequence[Request]) -> object:
+        elements.append(sum(map(len, requests)) // 2)
+        return repeat(self, requests)
+
+    monkeypatch.setattr(Server, "repeat", counting)
+    assert ctl(target, "restore", tmp_path / "b") == 0
+    assert target.scard("set") == 15_000
+    assert max(elements) < 12_000
 
 
 def test_databases_that_were_added_to_the_configuration(

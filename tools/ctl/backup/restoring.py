@@ -23,6 +23,9 @@ from tools.ctl.transfer.server import Server, Ticker, as_integer
 _BATCH_REQUESTS, _BATCH_BYTES = 1000, 1 << 20
 #: Limits of the elements in one command, which then takes about a millisecond.
 _COMMAND_ELEMENTS, _COMMAND_BYTES = 400, 128 << 10
+#: Each element counts as this many more bytes. Otherwise a batch of short ones could take longer
+#: than `cluster-forward-timeout`, each time that it is repeated.
+_ELEMENT_BYTES: Final = 100
 _KEY: Final = b"RESTORE-KEY"
 
 
@@ -133,7 +136,7 @@ class Restoring:
             self._queue(key, b"RESTORE-ELEMENTS")
             key.draft = key.draft or self._flush()[key.database]
         key.elements += suffix, payload
-        key.size_bytes += len(suffix) + len(payload)
+        key.size_bytes += _ELEMENT_BYTES + len(suffix) + len(payload)
 
     def _end_key(self, key: _Key) -> None:
         if key.draft:
