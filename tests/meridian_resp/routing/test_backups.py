@@ -113,6 +113,25 @@ async def test_a_cluster_with_full_disks_is_backed_up(
     assert not pins(servers, 1)
 
 
+async def test_the_copy_of_the_memtables_has_only_committed_writes(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = connect(servers, 1)
+    await client.ask(f"SET {TAG} before")
+    servers[1].files.on_call = FailWhile(errno.ENOSPC, lambda _, name: ".sst" in name)
+    client.send(f"MERIDIAN BACKUP-OPEN {SLOT}")
+    await trio.sleep(1)
+    await servers.ask(1, f"SET {TAG} committed")
+    await trio.sleep(8.8)  # the flush is given up after ten seconds
+    servers.isolate(1)
+    assert await servers.ask(1, f"CONSISTENCY ONE SET {TAG} uncommitted") == "OK"
+    await trio.sleep(0.3)
+    servers.heal()
+    opened = msgspec.json.decode(*await client.replies(1), type=Opened)
+    ((_, record),) = await records_of(client, opened)
+    assert record[HEADER_BYTES:] == b"committed"
+
+
 async def test_a_leader_that_is_cut_off_opens_no_backup(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
