@@ -220,7 +220,7 @@ def may_have_effect(error: Error) -> bool:
     code = error.split()[0]
     if code in ("CLOSED", "UNKNOWN") or error.endswith("may still take effect"):
         return True
-    is_documented = code in ("CLUSTERDOWN", "MISCONF", "EXECABORT")
+    is_documented = code in ("CLUSTERDOWN", "MISCONF", "EXECABORT", "OOM")
     assert is_documented or error.endswith("nothing was done"), f"unexpected error: {error}"
     return False
 

@@ -170,7 +170,7 @@ class MixedClients:
             slot.is_evictable |= any(command[0] == "EXPIRE" for command in request.commands)
         commands = [[w.replace("{t}", slot.tag) for w in one] for one in request.on_the_wire()]
         *_, reply = await self._ask(*commands)
-        if request.form == "script" and "MISCONF" in str(reply):
+        if request.form == "script" and ("MISCONF" in str(reply) or "OOM " in str(reply)):
             return False  # each of its writes was refused
         if not _has_failed(reply):
             slot.observe(request, request.normalized(reply), flushes_min)

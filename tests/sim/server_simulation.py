@@ -459,6 +459,9 @@ def run_seed(
         ) as servers:
             world = World(servers, random, trace)
             await (world.run_mixed(mode) if is_mixed else world.run(is_planned=seed % 3 == 0))
+        # With a volatile policy, OOM is right while keys without an expiry fill a node.
+        refused_max = world.counts["replies"] // 20 if mode is Mode.EVICTING else 0
+        assert world.counts["OOM"] <= refused_max, f"{world.counts['OOM']} replies were OOM"
         return world.counts
 
     # Trio runs tasks in a random order, and has no public way to seed it.
