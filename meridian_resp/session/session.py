@@ -184,6 +184,7 @@ class Session:
         "name",
         "needs",
         "outlet",
+        "owes_turn",
         "parser",
         "patterns",
         "permissions",
@@ -307,6 +308,8 @@ class Session:
         self.is_stopped = False
         #: The next command must wait, because of CLIENT PAUSE or data that is being loaded.
         self.is_waiting = False
+        #: A command has taken long, so other clients are served before the next such command.
+        self.owes_turn = False
 
     def _begin_output(self) -> None:
         """Initializes the state of replies and of closing the connection."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from meridian_resp.commands.long_work import compute
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import CommandError, value_too_long
-from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.keyspace.jobs import NotInMemory, Steps
 from meridian_resp.keyspace.values import Entry, Live
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import bulk, integer
@@ -53,6 +53,9 @@ _ATOMIC_STEPS_PER_BYTE: Final = 1
 SLICE_STEPS = 1000
 #: Decoding or encoding this many bytes counts as a step.
 BYTES_PER_STEP: Final = 64
+#: Decoding and encoding this many bytes takes about 2 ms. Other clients are served between two
+#: such commands of a pipeline.
+_LARGE_BYTES: Final = 32 << 10
 #: A reply may be this much longer than the documents of its command.
 REPLY_BYTES_MAX = 64 << 20
 
@@ -146,12 +149,22 @@ def run(
     # The first slice may take 70 ms, and a tick may run dozens of such commands.
     context.server.keep_alive()
     document_bytes = sum([len(one.text) for one in documents.values() if one is not None])
-    steps = start(Work(context, document_bytes, sum(map(len, arguments))))
+    argument_bytes, session = sum(map(len, arguments)), context.session
+    is_large = document_bytes + argument_bytes > _LARGE_BYTES
+    if is_large and session.owes_turn and not context.server.is_in_transaction:
+        session.owes_turn = False
+        raise NotInMemory(_no_work())  # the command runs again in the next tick
+    steps = start(Work(context, document_bytes, argument_bytes))
     try:
         next(steps)
     except StopIteration as stop:
+        session.owes_turn |= is_large
         return cast(T, stop.value)
     return compute(context, arguments, list(documents), sys.maxsize, steps)
+
+
+def _no_work() -> Steps[None]:
+    yield from ()
 
 
 def read_document(context: Context, key: bytes) -> Document | None:

@@ -223,6 +223,22 @@ def test_other_clients_are_served_during_long_work_and_no_write_is_lost(
     assert other.ask("JSON.GET k [0]") == first
 
 
+@pytest.mark.parametrize("command", [("JSON.NUMINCRBY", "k", ".n", 1), ("JSON.GET", "k", ".n")])
+def test_a_pipeline_on_a_large_document_takes_turns_with_other_clients(
+    command: tuple[str | int, ...],
+) -> None:
+    client = Client()
+    client.call("JSON.SET", "k", "$", json.dumps({"n": 0, "text": "x" * 40_000}))
+    client.socket.send(request(*command) * 9)
+    replies = []
+    for _ in range(30):
+        client.server.tick()
+        replies.append(client.socket.take())
+    assert max(one.count(b"$") for one in replies) == 1
+    numbers = range(1, 10) if command[0] == "JSON.NUMINCRBY" else [0] * 9
+    assert b"".join(replies) == b"".join(b"$1\r\n%d\r\n" % one for one in numbers)
+
+
 def test_long_work_in_a_transaction_and_a_script() -> None:
     client = Client()
     client.call("JSON.SET", "k", "$", json.dumps([0] * 3000))
