@@ -16,6 +16,7 @@ import argparse
 import errno
 import json
 import logging
+import os
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -486,7 +487,11 @@ def run_seed(
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     options = f"--first {seed} --trace" + " --mixed" * is_mixed + " --on-disk" * is_on_disk
-    error.add_note(f"replay with: python -m tests.sim.server_simulation {options}")
+    command = f"python -m tests.sim.server_simulation {options}"
+    if hash_seed := os.environ.get("PYTHONHASHSEED"):
+        error.add_note(f"replay with: PYTHONHASHSEED={hash_seed} {command}")
+    else:
+        error.add_note(f"the history depends on PYTHONHASHSEED; try values of it with: {command}")
     raise error
 
 
