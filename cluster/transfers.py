@@ -411,7 +411,7 @@ class Transfers:
                 while state.saved_number < install.save:
                     await transfer.wakeup.wait()
                 chosen = {one.group.number: snapshots[one] for one in install.needs}
-                await self._snapshots.install(chosen, install.dropped)
+                await self._snapshots.install(chosen, install.dropped, install.remainders)
         except (StorageError, OSError):
             for part in parts:
                 await self._remove_files(part)

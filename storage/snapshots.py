@@ -343,16 +343,23 @@ class Snapshots:
         await self._run_blocking(write)
 
     async def install(
-        self, snapshots: Mapping[int, PartitionSnapshot], dropped: Sequence[int] = ()
+        self,
+        snapshots: Mapping[int, PartitionSnapshot],
+        dropped: Sequence[int] = (),
+        kept: Mapping[int, GroupState] | None = None,
     ) -> None:
         """Atomically replaces this node's records in the snapshots' slots, and drops groups.
 
         The groups have new logs afterwards. Until then, and after an error, the old copies are
         complete. A crash leaves all old copies or all new ones. During the call, the caller must
         not append or apply entries of these groups, and no other group may have these slots.
+
+        Args:
+            kept: new groups that take over the old copies' records in other slots.
         """
         group_logs = self._store.group_logs
-        slots = other_slots([other_slots(it.state.slots for it in snapshots.values())])
+        states = {**(kept or {}), **{n: it.state for n, it in snapshots.items()}}
+        slots = other_slots([other_slots(state.slots for state in states.values())])
         # After the installation, recovery skips the groups' earlier records in the log. A split
         # among them would be lost, so it must be flushed first.
         is_reshaped = group_logs.reshaped_offset > self._flushed_offset
@@ -367,7 +374,7 @@ class Snapshots:
                 old.drop_after(snapshots[old.group].state.applied)
                 self._groups.backlog.note_replaced(old.group, old.last + 1)
             try:
-                await self._replace_copies(slots, snapshots, dropped)
+                await self._replace_copies(states, snapshots, dropped)
             finally:
                 group_logs.replaced = []
 
@@ -413,12 +420,15 @@ class Snapshots:
         return index
 
     async def _replace_copies(
-        self, slots: Slots, snapshots: Mapping[int, PartitionSnapshot], dropped: Sequence[int]
+        self,
+        states: Mapping[int, GroupState],
+        snapshots: Mapping[int, PartitionSnapshot],
+        dropped: Sequence[int],
     ) -> None:
         # Take the offset after a sync. After a failed one, old records get higher offsets.
         await self._sync()
         store, offset = self._store, self._store.log.synced_offset
-        logs = [GroupLog(n, replace(it.state, offset=offset)) for n, it in snapshots.items()]
+        logs = [GroupLog(n, replace(state, offset=offset)) for n, state in states.items()]
         for log in logs:
             log.forget(log.applied)
         values = encode_values(logs, dropped)
@@ -433,6 +443,7 @@ class Snapshots:
                 self._groups.backlog.note_restarted(log)
 
         tables = [table for it in snapshots.values() for table in it.tables]
+        slots = other_slots([other_slots(it.state.slots for it in snapshots.values())])
         await self._exchange(slots, tables, (), values, finish)
 
     async def _exchange(

@@ -78,10 +78,12 @@ def choose_sources(
         if copy.number not in best or rank(node, copy) > rank(*best[copy.number]):
             best[copy.number] = node, copy
 
-    def precedence(pair: tuple[NodeId, CopyReport]) -> tuple[int, bool, tuple[int, ...]]:
+    def precedence(pair: tuple[NodeId, CopyReport]) -> tuple[bool, int, bool, tuple[int, ...]]:
         node, copy = pair
         number = copy.number if copy.parent is None or is_valid(node, copy) else copy.parent
-        return number, best.get(copy.number) == pair, rank(node, copy)
+        # A remainder (cluster/replication/remainders.py) may be older than any copy of its parent.
+        is_remainder = copy.term == 0 and copy.index > 0
+        return not is_remainder, number, best.get(copy.number) == pair, rank(node, copy)
 
     sources = []
     unused = count(max([current.next_partition, *(copy.number + 1 for _, copy in reported)]))

@@ -3,7 +3,8 @@
 A copy that has missed a split has the slots of several partitions, and may be the last one of them
 that survives. So a snapshot waits until there are snapshots of all its slots that the map wants on
 this node. They replace the copy together. The exception: a part whose voters are down does not
-hold up a part that needs this node for its majority.
+hold up a part that needs this node for its majority. Its old records become a remainder
+(remainders.py).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import attrs
 from cluster.replication.configuration import Configuration, Quorum, decode_configuration
 from cluster.replication.copies import Need, detach, is_abandoned, save_floor
 from cluster.replication.group import Group
+from cluster.replication.remainders import find_remainders
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.errors import CorruptionError
@@ -32,6 +34,10 @@ class Install:
     """Their snapshots are installed."""
     dropped: tuple[int, ...]
     """Groups that this node has left. Their copies only stood in for those that are installed."""
+    remainders: Mapping[int, GroupState]
+    """The groups that keep records of the replaced copies."""
+    damaged: SlotSet
+    """The slots of the replaced copies that were damaged."""
     keeps_log: bool
     """The only snapshot repairs the records of a damaged copy."""
     save: int
@@ -105,7 +111,11 @@ def begin_install(
         return None
     keeps_log = _keeps_log(need.group, received[need])
     groups = {one.group: slots for one, slots in chosen.items()}
-    dropped = [g for g in _overlapping(state, SlotSet.union(groups.values())) if g not in groups]
+    covered = SlotSet.union(groups.values())
+    dropped = [group for group in _overlapping(state, covered) if group not in groups]
+    remainders = _find_remainders(state, covered)
+    state.installing |= {number: SlotSet(it.slots) for number, it in remainders.items()}
+    damaged = SlotSet.union(g.slots for g in _overlapping(state, covered) if g.is_damaged)
     for group, slots in (groups | {group: group.slots for group in dropped}).items():
         state.stop_following(group)  # a damaged copy was still following
         state.installing[group.number] = slots
@@ -113,7 +123,8 @@ def begin_install(
         if not keeps_log:
             save_floor(state, group)
     save = state.saved_number if keeps_log else state.save_number + 1
-    return Install(tuple(chosen), tuple([group.number for group in dropped]), keeps_log, save)
+    numbers = tuple([group.number for group in dropped])
+    return Install(tuple(chosen), numbers, remainders, damaged, keeps_log, save)
 
 
 def end_install(state: NodeState, install: Install) -> None:
@@ -122,6 +133,11 @@ def end_install(state: NodeState, install: Install) -> None:
         del state.installing[number]
         if number not in state.store.logs:
             detach(state, state.groups[number])
+    for number in install.remainders:
+        del state.installing[number]
+        if number in state.store.logs:
+            state.attach(group := state.groups[number], state.store.logs[number])
+            group.is_damaged = bool(group.slots & install.damaged)
     for need in install.needs:
         del state.installing[need.group.number]
         log = state.store.logs.get(need.group.number)
@@ -149,12 +165,23 @@ def _choose(
         replaced = _overlapping(state, covered)
         missing = _wanted_slots(state, replaced) - covered
         if missing and _lacks_majority(state, first.group):
-            missing -= _stranded(state, missing)
+            remainders = _find_remainders(state, covered).values()
+            kept = [SlotSet(remainder.slots) for remainder in remainders]
+            missing -= SlotSet.union(slots for slots in kept if _stranded(state, slots))
         if not missing:
             groups = {need.group for need in chosen}
             return chosen if all(g in groups or is_abandoned(state, g) for g in replaced) else {}
         need = next((n for n, s in ready.items() if s & missing and not s & covered), None)
     return {}
+
+
+def _find_remainders(state: NodeState, covered: SlotSet) -> dict[int, GroupState]:
+    """Returns what must stay of the copies that snapshots of these slots replace."""
+    remainders: dict[int, GroupState] = {}
+    for old in _overlapping(state, covered):
+        if left := old.slots - covered:
+            remainders |= find_remainders(state, old.number, old.log.state(), left)
+    return remainders
 
 
 def _wanted_slots(state: NodeState, groups: list[Group]) -> SlotSet:

@@ -190,6 +190,36 @@ async def test_a_crash_leaves_one_of_both_copies(
     assert found == {False, True}
 
 
+async def test_kept_records_of_a_replaced_copy_survive_any_crash(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    rng, files = Random(7), CrashableFileSystem()
+    async with running(CrashableFileSystem()) as source, running(files) as target:
+        await write(source, rng, [1], 20, term=2)
+        target.groups.create({1: GroupState(slots=((0, 7),))})
+        log = target.groups.logs[1]
+        for slot in (3, 5):  # only the memtable has the second record
+            await target.flush()
+            effects = [(PACK_SHORT_KEY[3](slot, 0, b"old"), encode_string(9, b""))]
+            target.groups.append([log], [encode_effects(1, 1, log.last + 1, 99, effects)])
+            target.groups.apply(log, log.last)
+        target.groups.mark()
+        await target.sync()
+        old, received = live(target, 2), await receive(target, *await make(source, 1))
+        crashes: list[CrashableFileSystem] = []
+        files.on_call = lambda *_: crashes.append(files.crash_clone(rng, "torn"))
+        await target.snapshots.install({1: received}, kept={2: GroupState(slots=SLOTS[2])})
+        files.on_call = None
+        crashes.append(files.crash_clone(rng, "torn"))
+    found = set()
+    for crashed in crashes[::-2]:
+        async with running(crashed) as engine:
+            found.add(is_new := 2 in engine.groups.logs)
+            assert engine.groups.logs[1].slots == (SLOTS[1] if is_new else ((0, 7),))
+            assert live(engine, 2) == old and len(old) == 2
+    assert found == {False, True}
+
+
 @pytest.mark.parametrize("groups", [[1, 2, 3], [2, 3]])
 async def test_the_parts_of_a_missed_split_are_installed_together_at_any_crash(
     groups: list[int], autojump_clock: trio.testing.MockClock

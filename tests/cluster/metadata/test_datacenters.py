@@ -201,6 +201,15 @@ def test_each_slot_continues_from_the_newest_copy_that_has_it(copied: ClusterMap
     }
 
 
+def test_a_remainder_continues_only_if_no_other_copy_has_its_slots(copied: ClusterMap) -> None:
+    lost = run(copied, commands.AcceptLoss(HOME, copied.epoch))
+    remainder = CopyReport(SlotSet.parse("64-127"), 128, 0, 7, 0)
+    reports = {OTHERS[0]: CopiesReport(held=(remainder,))}
+    assert [it.partition for it in choose_sources(lost, lost.orphans(), reports).sources] == [128]
+    reports[OTHERS[1]] = CopiesReport(held=(CopyReport(SlotSet.parse("0-127"), 0, 1, 9, 0),))
+    assert [it.node for it in choose_sources(lost, lost.orphans(), reports).sources] == [OTHERS[1]]
+
+
 def test_a_removed_datacenter_is_not_shown(copied: ClusterMap) -> None:
     assert [it.name for it in Overview(copied, HOME, {}).datacenters()] == ["dc2"]
     for lost, left in ((HOME, OTHERS), (OTHERS, HOME)):

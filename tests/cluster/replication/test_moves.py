@@ -405,3 +405,60 @@ def test_parts_without_a_majority_hold_up_no_other_split(monkeypatch: pytest.Mon
     script.run_ticks(seconds=1)
     del script.processes["C"].jobs["copy", 2]
     script.write(b"3", group=2)
+
+
+def accept_loss(script: Script, lost: str, *voters: str) -> None:
+    """Removes nodes, and places the partitions from 1 on."""
+    for name in set(lost) & script.processes.keys():
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.ignored = lost
+    script.maps.change(removed=tuple(lost))
+    for number, names in enumerate(voters, 1):
+        script.maps.move(number, names)
+
+
+def with_old_key(voters: str, make_disk: type[Disk] = Disk) -> Script:
+    """Returns a cluster in which C has applied a key that a split takes away."""
+    script = Script(voters, spare="BDE", make_disk=make_disk)
+    script.write(b"1", key=b"old")
+    assert script.is_healed()
+    script.stores["C"].write_committed()
+    return script
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+def test_the_old_records_of_a_part_without_a_majority_stay(make_disk: type[Disk]) -> None:
+    script = with_old_key("ABC", make_disk)
+    miss_splits(script, 1)
+    script.start("C")
+    script.write(b"3")
+    script.stop("C", is_power_lost=True)
+    assert {n: log.slots for n, log in script.stores["C"].logs.items()} == {
+        1: ((4, 5),),
+        2: ((6, 7),),
+    }
+    script.start("C")
+    accept_loss(script, "BD", "ACE", "CAE")
+    assert script.is_healed()
+    assert script.values(1) == [{b"k": b"3"}] * 3
+    assert script.values(2) == [{b"old": b"1"}] * 3
+
+
+@pytest.mark.parametrize("is_loss_accepted", [False, True])
+def test_old_records_do_not_win_against_a_real_copy(is_loss_accepted: bool) -> None:
+    script = with_old_key("ABC")
+    miss_splits(script, 1)
+    script.start("C")
+    script.write(b"3")
+    assert not script.run_ticks(until=lambda: bool(script.leader(2)), seconds=1)
+    script.start("D")
+    if is_loss_accepted:
+        script.maps.change(removed=("B",))
+        script.maps.move(1, "ACE")
+        script.maps.move(2, "CDE")
+    else:
+        script.write(b"2", group=2)
+        script.start("B")
+    assert script.is_healed()
+    assert script.values(2) == [{b"old": b"1", b"k": b"2"}] * 3

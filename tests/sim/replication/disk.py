@@ -13,6 +13,7 @@ from typing import Protocol
 import attrs
 from msgspec.structs import replace
 
+from cluster.replication.installs import Install
 from cluster.replication.messages import CLEAN, JournalRecord
 from cluster.replication.store import GroupStore
 from cluster.slots import SlotSet
@@ -53,9 +54,7 @@ class Store(GroupStore, Protocol):
 
     def make_snapshot(self, log: GroupLog, index: int) -> Snapshot: ...
 
-    def install(
-        self, snapshots: Mapping[int, Snapshot], dropped: Sequence[int], *, keeps_log: bool
-    ) -> None: ...
+    def install(self, snapshots: Mapping[int, Snapshot], plan: Install) -> None: ...
 
     def count_error(self, log: GroupLog) -> KeyCounts: ...
 
@@ -223,15 +222,15 @@ class MemoryStore:
         disk.synced = len(disk.records)
         return decode_state(disk.manifest[name]), _select(disk.table, log.slots)
 
-    def install(
-        self, snapshots: Mapping[int, Snapshot], dropped: Sequence[int], *, keeps_log: bool
-    ) -> None:
+    def install(self, snapshots: Mapping[int, Snapshot], plan: Install) -> None:
         if self.disk.is_full:
             raise DiskFullError("the disk is full")
-        for number in dropped:
+        for number in plan.dropped:
             self._groups.remove(self.logs[number], self.appended_offset)
+        for number, state in plan.remainders.items():
+            self._groups.install(GroupLog(number, replace(state, offset=self.appended_offset)))
         for number, (state, records) in snapshots.items():
-            if keeps_log:
+            if plan.keeps_log:
                 self._repair(self.logs[number], state.applied, dict(records))
                 return
             for key in self.scan(state.slots):

@@ -13,6 +13,7 @@ import attrs
 import trio
 import trio.testing
 
+from cluster.replication.installs import Install
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import KeyCounts, decode_header
@@ -115,12 +116,10 @@ class EngineStore:
 
         return self._run_with_background(make)
 
-    def install(
-        self, snapshots: Mapping[int, Snapshot], dropped: Sequence[int], *, keeps_log: bool
-    ) -> None:
+    def install(self, snapshots: Mapping[int, Snapshot], plan: Install) -> None:
         store = self.engine.snapshots
         number, (state, _) = next(iter(snapshots.items()))
-        if keeps_log and state.applied < self.logs[number].start:
+        if plan.keeps_log and state.applied < self.logs[number].start:
             raise WriteRefusedError("the log no longer has the entries after the snapshot")
 
         async def install() -> None:
@@ -129,12 +128,12 @@ class EngineStore:
                 received[group] = await store.receive(made)
                 for table, content in zip(received[group].tables, contents, strict=True):
                     await store.write(table, 0, content)
-            if keeps_log:
+            if plan.keeps_log:
                 before = self.scan(state.slots)
                 await store.repair(self.logs[number], received[number])
                 assert self.scan(state.slots) == before
             else:
-                await store.install(received, dropped)
+                await store.install(received, plan.dropped, plan.remainders)
 
         self._run_with_background(install)
 

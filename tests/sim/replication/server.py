@@ -265,12 +265,14 @@ class Process:
         while state.saved_number < install.save:
             yield ""
         with suppress(StorageError):
-            self.store.install(snapshots, install.dropped, keeps_log=install.keeps_log)
+            self.store.install(snapshots, install)
             for one in install.needs:
                 yield "repairs" if install.keeps_log else "snapshots installed"
                 one.group.is_damaged = False
             if install.dropped or len(snapshots) > 1:
                 yield "missed splits"
+            if install.remainders:
+                yield "remainders"
         installs.end_install(state, install)
 
     def _count(self, group: Group) -> Iterator[str]:

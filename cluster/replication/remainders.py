@@ -1,0 +1,51 @@
+"""Keeps the records of a copy that has missed a split, for partitions that cannot replace them.
+
+A *remainder* is a copy of such a partition with the applied records of the old copy. It has term 0
+and an index above 0, which no other log has. So it loses each election against a real copy, and no
+leader's log continues it: a snapshot replaces it. It leads only after the loss of all real copies
+was accepted.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cluster.replication.configuration import Configuration, encode_configuration
+from cluster.replication.state import NodeState
+from cluster.slots import SlotSet
+from storage.group_state import GroupState, share_counts
+
+
+def find_remainders(
+    state: NodeState, number: int, old: GroupState, slots: SlotSet
+) -> dict[int, GroupState]:
+    """Returns a remainder of each partition within these slots that the map wants on this node.
+
+    Args:
+        number, old: the group whose copy has the records, and the state of that copy.
+    """
+    layout = state.layout
+    assert layout is not None
+    wanted, remainders = layout.wanted_slots(number, slots & SlotSet(old.slots)), {}
+    # Remainders with the same index have the same records. Entry 1 of a log has no effects.
+    index = max(old.applied, 1)
+    for part in layout.own:
+        if part.number <= number or not part.voters or part.slots - wanted:
+            continue
+        if part.number in state.store.logs or part in layout.continued:
+            continue
+        pending = [child.slots for child in layout.children(part.number) if not child.voters]
+        own = (SlotSet.union([part.slots, *pending]) & slots).ranges
+        # A majority of these voters has a real copy, or its floor. The lower number keeps the
+        # configuration outdated, so only the map can declare that majority lost.
+        voters = Configuration(tuple(map(str, part.voters)), (), max(part.configuration - 1, 0))
+        remainders[part.number] = replace(
+            old,
+            slots=own,
+            counts=share_counts(old.counts, [own, old.slots])[0],
+            is_estimate=True,
+            configuration=(0, encode_configuration(voters)),
+            applied=index,
+            terms=((index, 0),),
+        )
+    return remainders
