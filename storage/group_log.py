@@ -15,7 +15,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from storage.entry_format import COUNTS, HEADER, HEADER_BYTES, EntryKind, KeyCounts
-from storage.group_state import GroupState, decode_split, share_counts
+from storage.group_state import GroupState, decode_split, other_slots, share_counts
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,6 +40,7 @@ class GroupLog:
         slots: the partition's slots as of `applied`.
         is_estimate: `counts` is not exact, because the keys were not counted since a split.
         children: groups that were split off by `take`. The caller removes them from the list.
+        shed: the records that such splits gave to no group. The caller removes them, too.
         start: the entries after this index can be read. Of entry `start`, only the term is kept.
         applied: the last entry whose effects the storage engine has.
         last: the last entry appended to the write-ahead log.
@@ -63,6 +64,7 @@ class GroupLog:
         "last",
         "last_term",
         "offset",
+        "shed",
         "slots",
         "start",
         "version",
@@ -76,6 +78,7 @@ class GroupLog:
         self.slots = state.slots
         self.is_estimate = state.is_estimate
         self.children: list[GroupLog] = []
+        self.shed: list[GroupState] = []
         self.start = state.terms[0][0]
         self.applied = self.last = state.applied
         self.last_term = state.terms[-1][1]
@@ -176,6 +179,9 @@ class GroupLog:
         _, _, _, term, index, version = _unpack(entry)
         parts = decode_split(self.group, entry[HEADER_BYTES:])
         shares = share_counts(self.counts, [part.slots for part in parts])
+        if left := other_slots([other_slots([self.slots]), *[part.slots for part in parts]]):
+            shed = GroupState(self.cluster, left, self.counts, version=version, applied=index)
+            self.shed.append(shed)
         self.is_estimate = self.is_estimate or self.counts.keys != 0
         self.slots, self._counts = parts[0].slots, COUNTS.pack(*shares[0])
         for part, counts in zip(parts[1:], shares[1:], strict=True):

@@ -18,6 +18,7 @@ from cluster.replication.configuration import Configuration, encode_configuratio
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.messages import Damaged
+from cluster.replication.remainders import find_remainders, needs_remainder
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.entry_format import EntryKind, KeyCounts
@@ -53,9 +54,7 @@ def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> 
         _take_over_slots(state, layout)
         for number, save in list(state.dropping.items()):
             if save <= state.saved_number:
-                state.store.drop(state.store.logs[number])
-                del state.dropping[number]
-                state.wake_background()
+                _drop(state, state.store.logs[number])
         states = _first_states(state, layout, adopted)
         former = [log for log in state.store.logs.values() if log.cluster != layout.cluster]
         if any(log.may_have_keys for log in former):
@@ -68,6 +67,16 @@ def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> 
             state.attach_all()
     except StorageError:
         state.review(state.options.retry_s)
+
+
+def _drop(state: NodeState, log: GroupLog) -> None:
+    if remainders := find_remainders(state, log.group, log.state(), SlotSet(log.slots)):
+        state.store.create(remainders, [log])
+        state.attach_all()
+    else:
+        state.store.drop(log)
+    del state.dropping[log.group]
+    state.wake_background()
 
 
 def find_heirs(state: NodeState) -> list[MapPartition]:
@@ -189,7 +198,8 @@ def _first_keyspace(layout: Layout, group: Group) -> int:
 def drop_copies(state: NodeState, layout: Layout) -> None:
     """Gives up the copies that neither the map nor their group needs.
 
-    A copy that has missed a split stays until snapshots replace it (installs.py).
+    A copy that has missed a split stays until snapshots replace it (installs.py), or until one
+    of its parts needs a remainder.
     """
     for number, group in state.groups.items():
         is_led = group.leader not in (None, state.name)
@@ -197,11 +207,16 @@ def drop_copies(state: NodeState, layout: Layout) -> None:
             state.lose_leader(group)  # its `Release` may have been lost with the connection
         if not group.has_copy or number in state.installing:
             continue
-        if layout.is_given_up(number) or (
-            is_abandoned(state, group) and not layout.wanted_slots(number, group.slots)
-        ):
+        if layout.is_given_up(number) or _is_replaceable(state, layout, group):
             detach(state, group)
             state.dropping[number] = state.save_number + 1
+
+
+def _is_replaceable(state: NodeState, layout: Layout, group: Group) -> bool:
+    if not is_abandoned(state, group):
+        return False
+    wanted = layout.wanted_slots(group.number, group.slots)
+    return not wanted or needs_remainder(state, wanted)
 
 
 def _is_unlisted(state: NodeState, group: Group) -> bool:

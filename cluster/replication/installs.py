@@ -3,8 +3,8 @@
 A copy that has missed a split has the slots of several partitions, and may be the last one of them
 that survives. So a snapshot waits until there are snapshots of all its slots that the map wants on
 this node. They replace the copy together. The exception: a part whose voters are down does not
-hold up a part that needs this node for its majority. Its old records become a remainder
-(remainders.py).
+hold up a part that needs this node for its majority, and a part that has lost its majority holds
+up nothing. Its old records become a remainder (remainders.py).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import attrs
 from cluster.replication.configuration import Configuration, Quorum, decode_configuration
 from cluster.replication.copies import Need, detach, is_abandoned, save_floor
 from cluster.replication.group import Group
-from cluster.replication.remainders import find_remainders
+from cluster.replication.remainders import find_remainders, needs_remainder
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.errors import CorruptionError
@@ -164,7 +164,7 @@ def _choose(
         covered = SlotSet.union(chosen.values())
         replaced = _overlapping(state, covered)
         missing = _wanted_slots(state, replaced) - covered
-        if missing and _lacks_majority(state, first.group):
+        if missing and _is_urgent(state, first.group, missing):
             remainders = _find_remainders(state, covered).values()
             kept = [SlotSet(remainder.slots) for remainder in remainders]
             missing -= SlotSet.union(slots for slots in kept if _stranded(state, slots))
@@ -192,7 +192,12 @@ def _wanted_slots(state: NodeState, groups: list[Group]) -> SlotSet:
 def _is_held_up(state: NodeState, group: Group, slots: SlotSet) -> bool:
     """Whether a snapshot would have to wait until the voters of another part are back."""
     others = _wanted_slots(state, _overlapping(state, slots)) - slots
-    return bool(others and _stranded(state, others)) and not _lacks_majority(state, group)
+    return bool(others and _stranded(state, others)) and not _is_urgent(state, group, others)
+
+
+def _is_urgent(state: NodeState, group: Group, others: SlotSet) -> bool:
+    """Whether the group, or a part in the other slots, is not served until the installation."""
+    return _lacks_majority(state, group) or needs_remainder(state, others)
 
 
 def _stranded(state: NodeState, slots: SlotSet) -> SlotSet:
@@ -203,7 +208,7 @@ def _stranded(state: NodeState, slots: SlotSet) -> SlotSet:
         own
         for group, own in parts
         if group.leader is None and group.target.reported and not group.target.is_frozen
-        if not _has_majority(state, group, counts_self=True)
+        if not _has_majority(state, group, counts_self=True) or needs_remainder(state, own)
     )
 
 

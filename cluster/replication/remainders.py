@@ -10,10 +10,22 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cluster.replication.configuration import Configuration, encode_configuration
+from cluster.replication.configuration import Configuration, Quorum, encode_configuration
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.group_state import GroupState, share_counts
+
+
+def needs_remainder(state: NodeState, slots: SlotSet) -> bool:
+    """Whether a partition in these slots has lost its majority, and this voter has no copy."""
+    layout = state.layout
+    assert layout is not None
+    return any(
+        Quorum.of(Configuration(part.voters), layout.removed).has_lost_majority
+        for part in layout.own
+        if part.slots & slots and state.name in part.voters
+        if not state.groups[part.number].has_copy and state.groups[part.number].leader is None
+    )
 
 
 def find_remainders(
@@ -29,7 +41,7 @@ def find_remainders(
     wanted, remainders = layout.wanted_slots(number, slots & SlotSet(old.slots)), {}
     # Remainders with the same index have the same records. Entry 1 of a log has no effects.
     index = max(old.applied, 1)
-    for part in layout.own:
+    for part in layout.own if wanted else ():
         if part.number <= number or not part.voters or part.slots - wanted:
             continue
         if part.number in state.store.logs or part in layout.continued:

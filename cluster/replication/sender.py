@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from cluster.replication.catch_up import send_probes, send_tails
@@ -10,6 +11,7 @@ from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Leaderships, Message, Replicate
+from cluster.replication.remainders import find_remainders
 from cluster.replication.remote import encode_shedding
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
@@ -66,13 +68,16 @@ def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | Non
                 require_fsync(state, group)
         elected, state.elected = state.elected, {}
         for group in elected:
-            if group.is_source:
+            if group.is_source or group.quorum.has_lost_majority:
                 _shed(state, group)
     return None
 
 
 def _shed(state: NodeState, group: Group) -> None:
-    """Gives up the slots that a failover gave to other groups, before any command runs."""
+    """Gives up the slots of other groups, before any command runs.
+
+    After a loss, the log may lack a split. Repeating it would create rivals of these groups.
+    """
     assert state.layout is not None
     body = encode_shedding(state.layout, group)
     if body is not None and not append_change(state, group, EntryKind.SPLIT, body):
@@ -169,11 +174,17 @@ def _open_children(state: NodeState, group: Group) -> None:
         # Followers must learn that the split is committed before the leaders of the new groups
         # probe them.
         link.is_ack_wanted = True
+    while group.log.shed:
+        # One record has the commit index of the split and these groups, so a crash keeps both.
+        old = group.log.shed.pop()
+        if remainders := find_remainders(state, group.number, old, SlotSet(old.slots)):
+            with suppress(StorageError):
+                state.store.create(remainders)
     for child in state.attach_all():
         child.is_damaged = group.is_damaged
         if child.leader is not None:
             continue
-        if group.first and child.term == child.log.last_term:
+        if group.first and child.term == child.log.last_term > 0:
             campaign(state, child, is_hand_over=True)
         else:
             state.leaderless[child] += state.options.election_timeout_s

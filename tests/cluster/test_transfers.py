@@ -14,6 +14,7 @@ from trio.testing import MockClock
 from cluster import transfers
 from cluster.identity import Endpoint
 from cluster.metadata.values import MapMember
+from cluster.replication import copies
 from cluster.replication.copies import Adopted
 from cluster.replication.messages import (
     FileData,
@@ -266,9 +267,9 @@ async def test_a_snapshot_that_is_damaged_on_the_senders_disk_is_made_again(
         assert "the file of a snapshot is damaged" in caplog.text
 
 
-@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("other", ["arrives", "is cancelled", "is lost"])
 async def test_the_snapshot_of_one_part_of_a_split_waits_for_the_other(
-    is_cancelled: bool, autojump_clock: MockClock
+    other: str, autojump_clock: MockClock
 ) -> None:
     async with running() as pair:
         a, b, maps = pair.a, pair.b, pair.maps
@@ -298,7 +299,18 @@ async def test_the_snapshot_of_one_part_of_a_split_waits_for_the_other(
         await pair.run_until(lambda: trio.current_time() > end)
         waiting = b.transfers.received_bytes - before
         assert waiting > 15_000 and b.records() == old and b.transfers.installed == 3
-        if is_cancelled:
+        if other == "is lost":
+            part = maps.newest.partitions[4]
+            copies.detach(a.core.state, a.core.groups[4])  # as if X had had this copy
+            a.core.state.dropping[4] = 0
+            placed = ((part.placements[0][0], ("B",)),)
+            lost = replace(part, placements=placed, voters=("B", "X"), configuration=9)
+            maps.change(lost, removed=("X",))
+            await pair.run_until(lambda: maps.newest.partitions[4].voters == ("B",))
+            assert b.transfers.installed == 4
+            assert b.records() == old | {key(0): encode_string(2, b"new")}
+            return
+        if other == "is cancelled":
             pair.want("A")
             maps.move(4, "A")
             await pair.run_until(lambda: not b.tables())

@@ -11,6 +11,7 @@ from cluster.replication.quorum_waits import WITH_REMOTE
 from cluster.replication.remote import extend_report
 from cluster.reports import NodeReport
 from cluster.slots import SlotSet
+from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
@@ -220,6 +221,39 @@ def test_slots_that_only_a_shorter_log_has_continue_as_a_new_partition(
     assert script.is_healed()
     assert script.values(1) == [{b"l": b"low"}] * 2
     assert script.values(3) == [{b"k": b"2"}]
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+def test_the_last_voter_of_a_part_continues_when_the_parent_fails_over_to_its_old_copy(
+    make_disk: type[Disk],
+) -> None:
+    first = datacenter_map({"dc1": "ABCD", "dc2": "E"}, ["ABC"])
+    script = Script(maps=DatacenterMaps(first), power="many", make_disk=make_disk)
+
+    def run_duties() -> bool:
+        return script.maps.do_duties(reports_of(script.processes))
+
+    script.write(b"1")
+    assert script.is_healed()
+    script.stop("C")
+    script.maps.split(1)
+    script.write(b"2", group=2)
+    script.maps.move(1, "ABD")
+    assert script.run_ticks(
+        until=lambda: run_duties() or "D" in script.maps.newest.partitions[1].voters
+    )
+    for name in "ABD":
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.names, script.checkers.ignored = "CE", "ABD"
+    assert script.maps.apply(AcceptLoss(tuple("ABD"), script.maps.newest.epoch))
+    script.start("C")
+    assert script.run_ticks(until=run_duties)
+    assert script.run_ticks(until=lambda: script.leads("C"))
+    script.stop("C")
+    script.start("C")
+    assert script.is_healed()
+    assert script.values(2) == [{b"k": b"1"}]
 
 
 def test_a_partition_without_any_copy_becomes_empty() -> None:

@@ -462,3 +462,40 @@ def test_old_records_do_not_win_against_a_real_copy(is_loss_accepted: bool) -> N
         script.start("B")
     assert script.is_healed()
     assert script.values(2) == [{b"old": b"1", b"k": b"2"}] * 3
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+@pytest.mark.parametrize("parent", ["stays", "has left", "is given up"])
+def test_the_last_voter_of_a_part_continues_although_it_missed_the_split(
+    parent: str, make_disk: type[Disk]
+) -> None:
+    script = with_old_key("AEC", make_disk)
+    miss_splits(script, 1)
+    if parent == "stays":
+        accept_loss(script, "BD", "AEC", "CAE")
+    else:
+        script.maps.move(1, "AE")
+        assert script.run_ticks(until=lambda: len(script.maps.newest.partitions[1].voters) == 2)
+        accept_loss(script, "BD", "AE", "CAE")
+    if parent == "is given up":
+        script.maps.change(partitions={2: script.maps.newest.partitions[2]})
+    script.start("C")
+    assert script.is_healed()
+    assert script.values(2) == [{b"old": b"1"}] * 3
+
+
+@pytest.mark.parametrize("voters", ["DEF", "CDE"])
+def test_the_last_voter_of_a_parent_does_not_replace_a_part_that_has_its_majority(
+    voters: str,
+) -> None:
+    script = written(spare="DEF")
+    script.stop("C")
+    script.maps.split(1)
+    script.write(b"2", group=2)
+    script.maps.move(2, voters)
+    assert script.run_ticks(until=lambda: set(script.maps.newest.partitions[2].voters) > {"D"})
+    script.write(b"3", group=2)
+    accept_loss(script, "AB", "CDE")
+    script.start("C")
+    assert script.is_healed()
+    assert script.values(2) == [{b"k": b"3"}] * 3

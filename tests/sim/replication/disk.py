@@ -200,7 +200,7 @@ class MemoryStore:
             if entry[4] == EntryKind.EFFECTS:
                 self._records.update(decode_effects(entry))
         self._groups.note_applied(log)
-        if log.children:
+        if log.children or log.shed:
             self._groups.add_children(log, self.appended_offset + 1)
             self._is_split_unwritten = True
 
