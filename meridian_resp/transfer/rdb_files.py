@@ -118,12 +118,17 @@ class RdbFile:
                     if (keyspace := storage_key[2:PREFIX_BYTES]) != selected:
                         selected = keyspace
                         yield _DATABASE + encode_length(indexes[keyspace])
-                    name = encode_string(user_key_of(storage_key))
-                    live = live_of(record, self._collections)
-                    if isinstance(live, bytes) and len(live) < _PIECE_BYTES:
-                        yield _STRING + name + encode_string(live)
-                    else:
-                        yield from self._key(tables, storage_key, name, live)
+                    name = encode_string(key := user_key_of(storage_key))
+                    try:
+                        live = live_of(record, self._collections)
+                        if isinstance(live, bytes) and len(live) < _PIECE_BYTES:
+                            yield _STRING + name + encode_string(live)
+                        else:
+                            yield from self._key(tables, storage_key, name, live)
+                    except CorruptionError as error:
+                        where = f"the key {repr(key)[1:]} in database {indexes[keyspace]}"
+                        detail = f"{where}: {error.detail}"
+                        raise CorruptionError(error.name, error.offset, detail) from None
                 yield b""
         yield _END
 

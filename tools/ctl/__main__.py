@@ -60,7 +60,7 @@ Command = Callable[[argparse.Namespace], Iterator[Line]]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit code: 0 success, 1 failed or unhealthy, 2 wrong arguments."""
+    """Returns the exit code: 0 success, 1 failed or unhealthy, 2 wrong arguments, 3 incomplete."""
     options = parser().parse_args(arguments)
     run: Command = options.run
     try:

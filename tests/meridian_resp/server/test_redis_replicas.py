@@ -183,7 +183,7 @@ async def test_the_commands_begin_where_the_file_ends(
 
 
 async def test_a_collection_with_a_lost_element_is_not_sent(
-    server: SimulatedServer, autojump_clock: MockClock
+    server: SimulatedServer, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     client, store = connect(server), server.engine.store
     await client.ask(request("SADD", "s", *range(1000)))
@@ -195,6 +195,7 @@ async def test_a_collection_with_a_lost_element_is_not_sent(
     await trio.sleep(5)
     assert (await client.take()).lstrip().startswith(b"-ERR The snapshot has failed")
     assert client.client.is_closed
+    assert "the key 's' in database 0" in caplog.text
 
 
 async def test_writes_wait_behind_a_file_that_is_read_slowly(

@@ -408,26 +408,42 @@ def test_a_damaged_table_fails_the_backup(tmp_path: Path, capsys: Capture) -> No
     assert not (tmp_path / "b").exists()
 
 
-def test_the_backup_succeeds_once_the_key_that_it_names_is_deleted(
-    tmp_path: Path, capsys: Capture
+def test_all_damaged_keys_are_named_and_left_out_only_on_request(
+    target: redis.Redis, tmp_path: Path, capsys: Capture
 ) -> None:
-    key = "a long name " * 10
+    keys, backup = ["{a} long name " * 10, "{a} second"], tmp_path / "b"
     with running(tmp_path / "data") as server, client_of(server.port) as client:
-        client.set(key, "intact")
+        client.set(keys[0], "intact")
         client.select(3)
-        client.hset(key, mapping={str(n): Random(n).randbytes(500) for n in range(200)})
+        for key in (*keys, "{a} third"):
+            client.hset(key, mapping={str(n): Random(n).randbytes(500) for n in range(200)})
         client.save()
         server.stop()
     (table,) = (tmp_path / "data").glob("*.sst")
-    flip(table, 50_000)
+    for sixths in (1, 3):
+        flip(table, table.stat().st_size * sixths // 6)
     assert main(["sstable", "repair", str(table), "--accept-loss", "keep-older"]) == 0
+
+    def are_named() -> bool:
+        out = capsys.readouterr().out
+        return all(f'the key "{key}" in database 3 is damaged: it has ' in out for key in keys)
+
     with running(tmp_path / "data") as server, client_of(server.port) as client:
-        assert ctl(client, "backup", tmp_path / "b") == 1
-        expected = f'meridian-ctl: the key "{key}" in database 3 is damaged: it has '
-        assert capsys.readouterr().err.startswith(expected)
+        assert ctl(client, "backup", backup) == 1 and are_named()
+        assert not backup.exists()
+        assert ctl(client, "backup", "--skip-damaged", backup) == 3 and are_named()
         client.select(3)
-        assert client.delete(key) == 1
-        assert ctl(client, "backup", tmp_path / "b") == 0
+        assert client.delete(*keys) == 2
+        assert ctl(client, "backup", "--skip-damaged", tmp_path / "whole") == 0
+    assert [key.name.decode() for key in read_manifest(str(backup)).damaged] == keys
+    assert main(["verify", str(backup)]) == 3 and are_named()
+    assert ctl(target, "restore", backup) == 1 and are_named()
+    assert not target.dbsize()
+    assert ctl(target, "restore", "--skip-damaged", backup) == 3 and are_named()
+    restored = digest(target)
+    target.flushall()
+    assert ctl(target, "restore", "--skip-damaged", tmp_path / "whole") == 0
+    assert digest(target) == restored and target.get(keys[0]) == b"intact"
 
 
 # --- damage ---
@@ -499,8 +515,6 @@ FOO, TEXT = metadata_key(0, b"foo"), encode_string(1, b"bar")
     [
         [(FOO, TEXT), (FOO, TEXT)],
         [(FOO, TEXT[:5])],
-        [(FOO, encode_tombstone(1))],
-        [(FOO, encode_record(Record(1, b"", type=13)))],
         [(metadata_key(1, b"foo"), TEXT)],
         [(metadata_key(0, b"a"), TEXT)],
         [(FOO, TEXT), (element_key(FOO, 1, 1, b"f"), TEXT)],
@@ -512,6 +526,16 @@ def test_records_that_cannot_be_restored_are_refused(entries: list[tuple[bytes, 
         Contents(((0, 13000),), [0]).add(msgspec.msgpack.encode(entries))
 
 
+@pytest.mark.parametrize("record", [encode_tombstone(1), encode_record(Record(1, b"", type=13))])
+def test_an_invalid_value_is_a_damaged_key(record: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    block = msgspec.msgpack.encode([(FOO, record), (element_key(FOO, 1, 1, b"f"), TEXT)])
+    (found := Contents(ALL_SLOTS, [0])).add(block)
+    assert [key.name for key in found.damaged] == [b"foo"]
+    monkeypatch.setattr("tools.ctl.backup.files.DAMAGED_MAX", 0)
+    with pytest.raises(Failure, match="more than 0 keys"):
+        Contents(ALL_SLOTS, [0]).add(block)
+
+
 @pytest.mark.parametrize("key", [b"hash1500", b"stream", b"dense", b"sparse"])
 def test_a_lost_element_is_found_before_anything_is_written(
     source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture, key: bytes
@@ -519,6 +543,7 @@ def test_a_lost_element_is_found_before_anything_is_written(
     fill(source)
     fill_strings(source)
     source.delete(*set(source.keys()) - {key})
+    source.set(last := b"{%b} last" % key, "intact")  # the same slot, and a higher key
     assert ctl(source, "backup", tmp_path / "b") == 0
     manifest = read_manifest(str(tmp_path / "b"))
     (part,) = manifest.parts
@@ -526,14 +551,15 @@ def test_a_lost_element_is_found_before_anything_is_written(
     with (tmp_path / part.name).open("wb") as file:
         writer = PartWriter(file, part.slots, part.keyspaces, 0)
         writer.add(msgspec.msgpack.encode(entries[:1] + entries[2:]))
-        with pytest.raises(CorruptionError, match="instead of"):
-            writer.finish()
-        writer.contents._check = None  # as an earlier build
-        write_manifest(str(tmp_path), msgspec.structs.replace(manifest, parts=[writer.finish()]))
+        assert "instead of" in writer.finish().damaged[0].problem
+        part = msgspec.structs.replace(writer.finish(), damaged=())  # as an earlier build
+        write_manifest(str(tmp_path), msgspec.structs.replace(manifest, parts=[part]))
     assert main(["verify", str(tmp_path)]) == 1
     assert f'the key "{key.decode()}" is damaged' in capsys.readouterr().out
     assert ctl(target, "restore", tmp_path) == 1
     assert not target.dbsize()
+    assert ctl(target, "restore", "--skip-damaged", tmp_path) == 3
+    assert target.keys() == [last]
 
 
 def test_the_documented_example() -> None:

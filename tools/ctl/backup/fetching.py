@@ -19,7 +19,15 @@ from storage.errors import CorruptionError
 from storage.group_state import other_slots
 from storage.keys import SLOT_COUNT
 from tools.connection import Connection, ConnectionLost, ErrorReply, as_list
-from tools.ctl.backup.files import Manifest, Part, PartWriter, count_slots, create, part_name
+from tools.ctl.backup.files import (
+    Manifest,
+    Part,
+    PartWriter,
+    check_damaged_count,
+    count_slots,
+    create,
+    part_name,
+)
 from tools.ctl.output import Failure, Line, plural, size
 from tools.ctl.progress import Pace, bar_of
 from tools.ctl.transfer.server import RETRY_S, Ticker, as_bytes, is_passing
@@ -50,11 +58,13 @@ class Fetching:
         self._parts: list[Part] = []
 
     def run(self) -> Generator[Line, None, Manifest]:
-        """Yields progress. Raises Failure, ConnectionLost, ErrorReply or OSError."""
+        """Yields progress and damage. Raises Failure, ConnectionLost, ErrorReply or OSError."""
         try:
             self._connected()  # a wrong address is not retried
             while missing := other_slots([part.slots for part in self._parts]):
                 self._parts.append((yield from self._fetch_with_retries(missing[0][0])))
+                yield from [key.line() for key in self._parts[-1].damaged]
+                check_damaged_count(sum([len(part.damaged) for part in self._parts]))
         finally:
             self._disconnect()
         first = self._first

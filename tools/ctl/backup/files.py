@@ -1,7 +1,8 @@
 """The files of a backup: a manifest, and one part per partition; see docs/formats/backup.md.
 
 The manifest is written last, so a directory without one is an incomplete backup. Writing and
-verifying check the records in the same way (`Contents`): what was written can be restored.
+verifying check the records in the same way (`Contents`): what was written can be restored, except
+for the damaged keys that the manifest lists.
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ import hashlib
 import os
 import struct
 from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Annotated, BinaryIO, Final
 
 import msgspec
@@ -25,11 +25,13 @@ from storage.group_state import Slots, other_slots
 from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
 from storage.read_view import Entry
 from storage.records import HEADER_BYTES, RecordType, generation_of
-from tools.ctl.output import Failure, quoted, readable
+from tools.ctl.output import Failure, Line, quoted, readable
 
 FORMAT: Final = 1
 MANIFEST: Final = "backup.manifest"
 PART_SUFFIX: Final = ".part"
+#: Limit for a backup, and for each of its parts.
+DAMAGED_MAX: Final = 100_000
 _MAGIC: Final = b"meridian-backup "
 _MANIFEST_BYTES_MAX: Final = 1 << 30
 _FRAME: Final = struct.Struct(">II")
@@ -47,7 +49,32 @@ class Counts(msgspec.Struct, kw_only=True):
     block_bytes_max: int = 0
 
 
-class Part(msgspec.Struct, frozen=True, kw_only=True):
+class DamagedKey(msgspec.Struct, frozen=True):
+    """A key that cannot be restored. Its remaining records are in the part, and in its counts."""
+
+    database: int
+    name: bytes
+    problem: str
+
+    def line(self) -> Line:
+        name = readable(self.name)
+        return Line(
+            f"DAMAGED  {_describe(self.name, self.database)} {self.problem}",
+            {"event": "damaged", "database": self.database, "key": name, "damage": self.problem},
+        )
+
+
+def check_damaged_count(count: int) -> None:
+    if count > DAMAGED_MAX:
+        raise Failure(f"more than {DAMAGED_MAX} keys are damaged")
+
+
+def _describe(name: bytes, database: int | None) -> str:
+    """Names the key in full, so that the operator can delete it."""
+    return f'the key "{readable(name)}"' + (f" in database {database}" if database else "")
+
+
+class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The data of some slots at one point in time. `keyspaces` has the id of each database."""
 
     slots: Annotated[Slots, msgspec.Meta(min_length=1)]
@@ -56,6 +83,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     counts: Counts
     size_bytes: int
     sha256: str
+    damaged: tuple[DamagedKey, ...] = ()
 
     @property
     def name(self) -> str:
@@ -72,6 +100,10 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def keys(self) -> int:
         return sum([sum(part.counts.keys) for part in self.parts])
+
+    @property
+    def damaged(self) -> list[DamagedKey]:
+        return [key for part in self.parts for key in part.damaged]
 
     @property
     def size_bytes(self) -> int:
@@ -173,11 +205,13 @@ class Contents:
 
     Attributes:
         slot: that of the last key.
+        damaged: the keys whose values are invalid. Other damage raises CorruptionError.
     """
 
     def __init__(self, slots: Slots, keyspaces: list[int]) -> None:
         self.counts = Counts(keys=[0] * len(keyspaces))
         self.slot = -1
+        self.damaged: list[DamagedKey] = []
         self._slots = slots
         self._databases = {keyspace: number for number, keyspace in enumerate(keyspaces)}
         self._collections = collection_classes()
@@ -200,10 +234,13 @@ class Contents:
                 self.end_key()
                 self._add_key(key, record)
                 continue
+            if self._check is None:
+                continue  # the key is damaged
             suffix = key[len(self._prefix) :]
             if record[0] != _ELEMENT or suffix[:1] <= DRAFT_MARKER:
-                raise self._error("has a malformed element")
-            self._elements.append((suffix, record[HEADER_BYTES:]))
+                self._note_damage("has a malformed element")
+            else:
+                self._elements.append((suffix, record[HEADER_BYTES:]))
         self._check_elements(is_last=False)
         counts.records += len(entries)
         counts.block_bytes_max = max(counts.block_bytes_max, len(block))
@@ -211,7 +248,7 @@ class Contents:
         counts.record_bytes_max = max(counts.record_bytes_max, longest)
 
     def end_key(self) -> None:
-        """Must be called after the last block. Raises CorruptionError."""
+        """Must be called after the last block."""
         self._check_elements(is_last=True)
         self._check = None
 
@@ -223,7 +260,13 @@ class Contents:
                 if is_last:
                     self._check.finish()
             except CorruptionError as error:
-                raise self._error(f"is damaged: {error.detail}") from None
+                self._note_damage(f"is damaged: {error.detail}")
+
+    def _note_damage(self, problem: str) -> None:
+        assert self._database is not None
+        self.damaged.append(DamagedKey(self._database, self._name, problem))
+        self._check, self._elements = None, []
+        check_damaged_count(len(self.damaged))
 
     def _add_key(self, key: bytes, record: bytes) -> None:
         parsed, counts = parse_key(key), self.counts
@@ -235,22 +278,21 @@ class Contents:
             self.slot = parsed.slot
             if not any(first <= self.slot <= last for first, last in self._slots):
                 raise self._error("belongs to another part")
+        counts.keys[database] += 1
+        counts.key_bytes_max = max(counts.key_bytes_max, len(parsed.user_key))
         try:
             live = checked_value(record, self._collections)
         except CorruptionError as error:
-            problem = f"is damaged, or needs a newer meridian-ctl: {error.detail}"
-            raise self._error(problem) from None
+            self._note_damage(f"is damaged, or needs a newer meridian-ctl: {error.detail}")
+            self._prefix = key
+            return
         if not isinstance(live, bytes) and isinstance(live.value, Unloaded):
             self._check = ElementCheck(live.value)
         generation = generation_of(record)
         self._prefix = element_prefix(key, generation) if generation else b""
-        counts.keys[database] += 1
-        counts.key_bytes_max = max(counts.key_bytes_max, len(parsed.user_key))
 
     def _error(self, problem: str) -> CorruptionError:
-        """Names the key in full, because it must be deleted before a backup can succeed."""
-        where = f" in database {self._database}" if self._database else ""
-        return CorruptionError("", None, f'the key "{readable(self._name)}"{where} {problem}')
+        return CorruptionError("", None, f"{_describe(self._name, self._database)} {problem}")
 
 
 class PartWriter:
@@ -276,7 +318,7 @@ class PartWriter:
             self._hash.update(piece)
 
     def finish(self) -> Part:
-        """Fsyncs the file. Raises CorruptionError."""
+        """Fsyncs the file."""
         self.contents.end_key()
         self._file.flush()
         os.fsync(self._file.fileno())
@@ -287,6 +329,7 @@ class PartWriter:
             counts=self.contents.counts,
             size_bytes=self.size_bytes,
             sha256=self._hash.hexdigest(),
+            damaged=tuple(self.contents.damaged),
         )
 
 
@@ -322,22 +365,14 @@ def read_blocks(directory: str, part: Part) -> Iterator[tuple[bytes, int]]:
         raise CorruptionError(part.name, None, "it is not the file that the manifest describes")
 
 
-def check_part(directory: str, part: Part) -> Iterator[int]:
+def check_part(directory: str, part: Part, contents: Contents) -> Iterator[int]:
     """Checks every byte and record; yields the sizes of the pieces. Raises CorruptionError."""
-    contents = Contents(part.slots, part.keyspaces)
     for block, size in read_blocks(directory, part):
-        with _naming(part):
+        try:
             contents.add(block)
+        except CorruptionError as error:
+            raise CorruptionError(part.name, None, error.detail) from None
         yield size
-    with _naming(part):
-        contents.end_key()
+    contents.end_key()
     if contents.counts != part.counts:
         raise CorruptionError(part.name, None, "its counts differ from those of the manifest")
-
-
-@contextmanager
-def _naming(part: Part) -> Iterator[None]:
-    try:
-        yield
-    except CorruptionError as error:
-        raise CorruptionError(part.name, None, error.detail) from None

@@ -6,7 +6,7 @@ LINEARIZABLE, so each reply says that a majority has fsynced the write.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Generator, Iterator
 from typing import Final
 
 import attrs
@@ -15,7 +15,16 @@ from storage.errors import CorruptionError
 from storage.keys import element_prefix, keyspace_id_of, user_key_of
 from storage.records import HEADER_BYTES, generation_of
 from tools.connection import ErrorReply, Request
-from tools.ctl.backup.files import Manifest, Part, check_part, decode_block, read_blocks
+from tools.ctl.backup.files import (
+    Contents,
+    DamagedKey,
+    Manifest,
+    Part,
+    check_damaged_count,
+    check_part,
+    decode_block,
+    read_blocks,
+)
 from tools.ctl.output import Failure, Line, Value, plural, quoted, size
 from tools.ctl.progress import Pace, bar_of
 from tools.ctl.transfer.server import Server, Ticker, as_integer
@@ -29,20 +38,32 @@ _ELEMENT_BYTES: Final = 100
 _KEY: Final = b"RESTORE-KEY"
 
 
-def check(directory: str, manifest: Manifest, pace: Pace) -> Iterator[Line]:
-    """Checks all parts. Yields progress and a line for each damaged file, then raises Failure."""
+def check(
+    directory: str, manifest: Manifest, pace: Pace
+) -> Generator[Line, None, list[DamagedKey]]:
+    """Checks all parts, and returns the damaged keys. Yields progress and all damage.
+
+    Raises:
+        Failure: a file is damaged.
+    """
     ticker, done, damaged = Ticker(pace), 0, 0
+    keys: list[DamagedKey] = []
     for part in manifest.parts:
+        contents = Contents(part.slots, part.keyspaces)
         try:
-            for piece in check_part(directory, part):
+            for piece in check_part(directory, part, contents):
                 done += piece
                 if ticker.is_due():
                     yield _progress("checking", "check", done, manifest)
         except (CorruptionError, OSError) as error:
             damaged += 1
             yield Line(f"DAMAGED  {error}", {"file": part.name, "ok": False, "damage": str(error)})
+        yield from [key.line() for key in contents.damaged]
+        keys += contents.damaged
+        check_damaged_count(len(keys))
     if damaged:
         raise Failure(f"{directory}: {plural(damaged, 'damaged file')}")
+    return keys
 
 
 def check_fit(manifest: Manifest, server: Server) -> None:
@@ -75,9 +96,12 @@ class _Key:
 
 
 class Restoring:
-    """Restores one checked backup."""
+    """Restores one checked backup, without its damaged keys."""
 
-    def __init__(self, server: Server, directory: str, manifest: Manifest) -> None:
+    def __init__(
+        self, server: Server, directory: str, manifest: Manifest, damaged: Collection[DamagedKey]
+    ) -> None:
+        self._damaged = {(key.database, key.name) for key in damaged}
         self._server = server
         self._directory = directory
         self._manifest = manifest
@@ -100,31 +124,37 @@ class Restoring:
             server.call("FUNCTION", "LOAD", "REPLACE", code)
         if (evicted := server.evicted_keys() - evicted) > 0:
             raise Failure(f"the server has evicted {plural(evicted, 'key')}; raise maxmemory")
-        if self._keys + self._expired != manifest.keys:
+        if self._keys + self._expired + len(self._damaged) != manifest.keys:
             raise Failure("the backup has changed since it was checked")
         text = f"restored {self._keys} of {plural(manifest.keys, 'key')}"
         text += f"; function libraries: {len(manifest.libraries)}" if manifest.libraries else ""
         text += f"; {self._expired} had expired" if self._expired else ""
         data: dict[str, Value] = {
             "event": "restored", "keys": self._keys, "expired": self._expired,
-            "libraries": len(manifest.libraries),
+            "libraries": len(manifest.libraries), "damaged": len(self._damaged),
         }  # fmt: skip
         yield Line(text, data)
 
     def _restore(self, part: Part) -> Iterator[Line]:
         databases = {keyspace: number for number, keyspace in enumerate(part.keyspaces)}
         key: _Key | None = None
+        skipped = b""  # the last damaged key; the keys of its elements begin with it
         for block, piece in read_blocks(self._directory, part):
             for storage_key, record in decode_block(block):
                 if key is not None and key.prefix and storage_key.startswith(key.prefix):
                     self._add_element(key, storage_key[len(key.prefix) :], record[HEADER_BYTES:])
                     continue
+                if skipped and storage_key.startswith(skipped):
+                    continue
                 if key is not None:
                     self._end_key(key)
+                database, name = databases[keyspace_id_of(storage_key)], user_key_of(storage_key)
+                if (database, name) in self._damaged:
+                    key, skipped = None, storage_key
+                    continue
                 generation = generation_of(record)
                 prefix = element_prefix(storage_key, generation) if generation else b""
-                database = databases[keyspace_id_of(storage_key)]
-                key = _Key(database, user_key_of(storage_key), record, prefix)
+                key = _Key(database, name, record, prefix)
             self._done_bytes += piece
             if self._ticker.is_due():
                 yield _progress("restoring", "restore", self._done_bytes, self._manifest)

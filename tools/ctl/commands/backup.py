@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from tools.connection import as_list
 from tools.ctl.backup.fetching import Fetching
@@ -23,6 +23,9 @@ from tools.ctl.transfer.server import TIMEOUT_S, Server, explained
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
+#: The exit code if all was done except for the damaged keys.
+INCOMPLETE: Final = 3
+
 
 def add(commands: Commands) -> None:
     command = add_command(
@@ -36,6 +39,7 @@ def add(commands: Commands) -> None:
         metavar="MB",
         help="megabytes per second to read from the server; 0 for no limit [0]",
     )
+    _add_skipping(command)
     command = add_command(
         commands, "restore", run_restore, "load a backup into an empty server or cluster"
     )
@@ -44,6 +48,15 @@ def add(commands: Commands) -> None:
         "--replace",
         action="store_true",
         help="allow a server that has keys or functions, and overwrite those with the same names",
+    )
+    _add_skipping(command)
+
+
+def _add_skipping(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
+        "--skip-damaged",
+        action="store_true",
+        help=f"list damaged keys and go on without them; the exit code is then {INCOMPLETE}",
     )
 
 
@@ -55,8 +68,23 @@ def run_backup(options: argparse.Namespace) -> Iterator[Line]:
     with explained("No backup was written"), _new_directory(directory):
         fetching = Fetching(open_connection, directory, Pace(), options.rate_max * (1 << 20))
         manifest = yield from fetching.run()
+        damaged = len(manifest.damaged)
+        if not options.skip_damaged:
+            _refuse_damaged(damaged)
         write_manifest(directory, manifest)
-    yield _summary("backed up", {"event": "backed_up"}, manifest)
+    yield _summary("backed up", {"event": "backed_up"}, manifest, damaged)
+    _report_incomplete("backup", damaged)
+
+
+def _refuse_damaged(count: int) -> None:
+    if count:
+        raise Failure(f"found {plural(count, 'damaged key')}; --skip-damaged takes all others")
+
+
+def _report_incomplete(what: str, count: int) -> None:
+    if count:
+        text = f"the {what} is incomplete: it lacks {plural(count, 'damaged key')}"
+        raise Failure(text, INCOMPLETE)
 
 
 @contextmanager
@@ -80,8 +108,14 @@ def _new_directory(directory: str) -> Iterator[None]:
 def run_verify(directory: str) -> Iterator[Line]:
     """Checks every byte of a backup."""
     manifest = read_manifest(directory)
-    yield from check(directory, manifest, Pace())
-    yield _summary("the backup is intact:", {"intact": True}, manifest)
+    damaged = yield from check(directory, manifest, Pace())
+    listed = {(key.database, key.name) for key in manifest.damaged}
+    if not listed.issuperset((key.database, key.name) for key in damaged):
+        found = plural(len(damaged), "damaged key")
+        raise Failure(f"found {found}; restore --skip-damaged takes all others")
+    text = "the rest of the backup is intact:" if damaged else "the backup is intact:"
+    yield _summary(text, {"intact": not damaged}, manifest, len(damaged))
+    _report_incomplete("backup", len(damaged))
 
 
 def run_restore(options: argparse.Namespace) -> Iterator[Line]:
@@ -90,12 +124,15 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
         manifest = read_manifest(options.directory)
         with _target(options, manifest):
             pass  # find problems of the target before the long check
-        yield from check(options.directory, manifest, Pace())
+        damaged = yield from check(options.directory, manifest, Pace())
+        if not options.skip_damaged:
+            _refuse_damaged(len(damaged))
     with (
         _target(options, manifest) as server,
         explained("The restore is incomplete. Run it again with --replace"),
     ):
-        yield from Restoring(server, options.directory, manifest).run()
+        yield from Restoring(server, options.directory, manifest, damaged).run()
+    _report_incomplete("restore", len(damaged))
 
 
 @contextmanager
@@ -118,15 +155,17 @@ def _target(options: argparse.Namespace, manifest: Manifest) -> Iterator[Server]
         yield server
 
 
-def _summary(text: str, data: dict[str, Value], manifest: Manifest) -> Line:
+def _summary(text: str, data: dict[str, Value], manifest: Manifest, damaged: int) -> Line:
     times = [part.time_ms for part in manifest.parts]
     first, last = (datetime.fromtimestamp(ms / 1000, UTC) for ms in (min(times), max(times)))
     when = f"as of {first:%Y-%m-%d %H:%M:%S}"
     if len(times) > 1:
         when = f"{len(times)} partitions {when} to {last:%H:%M:%S}"
+    keys = manifest.keys - damaged
     facts: dict[str, Value] = {
-        "keys": manifest.keys, "libraries": len(manifest.libraries), "bytes": manifest.size_bytes,
+        "keys": keys, "libraries": len(manifest.libraries), "bytes": manifest.size_bytes,
         "parts": len(times), "first_time_ms": min(times), "last_time_ms": max(times),
+        "damaged": damaged,
     }  # fmt: skip
-    text = f"{text} {plural(manifest.keys, 'key')}, {size(manifest.size_bytes)}, {when} UTC"
+    text = f"{text} {plural(keys, 'key')}, {size(manifest.size_bytes)}, {when} UTC"
     return Line(text, data | facts)
