@@ -141,9 +141,7 @@ class BackupSource:
         finally:
             self.pinning -= 1
         if pin is None:
-            newest, *sealed = self._store.memtables()
-            for memtable in (*sealed, newest):
-                recent.merge(memtable)
+            recent = self._store.copy_memtables()
             pin, offset = self._tables.pin(), self._store.log.appended_offset
         try:
             system_records = self._tables.system_records() | recent.shards[SYSTEM_SHARD]

@@ -192,16 +192,9 @@ class Snapshots:
 
     def freeze(self, log: GroupLog) -> FrozenCopy:
         """Takes a point-in-time copy of a group's records. Pass the result to `digest`."""
-        state, recent = log.state(), Memtable()
+        state = log.state()
         shards = {n for first, last in state.slots for n in range(first >> 8, (last >> 8) + 1)}
-        for memtable in (
-            *[seal.memtable for seal in self._store.seals],
-            self._store.memtables()[0],
-        ):
-            for shard in shards:
-                for layer in memtable.layers([shard]):
-                    recent.shards[shard].update(layer)
-        return FrozenCopy(state, recent, self._tables.pin())
+        return FrozenCopy(state, self._store.copy_memtables(shards), self._tables.pin())
 
     async def digest(self, copy: FrozenCopy) -> dict[int, bytes]:
         """Returns a hash for each slot that has records.

@@ -218,6 +218,15 @@ class Store:
         """Returns the open and the sealed memtables."""
         return [self._memtable, *[seal.memtable for seal in self.seals]]
 
+    def copy_memtables(self, shards: Iterable[int] = range(SHARDS)) -> Memtable:
+        """Returns the newest records of these shards in all memtables, only for reading."""
+        copy = Memtable()
+        for number in shards:
+            for memtable in (*[seal.memtable for seal in self.seals], self._memtable):
+                for layer in memtable.layers([number]):
+                    copy.shards[number].update(layer)
+        return copy
+
     def view(self) -> ReadView:
         """Returns a view of the current sources, which stays readable after they are replaced."""
         older = self._older

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
 import msgspec
 
+from storage.errors import CorruptionError
+
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.jobs import Steps
@@ -199,6 +201,22 @@ class Summary(msgspec.Struct, array_like=True):
         if value.expiring:
             summary.expiries = value.expiring, value.first_expiry_ms, value.empty_at_ms
         return summary
+
+    def check(self, value: Collection, count: int = 0, content_bytes: int = 0) -> None:
+        """Raises CorruptionError unless the elements that were read match this summary.
+
+        Args:
+            count, content_bytes: of the elements that were read, but are not in `value`.
+        """
+        count, content_bytes = count + value.count, content_bytes + value.content_bytes
+        if (count, content_bytes) != (self.count, self.content_bytes):
+            problem = (
+                f"it has {count} elements of {content_bytes} bytes instead of {self.count}"
+                f" elements of {self.content_bytes} bytes"
+            )
+            raise CorruptionError("", None, problem)
+        if self.expiries != (Summary.of(value).expiries if value.expiring else None):
+            raise CorruptionError("", None, "its expiries do not match its summary")
 
     def items(self) -> tuple[object, ...]:
         """Returns what is stored, which has no item for `expiries` if it is None."""

@@ -9,7 +9,6 @@ from typing import Final
 from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
 from meridian_resp.keyspace.jobs import NotInMemory, Steps
 from meridian_resp.keyspace.store import Store
-from storage.errors import CorruptionError
 from storage.records import HEADER_BYTES, RecordType, WriteBatch
 
 #: Limits of a slice that reads or writes records.
@@ -48,14 +47,7 @@ def read_elements(
         if len(part) < length:
             break
         yield
-    if (len(value), value.content_bytes) != (summary.count, summary.content_bytes):
-        problem = (
-            f"a collection has {len(value)} elements of {value.content_bytes} bytes instead"
-            f" of {summary.count} elements of {summary.content_bytes} bytes"
-        )
-        raise CorruptionError("", None, problem)
-    if summary.expiries != (Summary.of(value).expiries if value.expiring else None):
-        raise CorruptionError("", None, "the expiries of a hash do not match its summary")
+    summary.check(value)
     value.track()
     return value
 

@@ -181,7 +181,7 @@ class _Stored:
             rdb_type, _ = encoded_elements(self._unloaded.collection())
             yield bytes([rdb_type]) + name + encode_length(len(self._unloaded))
             yield from self._elements()
-        self._check(self._count, self._content_bytes)
+        self._summary.check(self._unloaded.collection(), self._count, self._content_bytes)
 
     def load(self) -> Steps[Collection]:
         """Returns the whole value, without its removed ranges."""
@@ -189,8 +189,8 @@ class _Stored:
         for elements in self._read(*self._summary.bounds):
             value.load(elements)
             yield
-        self._check(value.count, value.content_bytes)
         summary = self._summary
+        summary.check(value)
         while summary.removals:
             summary = yield from remove_slice(value, summary)
             yield
@@ -257,10 +257,6 @@ class _Stored:
         skipped = len(self._prefix)
         while part := list(islice(records, self._slice_length)):
             yield [(key[skipped:], one[HEADER_BYTES:]) for key, one in part if one[0] == _ELEMENT]
-
-    def _check(self, count: int, content_bytes: int) -> None:
-        if (count, content_bytes) != (self._summary.count, self._summary.content_bytes):
-            raise CorruptionError("", None, "a collection does not match its summary")
 
 
 def _with_pauses(steps: Steps[T]) -> Generator[bytes, None, T]:

@@ -13,7 +13,7 @@ from itertools import starmap
 from typing import Final
 
 from meridian_resp.errors import CommandError
-from meridian_resp.keyspace.collection import Collection, Element, Summary, Unloaded
+from meridian_resp.keyspace.collection import Collection, Element, Unloaded
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.pages import PagedString
 from meridian_resp.keyspace.value_records import (
@@ -91,13 +91,7 @@ class ElementCheck:
 
     def finish(self) -> None:
         value, summary = self._value, self._summary
-        count, size = self._count + value.count, self._content_bytes + value.content_bytes
-        _require(
-            (count, size) == (summary.count, summary.content_bytes),
-            f"it has {count} elements of {size} bytes instead of {summary.count} elements of"
-            f" {summary.content_bytes} bytes",
-        )
-        _require(Summary.of(value).expiries == summary.expiries, _NO_MATCH)
+        summary.check(value, self._count, self._content_bytes)
         _require(self._are_bounds_valid(), "its bounds are invalid")
         _check_content(value, self._count)
         if isinstance(value, Stream):
