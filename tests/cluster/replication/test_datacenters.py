@@ -361,3 +361,26 @@ def test_a_distant_copy_catches_up_in_few_round_trips() -> None:
         script.stalled["E" + leader] = script.now + 0.1
         script.run_ticks(seconds=0.12)
     assert script.stores["E"].logs[1].last == store.logs[1].last
+
+
+@pytest.mark.parametrize("lost", ["E", "EF"])
+@pytest.mark.parametrize("rounds", range(0, 12, 2))
+def test_the_loss_of_some_targets_of_a_switchover_keeps_each_write_that_another_node_has(
+    lost: str, rounds: int
+) -> None:
+    script = Datacenters("EFG")
+    script.maps.is_deaf = True
+    assert script.maps.apply(SetHome("dc2"))
+    script.run_ticks(seconds=0.014 * rounds)
+    assert script.run_ticks(until=lambda: bool(script.leader()))
+    script.cut("AG", "EG", "FG")  # G is the last voter, but lacks this write
+    script.write(b"2", need=WITH_REMOTE + 2)
+    for name in lost:
+        script.drop_messages(name)
+        script.stop(name)
+    script.names = "".join(name for name in script.names if name not in lost)
+    script.maps.is_deaf, script.checkers.ignored = False, lost
+    script.stalled.clear()
+    assert script.maps.apply(AcceptLoss(tuple(lost), script.maps.newest.epoch))
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * (3 - len(lost))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING
 
 from tools.ctl.cluster import Cluster, Status, cluster_of
@@ -44,7 +44,7 @@ def run_copies(options: argparse.Namespace) -> Iterator[Line]:
         yield outcome_line(document, f"copies of each partition in {name}: {count}")
         if options.wait:
             yield from wait_settled(cluster, Pace())
-            yield from _wait_until(cluster, lambda status: _is_in_sync(status, name))
+            yield _last_line((yield from _wait_until(cluster, lambda it: _is_in_sync(it, name))))
 
 
 def run_switchover(options: argparse.Namespace) -> Iterator[Line]:
@@ -52,7 +52,7 @@ def run_switchover(options: argparse.Namespace) -> Iterator[Line]:
         document = cluster.document("SWITCHOVER", options.name)
         yield outcome_line(document, f"{options.name} is the home; the leaders are moving there")
         if options.wait:
-            yield from _wait_until(cluster, _is_at_home)
+            yield _last_line((yield from _wait_until(cluster, _is_at_home)))
 
 
 def run_failover(options: argparse.Namespace) -> Iterator[Line]:
@@ -65,12 +65,13 @@ def run_failover(options: argparse.Namespace) -> Iterator[Line]:
         unowned = cluster.status().slots_unowned
         yield from accept_loss(cluster, nodes, options)
         if options.wait:
-            yield from _wait_until(cluster, _is_at_home)
-            if (count := cluster.status().slots_unowned - unowned) > 0:
+            status = yield from _wait_until(cluster, _is_at_home)
+            if (count := status.slots_unowned - unowned) > 0:
                 raise Failure(
                     f"the failover has found no copy of {count} slots, so they are not served. "
                     "meridian-ctl map lists them. CLUSTER ADDSLOTSRANGE starts them without keys"
                 )
+            yield _last_line(status)
 
 
 def _is_in_sync(status: Status, name: str) -> bool:
@@ -88,8 +89,10 @@ def _is_at_home(status: Status) -> bool:
     return status.is_formed and is_served and not is_moving
 
 
-def _wait_until(cluster: Cluster, is_done: Callable[[Status], bool]) -> Iterator[Line]:
-    """Shows the state of the datacenters when it changes.
+def _wait_until(
+    cluster: Cluster, is_done: Callable[[Status], bool]
+) -> Generator[Line, None, Status]:
+    """Shows the state of the datacenters when it changes, and returns the last one.
 
     Raises:
         Failure: nothing has progressed for a long time.
@@ -106,4 +109,8 @@ def _wait_until(cluster: Cluster, is_done: Callable[[Status], bool]) -> Iterator
                 f"the change was made, but has not progressed for {pace.stuck_s:g} s: {reasons}"
             )
         pace.sleep(pace.interval_s)
-    yield Line("\n".join(datacenter_lines(status)) or "done", {"is_settled": True})
+    return status
+
+
+def _last_line(status: Status) -> Line:
+    return Line("\n".join(datacenter_lines(status)) or "done", {"is_settled": True})
