@@ -46,7 +46,7 @@ from meridian_resp.session.outcomes import (
     with_last_arguments,
 )
 from meridian_resp.session.registry import CommandSpec, Flag
-from meridian_resp.session.replies import PushedMessage
+from meridian_resp.session.replies import PushedMessage, transaction_reply
 from meridian_resp.session.runnable import FORWARDED, Runnable, Runnables
 from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
@@ -552,7 +552,7 @@ class Dispatcher:
                 raise CommandError(refusal)
             if not len(replies) % _COMMANDS_PER_KEEPALIVE:
                 self._context.server.keep_alive()
-        return b"*%d\r\n%b" % (len(replies), b"".join(replies))
+        return transaction_reply(replies)
 
     def complete(
         self, session: Session, runnable: Runnable, arguments: list[bytes], outcome: Slices

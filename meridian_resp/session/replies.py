@@ -29,6 +29,16 @@ class PublishedMessage(PushedMessage):
     """A published message or a notification. It is dropped if its tick cannot be logged."""
 
 
+class LastingReply(bytes):
+    """The reply to a command like CONFIG SET, whose effect stays if its tick is undone.
+
+    Attributes:
+        parts: for a transaction with such a command, the replies of all its commands.
+    """
+
+    parts: Sequence[bytes] = ()
+
+
 class PendingReply(bytes):
     """Stands for one or more replies of a session that cannot be sent yet; hashed by identity.
 
@@ -111,10 +121,11 @@ class ReplyQueue:
     def fail_tick(self, error: bytes) -> None:
         """Replaces the replies of this tick by errors, because the append to the log failed.
 
-        Published messages are dropped. Other pushed messages and the replies of other nodes stay.
+        Published messages are dropped. Other pushed messages, lasting replies and the replies of
+        other nodes stay.
         """
         self.ready[:] = [
-            reply if _is_independent(reply) else error
+            reply if _is_independent(reply) else _failed(reply, error)
             for reply in self.ready
             if not isinstance(reply, PublishedMessage)
         ]
@@ -150,7 +161,7 @@ class ReplyQueue:
         for position, reply in enumerate(parts):
             is_due |= position in failed
             if is_due and not _is_independent(reply):
-                parts[position], is_due = error, False
+                parts[position], is_due = _failed(reply, error), False
         self.size += _size(held)
 
     def settle(self, place: PendingReply, reply: bytes) -> None:
@@ -204,6 +215,22 @@ class ReplyQueue:
         """Puts bytes that were taken, but not sent, back at the front of the queue."""
         self.waiting.appendleft(rest)
         self.size += len(rest)
+
+
+def transaction_reply(replies: Sequence[bytes]) -> bytes:
+    """Returns the reply of EXEC."""
+    reply = b"*%d\r\n%b" % (len(replies), b"".join(replies))
+    if LastingReply in map(type, replies):
+        reply = LastingReply(reply)
+        reply.parts = replies
+    return reply
+
+
+def _failed(reply: bytes, error: bytes) -> bytes:
+    if not isinstance(reply, LastingReply):
+        return error
+    parts = [_failed(part, error) for part in reply.parts]
+    return transaction_reply(parts) if parts else reply
 
 
 def _is_independent(reply: bytes) -> bool:

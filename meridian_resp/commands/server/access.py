@@ -45,6 +45,7 @@ from meridian_resp.protocol.replies import (
 from meridian_resp.session.handlers import command
 from meridian_resp.session.permissions import Reason, permissions_of, rule_names
 from meridian_resp.session.registry import CATEGORY_ORDER, Argument, Flag, Group
+from meridian_resp.session.replies import LastingReply
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -175,7 +176,7 @@ def acl_setuser(context: Context, arguments: list[bytes]) -> Reply:
             reason = f"Error in ACL SETUSER modifier '{rule}': {error.reason}"
         raise CommandError(f"ERR {reason}") from None
     _change_users(context, {**context.settings.user, name: user})
-    return OK
+    return LastingReply(OK)
 
 
 @command(
@@ -190,7 +191,7 @@ def acl_deluser(context: Context, arguments: list[bytes]) -> Reply:
     if DEFAULT_USER in names:
         raise CommandError("ERR The 'default' user cannot be removed")
     _change_users(context, {name: user for name, user in before.items() if name not in names})
-    return integer(len(names.intersection(before)))
+    return LastingReply(integer(len(names.intersection(before))))
 
 
 @command(
@@ -208,7 +209,7 @@ def acl_load(context: Context, arguments: list[bytes]) -> Reply:
     for session in context.server.sessions():
         if session.user != DEFAULT_USER:
             disconnect_user(context, session)
-    return OK
+    return LastingReply(OK)
 
 
 @command(
@@ -224,7 +225,7 @@ def acl_save(context: Context, arguments: list[bytes]) -> Reply:
     except OSError as error:
         logger.warning("ACL SAVE cannot write %s: %s", path, error.strerror)
         raise CommandError(_NOT_SAVED) from None
-    return OK
+    return LastingReply(OK)
 
 
 def _require_startable(context: Context, users: Users) -> None:

@@ -13,6 +13,7 @@ from meridian_resp.keyspace.glob import matcher
 from meridian_resp.protocol.replies import OK, Map, Reply, bulk
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
+from meridian_resp.session.replies import LastingReply
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -82,7 +83,7 @@ def config_set(context: Context, arguments: list[bytes]) -> Reply:
         context.settings.change(list(zip(arguments[2::2], arguments[3::2], strict=True)))
     except ChangeError as refusal:
         raise CommandError(refusal.text) from None
-    return OK
+    return LastingReply(OK)
 
 
 @command(
@@ -96,7 +97,7 @@ def config_rewrite(context: Context, arguments: list[bytes]) -> Reply:
         rewrite(context.settings.as_configured())
     except RewriteError as refusal:
         raise CommandError(refusal.text) from None
-    return OK
+    return LastingReply(OK)
 
 
 @command(

@@ -319,6 +319,29 @@ def test_a_log_failure_closes_a_connection_that_has_just_changed(commands: str) 
     assert not writer.is_closed
 
 
+@pytest.mark.parametrize("is_queued", [False, True])
+@pytest.mark.parametrize(
+    ("change", "question"),
+    [("CONFIG SET timeout 777", "CONFIG GET timeout"), ("ACL SETUSER 777", "ACL USERS")],
+)
+def test_a_change_that_is_not_undone_keeps_its_reply(
+    change: str, question: str, is_queued: bool
+) -> None:
+    server = SimulatedServer().open()
+    client, commands = server.connect(), ["SET a 1", change]
+    if is_queued:
+        server.ask(client, "MULTI", *commands)
+    log_failure(server)
+    replies = server.ask(client, *(["EXEC"] if is_queued else commands))
+    assert [reply[:8] for reply in replies.splitlines()] == [
+        *[b"*2"] * is_queued,
+        b"-UNKNOWN",
+        b"+OK",
+    ]
+    assert b"777" in server.ask(client, question)
+    assert server.ask(client, "EXISTS a") == b":0\r\n"
+
+
 def test_nothing_of_a_failed_exec_is_left() -> None:
     server = SimulatedServer().open()
     client = server.connect()
