@@ -4,7 +4,8 @@ The tables of one state of the manifest are one point in time: they hold a prefi
 each group's applied entries. Nothing is copied. Compaction continues, but the files stay until the
 pin is released. docs/formats/backup.md says which records a backup has.
 
-If the memtables cannot be flushed, as on a full disk, a copy of them is read with the tables.
+If the memtables cannot be flushed, as on a full disk, a copy of them is read with the tables. So
+is a copy of a partition's few records: under heavy writes, a flush per partition is far too slow.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from storage.errors import WriteRefusedError
 from storage.group_state import Slots, key_ranges
 from storage.iterators import Chunk, merge_chunks
 from storage.keys import DRAFT_MARKER, PREFIX_BYTES, SLOT_COUNT, TERMINATOR, element_prefix
-from storage.memtable import SYSTEM_SHARD, Memtable
+from storage.memtable import SYSTEM_SHARD, Memtable, shards_of
 from storage.records import HAS_GENERATION, TOMBSTONE, generation_of
 from storage.sstable.run import SortedRun
 from storage.wal.log_state import log_state
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
 
 #: A flush that fails is repeated forever.
 _FLUSH_WAIT_S: Final = 10.0
+#: Copying and sorting the records of a partition blocks for about a microsecond each.
+_COPIED_RECORDS_MAX: Final = 50_000
 _COMMIT_WAIT_S: Final = 5.0
 _COMMIT_POLL_S: Final = 0.005
 #: Limits of a slice, which takes about half a millisecond.
@@ -152,7 +155,11 @@ class BackupSource:
 
     @asynccontextmanager
     async def pin_group(self, log: GroupLog, index: int = 0) -> AsyncIterator[PinnedTables]:
-        """Pins committed data of a group, up to at least `index`, or its last entry."""
+        """Pins committed data of a group, up to at least `index`, or its last entry.
+
+        With an index it flushes in any case, so that one flush can serve many groups.
+        """
+        must_flush = index > 0
         index = index or log.last  # at level ONE, a write is acknowledged before it is committed
         deadline = trio.current_time() + _COMMIT_WAIT_S
         while log.applied < index:
@@ -162,7 +169,7 @@ class BackupSource:
         async with AsyncExitStack() as stack:
             checkpoint, logs = None, self._store.group_logs
             with trio.move_on_after(_FLUSH_WAIT_S), suppress(WriteRefusedError):
-                if not self._store.is_in_trouble:
+                if not self._store.is_in_trouble and (must_flush or self._has_many_recent(log)):
                     pinning = self._snapshots.checkpoint(log, index)
                     checkpoint = await stack.enter_async_context(pinning)
             if checkpoint is not None:
@@ -174,6 +181,11 @@ class BackupSource:
             else:
                 raise WriteRefusedError(f"partition {log.group} has changed during the flush")
             yield PinnedTables(self._runs(inputs), recent, state.slots, state.counts.keyspace, {})
+
+    def _has_many_recent(self, log: GroupLog) -> bool:
+        shards = shards_of(log.slots)
+        layers = [layer for one in self._store.memtables() for layer in one.layers(shards)]
+        return sum(map(len, layers)) > _COPIED_RECORDS_MAX
 
     def _runs(self, inputs: Collection[InputTable]) -> tuple[SortedRun, ...]:
         """Each table of level 0 is a run of its own, and so is each deeper level."""

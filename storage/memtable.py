@@ -41,6 +41,11 @@ _STEP_RECORDS = 64
 _SAMPLE_RECORDS = 256
 
 
+def shards_of(slots: Iterable[tuple[int, int]]) -> set[int]:
+    """Returns the shards with the records of these ranges of slots."""
+    return {n for first, last in slots for n in range(first >> 8, (last >> 8) + 1)}
+
+
 @frozen
 class Contents:
     """The sizes of the records in a sealed memtable. Overwritten records are not counted.

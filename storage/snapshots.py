@@ -32,7 +32,7 @@ from storage.keys import PREFIX_BYTES, SLOT_COUNT, is_metadata_key
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
 from storage.manifest.version import Version
 from storage.manifest.version_set import Pin
-from storage.memtable import Memtable
+from storage.memtable import Memtable, shards_of
 from storage.records import HAS_EXPIRY, TOMBSTONE
 from storage.sstable.builder import CHECKED_BYTES
 from storage.sstable.metadata import TableMetadata
@@ -192,9 +192,8 @@ class Snapshots:
 
     def freeze(self, log: GroupLog) -> FrozenCopy:
         """Takes a point-in-time copy of a group's records. Pass the result to `digest`."""
-        state = log.state()
-        shards = {n for first, last in state.slots for n in range(first >> 8, (last >> 8) + 1)}
-        return FrozenCopy(state, self._store.copy_memtables(shards), self._tables.pin())
+        recent = self._store.copy_memtables(shards_of(log.slots))
+        return FrozenCopy(log.state(), recent, self._tables.pin())
 
     async def digest(self, copy: FrozenCopy) -> dict[int, bytes]:
         """Returns a hash for each slot that has records.

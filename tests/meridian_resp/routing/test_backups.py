@@ -99,8 +99,9 @@ async def test_a_write_at_one_is_included_once_it_is_committed(
 
 @pytest.mark.parametrize("suffix", [".sst", ""])
 async def test_a_cluster_with_full_disks_is_backed_up(
-    servers: JoinedServers, autojump_clock: Clock, suffix: str
+    servers: JoinedServers, autojump_clock: Clock, suffix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("storage.backups._COPIED_RECORDS_MAX", 0)
     client = connect(servers, 1)
     await client.ask(f"SET {TAG} old", f"SET {{{TAG}}}gone 1", "SAVE")
     await client.ask(f"SET {TAG} new", f"DEL {{{TAG}}}gone")
@@ -114,8 +115,9 @@ async def test_a_cluster_with_full_disks_is_backed_up(
 
 
 async def test_the_copy_of_the_memtables_has_only_committed_writes(
-    servers: JoinedServers, autojump_clock: Clock
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("storage.backups._COPIED_RECORDS_MAX", 0)
     client = connect(servers, 1)
     await client.ask(f"SET {TAG} before")
     servers[1].files.on_call = FailWhile(errno.ENOSPC, lambda _, name: ".sst" in name)
@@ -130,6 +132,18 @@ async def test_the_copy_of_the_memtables_has_only_committed_writes(
     opened = msgspec.json.decode(*await client.replies(1), type=Opened)
     ((_, record),) = await records_of(client, opened)
     assert record[HEADER_BYTES:] == b"committed"
+
+
+async def test_a_partition_with_few_new_records_waits_for_no_flush(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """Under heavy writes each flush takes seconds, and each partition would need its own."""
+    client, flushes = connect(servers, 1), servers[1].engine.statistics().flushes
+    for value in (b"first", b"second"):
+        await client.ask(request("SET", TAG, value))
+        ((_, record),) = await records_of(client, await open_backup(client))
+        assert record[HEADER_BYTES:] == value
+    assert servers[1].engine.statistics().flushes == flushes
 
 
 async def test_a_leader_that_is_cut_off_opens_no_backup(

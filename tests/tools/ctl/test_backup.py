@@ -34,7 +34,7 @@ from tests.tools.ctl.test_transfer import (
     fill,
     port_of,
 )
-from tools.connection import Address, Connection, Request
+from tools.connection import Address, Answer, Connection, ErrorReply, Request
 from tools.ctl.__main__ import main
 from tools.ctl.backup.fetching import Fetching
 from tools.ctl.backup.files import (
@@ -250,6 +250,26 @@ def test_a_backup_under_transactions_is_one_point_in_time(
     assert ctl(target, "restore", tmp_path / "b") == 0
     Bank.check(target, before)
     assert target.llen("{bank}journal") <= pauses[0] + 1
+
+
+@pytest.mark.parametrize(("round_s", "rounds"), [(0.0, range(31, 99)), (1.0, range(5, 10))])
+def test_a_busy_server_is_asked_for_several_blocks_at_once(
+    source: redis.Redis, tmp_path: Path, round_s: float, rounds: range
+) -> None:
+    """A request waits for the turns of all other clients, but a pipeline does so only once."""
+    source.mset({f"key{number}": bytes(270_000) for number in range(30)})
+    sent: list[int] = []
+
+    class Busy(Connection):
+        def pipeline(self, requests: Sequence[Request]) -> Iterator[Answer | ErrorReply]:
+            sent.append(len(requests))
+            return super().pipeline(requests)
+
+    pace, address = Pace(clock=lambda: round_s * len(sent)), Address(port=port_of(source))
+    fetching = Fetching(lambda: Busy(address, timeout_s=60), str(tmp_path), pace, 0)
+    assert all(line.data["event"] == "progress" for line in fetching.run())
+    assert len(sent) in rounds and max(sent) <= 16
+    assert sum([part.counts.keys[0] for part in fetching._parts]) == 30
 
 
 def test_a_server_with_a_full_disk_is_backed_up(target: redis.Redis, tmp_path: Path) -> None:

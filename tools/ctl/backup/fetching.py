@@ -8,7 +8,7 @@ interrupts a part, that part begins again at a new point in time.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from typing import Final
 
 import msgspec
@@ -30,12 +30,16 @@ from tools.ctl.backup.files import (
 )
 from tools.ctl.output import Failure, Line, plural, size
 from tools.ctl.progress import Pace, bar_of
-from tools.ctl.transfer.server import RETRY_S, Ticker, as_bytes, is_passing
+from tools.ctl.transfer.server import RETRY_S, Ticker, as_bytes, checked, is_passing
 
 #: A part is tried at least this often, and for at least `RETRY_S` after its first failure.
 _ATTEMPTS_MIN: Final = 5
 #: The server ends a backup that is idle for a minute.
 _PAUSE_S_MAX: Final = 10.0
+#: A server that takes longer for a block is asked for several at once, within these limits.
+_SLOW_S: Final = 0.05
+_PIPELINE_BLOCKS_MAX: Final = 16
+_PIPELINE_BYTES_MAX: Final = 8 << 20
 
 
 class Fetching:
@@ -134,21 +138,34 @@ class Fetching:
         return opened
 
     def _copy(self, slot: int, opened: Opened, writer: PartWriter) -> Generator[Line, None, None]:
-        number, due_at, pace = 0, self._pace.clock(), self._pace
-        while True:
-            request = "MERIDIAN", "BACKUP-READ", slot, opened.identifier, number
-            is_last, expected, answer = as_list(self._connected().call(*request))
-            block, number = as_bytes(answer), number + 1
-            if checksum(block) != expected:
-                raise ConnectionLost("a block was damaged on its way")
+        due_at, pace = self._pace.clock(), self._pace
+        for block in self._blocks(slot, opened):
             writer.add(block)
             if self._ticker.is_due():
                 yield self._progress(opened, writer)
             if self._bytes_per_s:
                 due_at = max(due_at, pace.clock() - 1) + len(block) / self._bytes_per_s
                 pace.sleep(min(max(due_at - pace.clock(), 0), _PAUSE_S_MAX))
-            if is_last:
-                return
+
+    def _blocks(self, slot: int, opened: Opened) -> Iterator[bytes]:
+        """A request waits for the turns of all other clients. A pipeline does so only once."""
+        number, count, longest, clock = 0, 1, 1, self._pace.clock
+        request = "MERIDIAN", "BACKUP-READ", slot, opened.identifier
+        while True:
+            asked_at, requests = clock(), [(*request, number + n) for n in range(count)]
+            answers = list(self._connected().pipeline(requests))
+            if clock() - asked_at > _SLOW_S and not self._bytes_per_s:
+                count = min(2 * count, _PIPELINE_BLOCKS_MAX)
+            for answer in answers:
+                is_last, expected, content = as_list(checked(answer))
+                block, number = as_bytes(content), number + 1
+                if checksum(block) != expected:
+                    raise ConnectionLost("a block was damaged on its way")
+                yield block
+                if is_last:
+                    return  # the requests beyond it were refused
+                longest = max(longest, len(block))
+            count = max(1, min(count, _PIPELINE_BYTES_MAX // longest))
 
     def _progress(self, opened: Opened, writer: PartWriter) -> Line:
         """Keys are sorted by slot, so the share of slots estimates the share of data."""
