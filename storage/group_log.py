@@ -180,7 +180,9 @@ class GroupLog:
         parts = decode_split(self.group, entry[HEADER_BYTES:])
         shares = share_counts(self.counts, [part.slots for part in parts])
         if left := other_slots([other_slots([self.slots]), *[part.slots for part in parts]]):
-            shed = GroupState(self.cluster, left, self.counts, version=version, applied=index)
+            # A leader gives up slots before it serves, so its term has not changed their records.
+            before = max(self._indexes[bisect_right(self._indexes, index) - 1] - 1, 0)
+            shed = GroupState(self.cluster, left, self.counts, version=version, applied=before)
             self.shed.append(shed)
         self.is_estimate = self.is_estimate or self.counts.keys != 0
         self.slots, self._counts = parts[0].slots, COUNTS.pack(*shares[0])

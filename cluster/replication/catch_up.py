@@ -187,6 +187,8 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     state.commits.pop(group, None)
     log = group.log
     index = log.find_match(probe.terms, probe.last) if group.has_copy else None
+    if log.last_term == 0 < log.last and group.snapshot_term != probe.term:
+        index = None  # the leader may continue another remainder with the same index
     group.can_catch_up = index is not None and index >= log.applied
     if index is not None and group.can_catch_up and group.number not in state.installing:
         group.matched, group.next = link, index + 1

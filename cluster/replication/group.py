@@ -67,6 +67,8 @@ class Group:
     """The link on which the leader's probe arrived."""
     can_catch_up: bool = False
     """At the last probe, the leader's log continued the applied entries of this copy."""
+    snapshot_term: int = 0
+    """The term of the leader whose snapshot this process has last installed."""
     matched: Link | None = None
     """Catch-up entries (log tails) are accepted from this link."""
     follows: Link | None = None

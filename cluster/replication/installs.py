@@ -142,6 +142,8 @@ def end_install(state: NodeState, install: Install) -> None:
         del state.installing[need.group.number]
         log = state.store.logs.get(need.group.number)
         if log is not None:
+            if log is not need.group.log:
+                need.group.snapshot_term = need.term
             state.attach(need.group, log)
     state.review()
 

@@ -39,8 +39,7 @@ def find_remainders(
     layout = state.layout
     assert layout is not None
     wanted, remainders = layout.wanted_slots(number, slots & SlotSet(old.slots)), {}
-    # Remainders with the same index have the same records. Entry 1 of a log has no effects.
-    index = max(old.applied, 1)
+    index = max(old.applied, 1)  # of several remainders, the highest index wins
     for part in layout.own if wanted else ():
         if part.number <= number or not part.voters or part.slots - wanted:
             continue

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cluster.identity import ClusterId
 from cluster.metadata.values import Predecessor
-from cluster.replication import copies, installs
+from cluster.replication import copies, installs, sender
 from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
@@ -499,3 +499,31 @@ def test_the_last_voter_of_a_parent_does_not_replace_a_part_that_has_its_majorit
     script.start("C")
     assert script.is_healed()
     assert script.values(2) == [{b"k": b"3"}] * 3
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_two_remainders_of_a_part_become_equal(
+    is_interrupted: bool, make_disk: type[Disk], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """C gives up the slots as a leader. Each of its terms makes its log longer, but not newer."""
+    script = with_old_key("ABCDE", make_disk)
+    script.stop("C")
+    script.write(b"2")
+    script.run_ticks(seconds=0.5)
+    script.stores["E"].write_committed()
+    script.stop("E")
+    script.maps.split(1)
+    script.write(b"3", group=2)
+    script.maps.move(1, "ABCD")
+    assert script.run_ticks(until=lambda: "E" not in script.maps.newest.partitions[1].voters)
+    accept_loss(script, "ABD", "C", "CE")
+    script.start("C")
+    if is_interrupted:  # both remainders then have the same index
+        with monkeypatch.context() as patch:
+            patch.setattr(sender, "_shed", lambda state, group: state.step_down(group, group.term))
+            last = (log := script.stores["C"].logs[1]).last
+            assert script.run_ticks(until=lambda: log.last > last)
+    script.start("E")
+    assert script.is_healed(), script.find_difference()
+    assert is_interrupted or script.values(2) == [{b"old": b"1", b"k": b"2"}] * 2
