@@ -483,12 +483,12 @@ class Snapshots:
 
     async def reclaim(self) -> bool:
         """Removes records of dropped groups from some tables; returns whether there were any."""
-        store, logs = self._store, self._store.group_logs.logs
-        if await self._is_in_memory(key_ranges(other_slots(log.slots for log in logs.values()))):
+        store = self._store
+        if await self._is_in_memory(key_ranges(store.group_logs.unowned_slots())):
             await self._flush()
         async with self._compactor.lock:
             await self._compactor.set_damaged_aside()
-            slots = other_slots(log.slots for log in logs.values())
+            slots = store.group_logs.unowned_slots()
             keys, reshaped_offset = key_ranges(slots), store.group_logs.reshaped_offset
             for source in _inputs(self._tables.version, slots):
                 if await self._has_records(source.table, keys):
@@ -517,7 +517,7 @@ class Snapshots:
             return (await self._compactor.merge(job)).tables
         lost = await self._lost_slots(table)
         self._lost.pop(table.number, None)  # if the job fails, there may be more damage by now
-        unowned = other_slots(log.slots for log in self._store.group_logs.logs.values())
+        unowned = self._store.group_logs.unowned_slots()
         holes = key_ranges(other_slots([other_slots([lost]), slots, unowned]))
         holes = tuple([part for part in holes if table.overlaps(part.start, part.end)])
         first = await self._installer.new_numbers(len(holes) + 1)

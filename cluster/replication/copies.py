@@ -18,7 +18,7 @@ from cluster.replication.configuration import Configuration, encode_configuratio
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.messages import Damaged
-from cluster.replication.remainders import find_remainders, needs_remainder
+from cluster.replication.remainders import find_remainders, keep_shed, needs_remainder
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.entry_format import EntryKind, KeyCounts
@@ -51,6 +51,10 @@ class Need:
 def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> None:
     """Removes dropped copies from the store, and creates the first copies of new partitions."""
     try:
+        for group in [group for group in state.copies.values() if group.log.shed]:
+            keep_shed(state, group.log)
+            for part in state.attach_all():
+                part.is_damaged = group.is_damaged
         _take_over_slots(state, layout)
         for number, save in list(state.dropping.items()):
             if save <= state.saved_number:

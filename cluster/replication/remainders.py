@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from cluster.replication.configuration import Configuration, Quorum, encode_configuration
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
+from storage.group_log import GroupLog
 from storage.group_state import GroupState, share_counts
 
 
@@ -26,6 +27,20 @@ def needs_remainder(state: NodeState, slots: SlotSet) -> bool:
         if part.slots & slots and state.name in part.voters
         if not state.groups[part.number].has_copy and state.groups[part.number].leader is None
     )
+
+
+def keep_shed(state: NodeState, log: GroupLog) -> None:
+    """Makes remainders of the records that a split has given to no group.
+
+    Raises:
+        StorageError: the records stay in `log.shed`, for another attempt.
+    """
+    while log.shed:
+        # One record has the commit index of the split and these groups, so a crash keeps both.
+        old = log.shed[-1]
+        if remainders := find_remainders(state, log.group, old, SlotSet(old.slots)):
+            state.store.create(remainders)
+        log.shed.pop()
 
 
 def find_remainders(

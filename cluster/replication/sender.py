@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
 from cluster.replication.catch_up import send_probes, send_tails
@@ -11,7 +10,7 @@ from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Leaderships, Message, Replicate
-from cluster.replication.remainders import find_remainders
+from cluster.replication.remainders import keep_shed
 from cluster.replication.remote import encode_shedding
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
@@ -174,12 +173,10 @@ def _open_children(state: NodeState, group: Group) -> None:
         # Followers must learn that the split is committed before the leaders of the new groups
         # probe them.
         link.is_ack_wanted = True
-    while group.log.shed:
-        # One record has the commit index of the split and these groups, so a crash keeps both.
-        old = group.log.shed.pop()
-        if remainders := find_remainders(state, group.number, old, SlotSet(old.slots)):
-            with suppress(StorageError):
-                state.store.create(remainders)
+    try:
+        keep_shed(state, group.log)
+    except StorageError:
+        state.review()
     for child in state.attach_all():
         child.is_damaged = group.is_damaged
         if child.leader is not None:

@@ -14,10 +14,10 @@ from attrs import evolve
 
 from storage.blocking import run_inline
 from storage.engine import Engine
-from storage.entry_format import KeyCounts, encode_effects
+from storage.entry_format import EntryKind, KeyCounts, encode_effects, encode_entry
 from storage.errors import CorruptionError
 from storage.filenames import table_name
-from storage.group_state import GroupState, key_ranges
+from storage.group_state import GroupState, SplitPart, encode_split, key_ranges
 from storage.keys import PACK_SHORT_KEY
 from storage.options import StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
@@ -188,6 +188,26 @@ async def test_a_crash_leaves_one_of_both_copies(
             assert live(engine, 1) | live(engine, 3) == others
             found.add(log.start > 0)
     assert found == {False, True}
+
+
+async def test_records_that_a_split_gives_to_no_group_stay_until_they_are_released(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    async with running(CrashableFileSystem()) as engine:
+        engine.groups.create({1: GroupState(slots=((0, 7),))})
+        log, effects = (
+            engine.groups.logs[1],
+            [(PACK_SHORT_KEY[1](3, 0, b"k"), encode_string(9, b""))],
+        )
+        body = encode_split([SplitPart(1, SLOTS[1])])
+        engine.groups.append([log], [encode_effects(1, 1, 1, 9, effects)])
+        engine.groups.append([log], [encode_entry(EntryKind.SPLIT, 1, 1, 2, 9, body)])
+        engine.groups.apply(log, 2)
+        await write(engine, Random(1), [1], 200)
+        await engine.flush()
+        assert not await engine.snapshots.reclaim() and live(engine, 2)
+        log.shed.clear()
+        assert await engine.snapshots.reclaim() and not live(engine, 2)
 
 
 async def test_kept_records_of_a_replaced_copy_survive_any_crash(

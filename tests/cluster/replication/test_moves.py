@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import repeat
+from unittest.mock import Mock
 
 import pytest
 from attrs import evolve
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 from cluster.identity import ClusterId
 from cluster.metadata.values import Predecessor
 from cluster.replication import copies, installs, sender
+from storage.errors import DiskFullError
 from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
@@ -527,3 +529,22 @@ def test_two_remainders_of_a_part_become_equal(
     script.start("E")
     assert script.is_healed(), script.find_difference()
     assert is_interrupted or script.values(2) == [{b"old": b"1", b"k": b"2"}] * 2
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+def test_a_failed_append_does_not_lose_a_remainder(
+    make_disk: type[Disk], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script = with_old_key("ABC", make_disk)
+    script.stop("C")
+    script.maps.split(1)
+    script.write(b"2", group=2)
+    assert script.run_ticks(until=lambda: bool(script.maps.newest.partitions[2].voters))
+    accept_loss(script, "AB", "C", "C")
+    script.start("C")
+    with monkeypatch.context() as patch:
+        patch.setattr(script.stores["C"], "create", Mock(side_effect=DiskFullError("it is full")))
+        assert script.run_ticks(until=lambda: script.leads("C"))
+        script.run_ticks(seconds=0.5)
+    assert script.is_healed()
+    assert script.values(2) == [{b"old": b"1"}]
