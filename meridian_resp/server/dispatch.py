@@ -46,7 +46,7 @@ from meridian_resp.session.outcomes import (
     with_last_arguments,
 )
 from meridian_resp.session.registry import CommandSpec, Flag
-from meridian_resp.session.replies import PushedMessage, transaction_reply
+from meridian_resp.session.replies import LastingReply, PushedMessage, transaction_reply
 from meridian_resp.session.runnable import FORWARDED, Runnable, Runnables
 from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
@@ -549,7 +549,11 @@ class Dispatcher:
             assert not isinstance(outcome, (Later, WaitForKeys)), f"{spec.full_name}: NO_MULTI"
             replies.append(session.encode(outcome))
             if refusal := self._keyspace.limit_transaction():
-                raise CommandError(refusal)
+                if LastingReply not in map(type, replies):
+                    raise CommandError(refusal)
+                replies = [it if type(it) is LastingReply else error(refusal) for it in replies]
+                replies += [error(refusal)] * (len(queue) - len(replies))
+                break
             if not len(replies) % _COMMANDS_PER_KEEPALIVE:
                 self._context.server.keep_alive()
         return transaction_reply(replies)

@@ -151,6 +151,36 @@ def test_the_writes_of_a_transaction_count_together(
     assert again.ask(again.connect(), "DBSIZE") == b":3\r\n"
 
 
+#: The third SETRANGE exceeds the limit.
+WITH_OPTIONS = [
+    "CONFIG SET timeout 7",
+    *[f"SETRANGE {{{KEYS[1]}}}{number} 500000 x" for number in range(3)],
+    "CONFIG SET timeout 8",
+]
+
+
+@pytest.mark.usefixtures("whole_strings")
+def test_an_undone_transaction_reports_the_options_that_it_has_set(
+    server: SimulatedServer,
+) -> None:
+    client = server.connect()
+    server.ask(client, "MULTI", *WITH_OPTIONS)
+    replies = [line[: len(UNDONE)] for line in server.ask(client, "EXEC").splitlines()]
+    assert replies == [b"*5", b"+OK", *[UNDONE] * 4]
+    assert server.ask(client, "CONFIG GET timeout", "DBSIZE").endswith(b"\n7\r\n:0\r\n")
+
+
+@pytest.mark.usefixtures("whole_strings")
+async def test_so_does_one_in_a_cluster(autojump_clock: Clock) -> None:
+    async with joined(3, transaction_size_max_bytes=LIMIT) as servers:
+        client = servers.connect(1)
+        await client.ask("MULTI", *WITH_OPTIONS)
+        first, *others = await client.ask("EXEC")
+        assert first == "OK"
+        assert ["transaction-size-max-bytes" in reply for reply in others] == [True] * 4
+        assert await client.ask(f"EXISTS {{{KEYS[1]}}}0") == 0
+
+
 def test_multi_queues_no_more_than_the_limit(server: SimulatedServer) -> None:
     client = server.connect()
     command = request("SET", "a", "x" * 50_000)
