@@ -1,0 +1,44 @@
+"""What clients get from a replica that has only the records from before a split."""
+
+from __future__ import annotations
+
+import pytest
+from trio.abc import Clock
+
+from tests.harness.fake_cluster import node_id
+from tests.harness.joined_servers import joined
+from tests.meridian_resp.routing.test_disk_space import MANY, fill, follow, save
+
+
+@pytest.mark.parametrize("is_loss_accepted", [False, True])
+async def test_a_remainder_answers_only_at_one_until_a_loss_is_accepted(
+    is_loss_accepted: bool, autojump_clock: Clock
+) -> None:
+    async with joined(4, replication_backlog_mb=0) as servers:
+        maps, key = await fill(servers), MANY[0]
+        servers.kill(3)
+        maps.split(1)
+        maps.move(part := max(maps.newest.partitions), map(node_id, (2, 3, 4)))
+        await follow(servers, maps)
+        assert await servers.ask(1, f"DEL {key}") == 1
+        await save(servers)
+        for number in (2, 4):
+            servers.kill(number)
+        await servers.start(3)
+        await follow(servers, maps)
+        servers.kill(3, loses_power=True)
+        await servers.start(3)
+        assert servers[3].serving.replicas.core.groups[part].log.last_term == 0
+        assert await servers.ask(3, f"CONSISTENCY ONE GET {key}") == "1"
+        for command in (f"GET {key}", f"CONSISTENCY ONE SET {key} 2"):
+            assert (await servers.ask(3, command)).startswith(("NOQUORUM", "CLUSTERDOWN"))
+        if is_loss_accepted:
+            maps.change(removed=(node_id(2), node_id(4)))
+            for number in maps.newest.partitions:
+                maps.move(number, map(node_id, (3, 1)))
+        else:
+            for number in (2, 4):
+                await servers.start(number)
+        await follow(servers, maps)
+        for level in ("ONE", "QUORUM"):
+            assert await servers.ask(3, f"CONSISTENCY {level} EXISTS {key}") == is_loss_accepted
