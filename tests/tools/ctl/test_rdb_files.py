@@ -7,12 +7,11 @@ import io
 import pytest
 
 from meridian_resp.keyspace.jobs import finish
+from meridian_resp.transfer import rdb
 from meridian_resp.transfer.payloads import PayloadReader, crc64
+from meridian_resp.transfer.rdb import Key, Library, ModuleData, RdbError, RdbReader, RdbWriter
 from tests.harness.documents import hex_example
 from tests.meridian_resp.transfer.test_payloads import BODIES
-from tools.ctl.output import Failure
-from tools.ctl.transfer import rdb
-from tools.ctl.transfer.rdb import Key, Library, ModuleData, RdbReader, RdbWriter
 
 #: A value of ReJSON-RL in the unknown encoding 9, with a number, a float, a double and a string.
 MODULE = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x09\x02\x07\x03abcd\x04abcdefgh\x05\x01x\0"
@@ -46,14 +45,14 @@ def test_all_damage_is_found() -> None:
     for at, byte in enumerate(VALUES):
         damaged += [VALUES[:at] + bytes([byte ^ bit]) + VALUES[at + 1 :] for bit in (1, 16, 128)]
     for data in damaged:
-        with pytest.raises(Failure):
+        with pytest.raises(RdbError):
             read(data)
 
 
 def test_a_huge_length_allocates_nothing() -> None:
     huge = b"\x81" + b"\x7f" * 8
     for record in (b"\0" + huge, b"\0\x01k" + huge, b"\x01\x01k" + huge, b"\0\xc3\x01" + huge):
-        with pytest.raises(Failure, match="damaged"):
+        with pytest.raises(RdbError, match="damaged"):
             read(file_of(record))
 
 
@@ -106,7 +105,7 @@ def test_files_without_a_checksum() -> None:
 
 @pytest.mark.parametrize("header", [b"REDIS0079", b"REDIS0080", b"VALKEY099", b"*1\r\n$4\r\nP"])
 def test_unknown_versions_are_refused(header: bytes) -> None:
-    with pytest.raises(Failure, match=r"not supported|not an RDB file"):
+    with pytest.raises(RdbError, match=r"not supported|not an RDB file"):
         read(file_of(LAST, header=header))
 
 
@@ -117,5 +116,5 @@ def test_the_example_of_the_document() -> None:
     writer.add(key)
     writer.finish()
     assert file.getvalue() == example
-    with pytest.raises(Failure, match="checksum"):
+    with pytest.raises(RdbError, match="checksum"):
         writer.add(Key(0, b"k", None, b"\1" + key.payload[1:]))

@@ -17,15 +17,16 @@ import pytest
 import redis
 
 from compat_tests.servers import Server, redis_program, redis_server
+from meridian_resp.transfer.psync import Backlog, LinkError, Source
 from tests.harness.cluster_processes import ClusterProcess, cluster_of, form, wait_until
 from tests.harness.server_process import Wire, running
 from tests.meridian_resp.transfer.test_payloads import NEWER_STREAM, PRODUCERS
 from tests.tools.ctl.test_rdb_files import file_of
-from tools.connection import ConnectionLost, encode_request
+from tools.connection import encode_request
 from tools.ctl.__main__ import main
 from tools.ctl.output import Failure
 from tools.ctl.transfer.held_expiry import held, with_held_expiry
-from tools.ctl.transfer.source import Backlog, Source, parse_url
+from tools.ctl.transfer.source import parse_url
 
 pytestmark = pytest.mark.skipif(redis_program() is None, reason="redis-server is not installed")
 
@@ -478,18 +479,26 @@ def test_following_needs_info_from_the_start(old: redis.Redis, single: redis.Red
 
 def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "f").open("w+b") as file:
-        source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"))
+        source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"), "Redis")
         sent, taken = random.Random(1).randbytes(1_000_000), b""
-        with closing(source), listener.accept()[0] as peer, Backlog(source, file, 700_000) as ring:
+        with (
+            closing(source),
+            listener.accept()[0] as peer,
+            Backlog(source, file, 700_000, "") as ring,
+        ):
             for start, end in ((0, 600_000), (600_000, 900_000), (900_000, 1_000_000)):
                 peer.sendall(sent[start:end])
                 wait_until(lambda end=end: ring.received == end, 10, "the bytes arrive")
                 taken += ring.take(0)
             assert taken + ring.take(0) + ring.take(0) == sent
-        source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"))
-        with closing(source), listener.accept()[0] as peer, Backlog(source, file, 10) as ring:
+        source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"), "Redis")
+        with (
+            closing(source),
+            listener.accept()[0] as peer,
+            Backlog(source, file, 10, "--backlog-max") as ring,
+        ):
             peer.sendall(bytes(11))
-            with pytest.raises(ConnectionLost, match="--backlog-max"):
+            with pytest.raises(LinkError, match="--backlog-max"):
                 ring.take(10)
 
 

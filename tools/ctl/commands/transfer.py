@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, BinaryIO
 
+from meridian_resp.transfer.psync import Backlog, Source
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, plural
@@ -19,7 +20,13 @@ from tools.ctl.transfer.following import Following
 from tools.ctl.transfer.held_expiry import release
 from tools.ctl.transfer.server import TIMEOUT_S, Server, Ticker, explained
 from tools.ctl.transfer.snapshots import Import, export
-from tools.ctl.transfer.source import PASSWORD_VARIABLE, Backlog, Source, parse_url
+from tools.ctl.transfer.source import (
+    PASSWORD_VARIABLE,
+    connect_source,
+    download,
+    latest_offset,
+    parse_url,
+)
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -105,9 +112,9 @@ def _import_from_redis(options: argparse.Namespace) -> Iterator[Line]:
     with _target(options):
         pass  # find problems of the target before Redis has to write a snapshot
     with tempfile.TemporaryFile() as file:
-        with closing(Source(location)) as source:
+        with closing(connect_source(location)) as source:
             with explained("Nothing was imported"):
-                yield from source.download(file, Ticker(Pace()))
+                yield from download(source, file, Ticker(Pace()))
             if options.follow:
                 yield from _follow(options, source, file)
                 return
@@ -118,11 +125,11 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
     with (
         _target(options) as server,
         tempfile.TemporaryFile() as file,
-        Backlog(source, file, options.backlog_max << 20) as backlog,
+        Backlog(source, file, options.backlog_max << 20, "--backlog-max") as backlog,
     ):
         work = Import(server, snapshot, holds_expiry=True)
         with explained("Nothing was imported"):
-            source.latest_offset()  # a missing permission must not show only at the switch
+            latest_offset(source)  # a missing permission must not show only at the switch
             yield from work.check()
         with explained(
             "The server has no complete copy, and its keys do not expire. Empty it with"

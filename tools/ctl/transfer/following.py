@@ -13,18 +13,23 @@ from typing import Final
 import hiredis
 
 from meridian_resp.protocol.numbers import parse_int64
-from tools.connection import ConnectionLost, ErrorReply
+from meridian_resp.transfer.psync import Backlog, LinkError, Source
+from meridian_resp.transfer.received import (
+    CommandReader,
+    Unit,
+    deletes_inside_document,
+    without_limit,
+)
+from tools.connection import ErrorReply
 from tools.ctl.output import Failure, Line, plural, quoted, readable, size
 from tools.ctl.transfer.held_expiry import with_held_expiry
 from tools.ctl.transfer.server import Server, Ticker
 from tools.ctl.transfer.snapshots import Import
-from tools.ctl.transfer.source import Backlog, Source
+from tools.ctl.transfer.source import latest_offset
 
 #: Replies may be large, and a server stops reading from a client that does not read them. So a
 #: batch either fits into the socket's buffers, or is a single command or transaction.
 _BATCH_BYTES: Final = 64 << 10
-#: Limit of a command or transaction that has not arrived completely.
-_INCOMPLETE_BYTES_MAX: Final = 1 << 30
 _WAIT_S: Final = 0.1
 #: Redis sends these even if no program writes. It deletes expired keys with DEL or UNLINK.
 _WITHOUT_WRITERS: Final = frozenset(
@@ -52,11 +57,10 @@ class Following:
         self._server = server
         self._source = source
         self._backlog = backlog
-        self._reader = hiredis.Reader()
-        #: Offsets after the bytes given to the reader, after the last command, and after the last
-        #: command outside of a transaction.
-        self._fed = self._parsed = self._complete = backlog.applied = source.offset
-        self._transaction: list[list[bytes]] | None = None
+        self._reader = CommandReader(source.offset)
+        #: The offset after the last command in `_batch`.
+        self._complete = source.offset
+        backlog.acknowledge(source.offset)
         self._batch = [self._translate([b"SELECT", b"%d" % snapshot.stream_database])]
         self._count = 0
         self.interruption = ""
@@ -71,14 +75,14 @@ class Following:
         while end is None or backlog.applied < end:
             try:
                 data = backlog.take(_WAIT_S)
-            except ConnectionLost as error:
+            except LinkError as error:
                 self.interruption = str(error)
                 break
             self._feed(data)
             if end is None and must_stop():
                 try:
-                    end = self._source.latest_offset()
-                except ConnectionLost as error:
+                    end = latest_offset(self._source)
+                except LinkError as error:
                     self.interruption, end = str(error), backlog.received
             if ticker.is_due():
                 yield self._progress()
@@ -98,16 +102,16 @@ class Following:
                 )
 
     def _later_commands(self) -> Iterator[list[bytes]]:
-        yield from self._transaction or ()
+        yield from self._reader.transaction or ()
         end = self._backlog.received
         # Redis may be stopped by now. That loses no write from before the request to stop.
-        with suppress(ConnectionLost):
-            end = self._source.latest_offset()
-        with suppress(ConnectionLost):
-            while self._fed < end:
-                self._reader.feed(data := self._backlog.take(_WAIT_S))
-                self._fed += len(data)
-                yield from iter(self._next_command, None)
+        with suppress(LinkError):
+            end = latest_offset(self._source)
+        with suppress(LinkError):
+            while self._reader.fed < end:
+                for unit in self._reader.feed(self._backlog.take(_WAIT_S)):
+                    yield from unit.commands
+                yield from self._reader.transaction or ()
 
     def _progress(self) -> Line:
         offset = self._backlog.applied
@@ -120,54 +124,28 @@ class Following:
         )
 
     def _feed(self, data: bytes) -> None:
-        self._reader.feed(data)
-        self._fed += len(data)
-        while (command := self._next_command()) is not None:
-            self._parsed += _encoded_bytes(command)
-            self._add([command[0].upper(), *command[1:]])
+        for unit in self._reader.feed(data):
+            self._add(unit)
         self._flush()
-        if self._fed - self._complete > _INCOMPLETE_BYTES_MAX:
-            raise Failure(f"Redis sent a transaction of more than {size(_INCOMPLETE_BYTES_MAX)}")
 
-    def _next_command(self) -> list[bytes] | None:
-        try:
-            command = self._reader.gets()
-        except hiredis.ProtocolError:
-            command = None
-        if command is False:
-            return None
-        if not (command and isinstance(command, list) and {*map(type, command)} == {bytes}):
-            raise Failure(f"Redis sent something other than a command at offset {self._parsed}")
-        return command
-
-    def _add(self, command: list[bytes]) -> None:
-        name, transaction = command[0], self._transaction
-        if name == b"MULTI" and transaction is None:
-            self._transaction = []
-            return
-        if name == b"EXEC" and transaction is not None:
-            self._transaction = None
-            # In a cluster, the keys of a transaction would need the same slot.
-            whole = transaction if self._server.is_cluster else [[b"MULTI"], *transaction, command]
-        else:
-            # `Backlog` acknowledges each new offset, which also answers REPLCONF GETACK.
-            whole = [] if name == b"REPLCONF" else [self._translate(command)]
-            self._count += name not in (b"REPLCONF", b"PING", b"SELECT")
-            if transaction is not None:
-                transaction += whole
-                return
-        if self._parsed - self._backlog.applied > _BATCH_BYTES:
+    def _add(self, unit: Unit) -> None:
+        whole = [*map(self._translate, unit.commands)]
+        self._count += sum([command[0] not in (b"PING", b"SELECT") for command in whole])
+        # In a cluster, the keys of a transaction would need the same slot.
+        if unit.is_transaction and not self._server.is_cluster:
+            whole = [[b"MULTI"], *whole, [b"EXEC"]]
+        if unit.end - self._backlog.applied > _BATCH_BYTES:
             self._flush()
         self._batch += whole
-        self._complete = self._parsed
+        self._complete = unit.end
 
     def _translate(self, command: list[bytes]) -> list[bytes]:
         try:
             if command[0] == b"SELECT" and not self._has_database(command[-1]):
                 raise Failure("the server does not have this database")
-            if self._keeps_empty_documents and _deletes_inside_document(command):
+            if self._keeps_empty_documents and deletes_inside_document(command):
                 return [b"EVAL", _DELETE_INSIDE, b"1", *command[1:3]]
-            return _without_limit(with_held_expiry(command, self._server.now_ms()))
+            return without_limit(with_held_expiry(command, self._server.now_ms()))
         except Failure as failure:
             raise Failure(f"cannot apply {_shown(command)}: {failure}") from None
 
@@ -187,34 +165,7 @@ class Following:
             for sent, result in results:
                 if isinstance(result, (ErrorReply, hiredis.ReplyError)):
                     raise Failure(f"the server answered {_shown(sent)} with: {result}")
-        self._backlog.applied = self._complete
-
-
-def _deletes_inside_document(command: list[bytes]) -> bool:
-    is_deletion = command[0] in (b"JSON.DEL", b"JSON.FORGET") and len(command) > 2
-    return is_deletion and command[2] not in (b"$", b".")
-
-
-def _without_limit(command: list[bytes]) -> list[bytes]:
-    """Redis makes the trimming of streams exact, but leaves LIMIT, which its replicas ignore."""
-    if command[0] in (b"XADD", b"XTRIM"):
-        at = 2
-        while at < len(command):
-            word = command[at].upper()
-            if word == b"LIMIT":
-                return command[:at] + command[at + 2 :]
-            if word in (b"MAXLEN", b"MINID"):
-                at += 3 if command[at + 1 : at + 2] in ([b"="], [b"~"]) else 2
-            elif word in (b"NOMKSTREAM", b"KEEPREF", b"DELREF", b"ACKED"):
-                at += 1
-            else:
-                break
-    return command
-
-
-def _encoded_bytes(command: list[bytes]) -> int:
-    lengths = [len(command), *map(len, command)]
-    return sum(lengths[1:]) + len("".join(map(str, lengths))) + 5 * len(command) + 3
+        self._backlog.acknowledge(self._complete)
 
 
 def _shown(command: list[bytes]) -> str:

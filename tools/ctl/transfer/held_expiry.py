@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from meridian_resp.protocol.numbers import parse_int64
+from meridian_resp.transfer.rdb import EXPIRING_FIELDS
 from tools.ctl.output import Failure, Line, plural
-from tools.ctl.transfer.rdb import EXPIRING_FIELDS
 from tools.ctl.transfer.server import Server, Ticker, as_integer, checked
 
 FIELD_EXPIRY: Final = "--follow does not support hashes whose fields expire"

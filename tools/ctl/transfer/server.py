@@ -8,6 +8,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
+from meridian_resp.transfer.psync import LinkError
+from meridian_resp.transfer.rdb import RdbError
 from storage import StorageError
 from tools.connection import Answer, Connection, ConnectionLost, ErrorReply, Request, as_list
 from tools.ctl.output import Failure
@@ -22,6 +24,7 @@ _PASSING_ERRORS: Final = ("NOQUORUM", "UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUS
 _SCAN_COUNT: Final = 200
 #: A command needs this much room besides its payload.
 _COMMAND_BYTES: Final = 64 << 10
+_FAILURES: Final = Failure, ConnectionLost, ErrorReply, LinkError, RdbError, StorageError, OSError
 
 
 def is_passing(answer: Answer | ErrorReply) -> bool:
@@ -113,7 +116,7 @@ def explained(consequence: str) -> Iterator[None]:
     previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield
-    except (Failure, ConnectionLost, ErrorReply, StorageError, OSError) as error:
+    except _FAILURES as error:
         raise Failure(f"{str(error).rstrip('.')}. {consequence}") from error
     except KeyboardInterrupt:
         raise Failure(f"interrupted. {consequence}", 130) from None

@@ -6,10 +6,10 @@ from collections.abc import Generator, Iterator
 from typing import BinaryIO, Final
 
 from meridian_resp.transfer.payloads import RdbType
+from meridian_resp.transfer.rdb import EXPIRING_FIELDS, Key, Library, RdbReader, RdbWriter
 from tools.connection import ErrorReply, Request, as_list
 from tools.ctl.output import Failure, Line, plural, quoted, readable, size
 from tools.ctl.transfer.held_expiry import FIELD_EXPIRY, held
-from tools.ctl.transfer.rdb import EXPIRING_FIELDS, Key, Library, RdbReader, RdbWriter
 from tools.ctl.transfer.server import Server, Ticker, as_bytes, checked, is_passing
 
 _BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
@@ -38,7 +38,7 @@ class Import:
         self.is_redis_8 = False
 
     def check(self) -> Iterator[Line]:
-        """Reads the whole file, because its checksum is at the end. Raises Failure for damage."""
+        """Reads the whole file, because its checksum is at the end. Raises RdbError for damage."""
         reader = RdbReader(self._file, 0)
         notes: set[str] = set()
         for item in reader.items():

@@ -27,7 +27,6 @@ from meridian_resp.transfer.payloads import (
     crc64,
     is_type_of_version,
 )
-from tools.ctl.output import Failure
 
 EXPIRING_FIELDS: Final = frozenset(
     {RdbType.EXPIRING_HASH_OF_VALKEY, RdbType.EXPIRING_HASH, RdbType.EXPIRING_HASH_LISTPACK}
@@ -67,6 +66,10 @@ _LAYOUTS: Final[dict[int, tuple[str, str]]] = {
     RdbType.EXPIRING_HASH: ("8", "nss"),
     RdbType.EXPIRING_HASH_LISTPACK: ("8s", ""),
 }
+
+
+class RdbError(Exception):
+    """A file or a payload is damaged or not supported. The message is for the user."""
 
 
 class _Opcode(enum.IntEnum):
@@ -137,7 +140,7 @@ class RdbReader:
         return self._start + self._at
 
     def items(self) -> Iterator[Key | Library | ModuleData]:
-        """Yields the contents. Raises Failure for damage, which may be noticed only at the end."""
+        """Yields the contents. Raises RdbError for damage, possibly only at the end."""
         self._read_header()
         database, expire_at_ms = 0, None
         while (code := self._byte()) != _Opcode.END:
@@ -159,11 +162,11 @@ class RdbReader:
     def _read_header(self) -> None:
         header = _HEADER.fullmatch(self._take(min(_HEADER_BYTES, self.size)))
         if header is None:
-            raise Failure("this is not an RDB file")
+            raise RdbError("this is not an RDB file")
         self._version = int(header[1] or header[2])
         is_valkey = header[2] is not None
         if self._version not in READABLE_VERSIONS or is_valkey != self._is_valkey:
-            raise Failure(f"the RDB version {header[0].decode()} is not supported")
+            raise RdbError(f"the RDB version {header[0].decode()} is not supported")
 
     @property
     def _is_valkey(self) -> bool:
@@ -175,7 +178,7 @@ class RdbReader:
             stored = int.from_bytes(self._take(8), "little")
             self.has_checksum = stored != 0
             if self.has_checksum and stored != expected:
-                raise Failure("the RDB file is damaged: its checksum is wrong")
+                raise RdbError("the RDB file is damaged: its checksum is wrong")
         if self.offset != self.size:
             raise self._damaged("more bytes follow its end, as in an AOF file")
 
@@ -371,10 +374,12 @@ class RdbReader:
         self._buffer = self._buffer[self._at :] + self._file.read(max(length, _READ_BYTES))
         self._start, self._at = self.offset, 0
         if len(self._buffer) < length:
-            raise Failure(f"the RDB file is truncated or damaged: it ends after {self.size} bytes")
+            raise RdbError(
+                f"the RDB file is truncated or damaged: it ends after {self.size} bytes"
+            )
 
-    def _damaged(self, what: str) -> Failure:
-        return Failure(f"the RDB file is damaged or not supported: {what} (byte {self.offset})")
+    def _damaged(self, what: str) -> RdbError:
+        return RdbError(f"the RDB file is damaged or not supported: {what} (byte {self.offset})")
 
 
 class RdbWriter:
@@ -391,11 +396,11 @@ class RdbWriter:
         file.write(bytes(_HEADER_BYTES))
 
     def add_libraries(self, payload: bytes) -> None:
-        """Adds the result of FUNCTION DUMP. Raises Failure if it is damaged."""
+        """Adds the result of FUNCTION DUMP. Raises RdbError if it is damaged."""
         self._file.write(self._body(payload))
 
     def add(self, key: Key) -> None:
-        """Raises Failure if the payload is damaged."""
+        """Raises RdbError if the payload is damaged."""
         body, write = self._body(key.payload), self._file.write
         if key.database != self._database:
             self._database = key.database
@@ -419,7 +424,7 @@ class RdbWriter:
     def _body(self, payload: bytes) -> memoryview:
         checksum = crc64()(payload[:-8], 0).to_bytes(8, "little")
         if len(payload) < _FOOTER_BYTES or payload[-8:] != checksum:
-            raise Failure("the server has sent a payload with a wrong checksum")
+            raise RdbError("the server has sent a payload with a wrong checksum")
         self.version = max(self.version, int.from_bytes(payload[-_FOOTER_BYTES:-8], "little"))
         return memoryview(payload)[:-_FOOTER_BYTES]
 

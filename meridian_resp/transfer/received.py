@@ -1,0 +1,103 @@
+"""Divides the stream that a primary sends to its replicas into commands and transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import attrs
+import hiredis
+
+from meridian_resp.transfer.psync import LinkError
+
+#: Limit of a command or transaction that has not arrived completely.
+_INCOMPLETE_BYTES_MAX: Final = 1 << 30
+
+
+@attrs.define
+class Unit:
+    """What must be applied as a whole. `end` is the offset after it.
+
+    The names of the commands are in upper case. MULTI, EXEC and REPLCONF are left out: `Backlog`
+    acknowledges each new offset, which also answers REPLCONF GETACK.
+    """
+
+    commands: list[list[bytes]]
+    is_transaction: bool
+    end: int
+
+
+class CommandReader:
+    """Reads the stream from an offset on.
+
+    Attributes:
+        fed: the offset after the last byte.
+        transaction: the commands after a MULTI whose EXEC has not arrived.
+    """
+
+    def __init__(self, offset: int) -> None:
+        self._reader = hiredis.Reader()
+        #: The offsets after the last command, and after the last unit.
+        self.fed = self._parsed = self._complete = offset
+        self.transaction: list[list[bytes]] | None = None
+
+    def feed(self, data: bytes) -> Iterator[Unit]:
+        """Yields the units that are complete now. Raises LinkError."""
+        self._reader.feed(data)
+        self.fed += len(data)
+        while (command := self._next_command()) is not None:
+            self._parsed += _encoded_bytes(command)
+            name = command[0] = command[0].upper()
+            commands, transaction = [] if name == b"REPLCONF" else [command], self.transaction
+            if transaction is None and name == b"MULTI":
+                self.transaction = []
+            elif transaction is not None and name != b"EXEC":
+                transaction += commands
+            else:
+                self.transaction, self._complete = None, self._parsed
+                is_transaction = transaction is not None
+                yield Unit(
+                    commands if transaction is None else transaction, is_transaction, self._parsed
+                )
+        if self.fed - self._complete > _INCOMPLETE_BYTES_MAX:
+            raise LinkError(f"the stream has a transaction above {_INCOMPLETE_BYTES_MAX} bytes")
+
+    def _next_command(self) -> list[bytes] | None:
+        try:
+            command = self._reader.gets()
+        except hiredis.ProtocolError:
+            command = None
+        if command is False:
+            return None
+        if not (command and isinstance(command, list) and {*map(type, command)} == {bytes}):
+            raise LinkError(
+                f"the stream has something other than a command at offset {self._parsed}"
+            )
+        return command
+
+
+def deletes_inside_document(command: list[bytes]) -> bool:
+    is_deletion = command[0] in (b"JSON.DEL", b"JSON.FORGET") and len(command) > 2
+    return is_deletion and command[2] not in (b"$", b".")
+
+
+def without_limit(command: list[bytes]) -> list[bytes]:
+    """Redis makes the trimming of streams exact, but leaves LIMIT, which its replicas ignore."""
+    if command[0] in (b"XADD", b"XTRIM"):
+        at = 2
+        while at < len(command):
+            word = command[at].upper()
+            if word == b"LIMIT":
+                return command[:at] + command[at + 2 :]
+            if word in (b"MAXLEN", b"MINID"):
+                at += 3 if command[at + 1 : at + 2] in ([b"="], [b"~"]) else 2
+            elif word in (b"NOMKSTREAM", b"KEEPREF", b"DELREF", b"ACKED"):
+                at += 1
+            else:
+                break
+    return command
+
+
+def _encoded_bytes(command: list[bytes]) -> int:
+    lengths = [len(command), *map(len, command)]
+    return sum(lengths[1:]) + len("".join(map(str, lengths))) + 5 * len(command) + 3
