@@ -49,7 +49,8 @@ GENERIC = (
 )  # fmt: skip
 SERVER = (
     "bgsave", "command", "config", "debug", "info", "lastsave", "latency", "memory", "monitor",
-    "save", "shutdown", "slowlog", "time", "acl", "sync", "psync", "replconf",
+    "save", "shutdown", "slowlog", "time", "acl", "sync", "psync", "replconf", "replicaof",
+    "slaveof",
 )  # fmt: skip
 CLUSTER = ("cluster", "asking", "readonly", "readwrite")
 PUBSUB = (

@@ -354,10 +354,27 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "replication-protocol",
-        "REPLICAOF, FAILOVER, CONFIG SET of the options of a replica or of the backlog",
-        "can be a replica of another server",
-        "returns an error",
-        "Nodes of a cluster replicate records through their own logs, not commands.",
+        "FAILOVER, CONFIG SET of the options of the backlog, SYNC and PSYNC on a replica",
+        "supports them",
+        "returns an error. A replica still sends a file to `redis-cli --rdb`",
+        "Meridian has no backlog, and a replica does not pass the stream of its primary on.",
+    ),
+    KnownDifference(
+        "replica-errors",
+        "a replica that cannot apply a command, that is loading, or that has no copy yet",
+        "skips the command, refuses REPLICAOF while it loads, and always shows its priority",
+        "closes the link and asks for a snapshot, accepts REPLICAOF while it loads, and shows "
+        "the priority 0",
+        "Sentinel must not promote a replica that lacks data. A load keeps the old data.",
+    ),
+    KnownDifference(
+        "replica-details",
+        "on a replica: CLIENT LIST, a script without flags, a key that a client has written",
+        "lists the primary, refuses the script with MASTERDOWN at once, and deletes the key when "
+        "it expires",
+        "does not list the primary, refuses the commands that the script calls, and only hides "
+        "the expired key",
+        "The link is not a client. Servers that are no replicas have no extra work for these.",
     ),
     KnownDifference(
         "replica-stream",
@@ -369,10 +386,10 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "wait-for-redis-replicas",
-        "WAIT, WAITAOF",
-        "counts the replicas that have sent PSYNC",
+        "WAITAOF",
+        "from 7.2 on, counts the replicas that have sent PSYNC",
         "counts only nodes of the cluster",
-        "Meridian never recovers data from a Redis replica.",
+        "Such replicas do not tell Meridian what they have fsynced.",
     ),
     KnownDifference(
         "debug-internals",

@@ -227,7 +227,7 @@ def test_blocked_commands_expiry_and_functions_arrive(linked: Linked) -> None:
     offset = writer.value("ROLE")[1]
     wait_until(lambda: int(writer.value("ROLE")[2][0][2]) >= offset, 8, "the acknowledgement")
     assert [replica[:2] for replica in writer.value("ROLE")[2]] == [[b"127.0.0.1", port]]
-    assert writer.value("WAIT", 1, 1) == 0
+    assert writer.pipeline([["SET", "waited", 1], ["WAIT", 1, 0]])[1] == b":1\r\n"
 
 
 def test_a_replica_keeps_its_copy_when_a_newer_type_appears(linked: Linked) -> None:

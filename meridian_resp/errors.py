@@ -107,6 +107,11 @@ def invalid_expire(name: str) -> str:
 
 
 NO_REPLICAS: Final = "NOREPLICAS Not enough good replicas to write."
+READ_ONLY_REPLICA: Final = "READONLY You can't write against a read only replica."
+PRIMARY_DOWN: Final = (
+    "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."
+)
+LOADING: Final = "LOADING Redis is loading the dataset in memory"
 OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 BUSY: Final = (
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."

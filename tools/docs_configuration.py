@@ -49,7 +49,7 @@ bytes; `m`, `mb`, `g` and `gb` likewise.
 * **Directives without an effect** are listed in a warning at start, with the reason, unless they
   only repeat a default of Redis.
 * **Directives that protect data or access** are never ignored. The server does not start with
-  `tls-cluster`, `replicaof`, or a rule of a
+  `tls-cluster`, or a rule of a
   [user](users.md) that it does not understand. The message says what to change. The same
   applies to an unknown name that resembles such a directive (`requirepas`), and to a file that is
   not UTF-8.

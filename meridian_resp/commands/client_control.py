@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 CONTROL = Flag.ADMIN | Flag.NOSCRIPT | Flag.LOADING | Flag.STALE
 
-#: Names of client types. There are only normal clients and subscribers.
+#: Names of client types. The link to a primary is not a client, but CLIENT KILL can close it.
 CLIENT_TYPES = frozenset({b"normal", b"slave", b"replica", b"pubsub", b"master"})
 UNBLOCKED = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
 #: Clients listed in one slice: about a millisecond.
@@ -214,6 +214,8 @@ def client_kill(context: Context, arguments: list[bytes]) -> Reply:
     victims = [session for session in context.server.sessions() if wanted.fits(session, caller)]
     for session in victims:
         context.server.close_session(session)
+    if wanted == KillFilter(client_type=b"master", spares_caller=wanted.spares_caller):
+        return integer(int(context.server.primary.disconnect()))
     if not is_old_form:
         return integer(len(victims))
     if not victims:

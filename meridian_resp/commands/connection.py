@@ -192,7 +192,7 @@ def hello(context: Context, arguments: list[bytes]) -> Reply:
         (text("proto"), integer(session.protocol)),
         (text("id"), integer(session.identifier)),
         (text("mode"), text("cluster" if context.settings.cluster_enabled else "standalone")),
-        (text("role"), text("master")),
+        (text("role"), text("replica" if context.settings.replicaof else "master")),
         (text("modules"), EMPTY_ARRAY),
     ])  # fmt: skip
 

@@ -89,7 +89,8 @@ def _expire(
     current_ms = database.expire_at_ms(key)
     if current_ms is None or (conditions and not _is_met(conditions, current_ms, at_ms)):
         return ZERO
-    if at_ms <= context.now_ms:
+    # For a command of its primary, the clock of a replica's keyspace stands still.
+    if at_ms <= context.now_ms and at_ms <= database.state.now_ms:
         context.effects.delete(database, key)
     else:
         context.effects.set_expiry(database, key, at_ms)

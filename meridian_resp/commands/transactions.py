@@ -61,7 +61,7 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
     if session.queue is None:
         raise CommandError(EXEC_WITHOUT_MULTI)
     if not (session.watch_dirty or session.queue_error):
-        _prepare_keys(context, session.queue)
+        prepare_keys(context, session.queue)
     context.keyspace.begin_transaction()
     watches = context.keyspace.watches
     has_changed = session.watch_dirty or watches.has_expired(session)
@@ -78,7 +78,7 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
         _end(context)
 
 
-def _prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]) -> None:
+def prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]) -> None:
     """Raises NotInMemory until the collections of a transaction are loaded and may be used."""
     for spec, given in queue:
         if spec.name == "select":

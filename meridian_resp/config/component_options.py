@@ -87,7 +87,7 @@ def cluster_options(settings: Parameters) -> ClusterOptions:
         announced=Endpoint(host, settings.cluster_announce_bus_port or listening.port),
         learns_address=learns_address,
         cluster_name=settings.cluster_name,
-        secret=settings.cluster_secret,
+        secret=node_secret(settings),
         tls=_tls_files(settings),
         metadata=_node_metadata(settings),
         control=control,
@@ -112,7 +112,7 @@ def is_limited_to_this_machine(settings: Parameters) -> bool:
 
     An announced address implies that other machines should connect. Then a secret is required.
     """
-    is_protected = settings.default_user.needs_password or bool(settings.cluster_secret)
+    is_protected = settings.default_user.needs_password or bool(node_secret(settings))
     return settings.protected_mode and not is_protected and not settings.cluster_announce_ip
 
 
@@ -120,13 +120,17 @@ def protection_bypass(settings: Parameters, host: str) -> str | None:
     """Returns a message if this gossip address is less protected than the client port."""
     has_rules = not settings.default_user.is_free or settings.default_user.is_restricted
     is_protected = settings.protected_mode or has_rules
-    if not is_protected or settings.cluster_secret or is_loopback(host):
+    if not is_protected or node_secret(settings) or is_loopback(host):
         return None
     alternative = "" if has_rules else " (or protected-mode no on a private network)"
     return (
         f"other machines can reach the gossip port at {host} and could read and write all data:"
         f" set cluster-secret to the same long text on all nodes{alternative}"
     )
+
+
+def node_secret(settings: Parameters) -> bytes:
+    return settings.cluster_secret or settings.masterauth
 
 
 def gossip_port(settings: Parameters) -> int:

@@ -12,7 +12,7 @@ import re
 from collections.abc import Sequence
 
 _PERSISTENCE = "Meridian has its own log and tables"
-_REPLICATION = "Meridian is never a replica of Redis, and its replicas always get a full snapshot"
+_REPLICATION = "replicas of Meridian always get a full snapshot"
 _FAILOVER = "the cluster chooses the leaders itself"
 _ANNOUNCED_NAMES = "clients get addresses; cluster-announce-ip can be a host name"
 _PROCESS = "Meridian runs in the foreground, under a service manager"
@@ -36,16 +36,14 @@ _NAMES_BY_REASON: dict[str, str] = {
         " aof-rewrite-incremental-fsync=yes aof-disable-auto-gc"
     ),
     _REPLICATION: (
-        "masteruser primaryuser"
-        " repl-backlog-size=1mb repl-backlog-ttl=3600 repl-disable-tcp-nodelay=no"
-        " repl-diskless-load=disabled repl-diskless-sync=yes repl-diskless-sync-delay=5"
+        "repl-backlog-size=1mb repl-backlog-ttl=3600 repl-disable-tcp-nodelay=no"
+        " repl-diskless-sync=yes repl-diskless-sync-delay=5"
         " repl-diskless-sync-max-replicas=0"
-        " replica-announce-ip replica-announce-port"
-        " replica-announced=yes replica-ignore-disk-write-errors replica-ignore-maxmemory=yes"
-        " replica-lazy-flush=no replica-priority=100 replica-read-only=yes"
-        " replica-serve-stale-data=yes slave-announce-ip slave-announce-port"
-        " slave-ignore-maxmemory=yes slave-lazy-flush=no slave-priority=100"
-        " slave-read-only=yes slave-serve-stale-data=yes propagation-error-behavior"
+    ),
+    "a replica loads snapshots beside its data, ignores maxmemory, and stops at any error": (
+        "repl-diskless-load=disabled replica-ignore-disk-write-errors=no"
+        " replica-ignore-maxmemory=yes replica-lazy-flush=no slave-ignore-maxmemory=yes"
+        " slave-lazy-flush=no propagation-error-behavior"
     ),
     _FAILOVER: (
         "cluster-replica-validity-factor=10 cluster-slave-validity-factor=10"
@@ -60,7 +58,7 @@ _NAMES_BY_REASON: dict[str, str] = {
     "peer-queue-max limits the data that waits for another node": ("cluster-link-sendbuf-limit=0"),
     "slots with an owner are always served": "cluster-allow-reads-when-down=no",
     "messages do not depend on the owners of slots": "cluster-allow-pubsubshard-when-down=yes",
-    "connections between nodes use cluster-tls-cert-file": (
+    "a replica uses tls-cert-file, and nodes use cluster-tls-cert-file": (
         "tls-client-cert-file tls-client-key-file tls-client-key-file-pass"
     ),
     "TLS exchanges keys with elliptic curves": "tls-dh-params-file",
@@ -90,7 +88,7 @@ _NAMES_BY_REASON: dict[str, str] = {
     "latency is measured for all commands, see /metrics": (
         "latency-tracking=yes latency-tracking-info-percentiles=50,99,99.9"
     ),
-    "only nodes of a cluster open connections": "bind-source-addr",
+    "the system chooses the source address": "bind-source-addr",
     _ENCODINGS: "set-max-listpack-entries=128 set-max-listpack-value=64",
 }
 
@@ -100,10 +98,6 @@ for _reason, _names in _NAMES_BY_REASON.items():
     for _name, _, _value in (word.partition("=") for word in _names.split()):
         _REASONS[_name], _USUAL_VALUES[_name] = _reason, _value
 
-_NO_REPLICA = (
-    "this server cannot be a replica of another one, and would accept writes of its own; remove"
-    " the line, or use a cluster (cluster-enabled)"
-)
 _NO_NODE_TLS = (
     "connections between nodes would not be encrypted; use cluster-tls-cert-file,"
     " cluster-tls-key-file and cluster-tls-ca-cert-file instead"
@@ -111,11 +105,8 @@ _NO_NODE_TLS = (
 
 #: Refused directives: the harmless values, which are ignored, and the reason.
 _REFUSED: dict[str, tuple[tuple[str, ...], str]] = {
-    "replicaof": (("no one",), _NO_REPLICA),
-    "slaveof": (("no one",), _NO_REPLICA),
-    "sentinel": ((), "Meridian is not a Sentinel; a cluster needs none"),
+    "sentinel": ((), "Meridian is not a Sentinel; run redis-sentinel, or use a cluster"),
     "tls-cluster": (("no",), _NO_NODE_TLS),
-    "tls-replication": (("no",), _NO_NODE_TLS),
     "tls-ciphersuites": (
         ("",),
         "the cipher suites of TLS 1.3 cannot be restricted; remove the line, or use tls-ciphers"

@@ -27,6 +27,7 @@ from meridian_resp.config.directives import (
 from meridian_resp.config.errors import StartError, ValueRefusedError
 from meridian_resp.config.parameter import Parameter
 from meridian_resp.config.parameters import PARAMETERS, Parameters, find
+from meridian_resp.config.replica_parameters import PORT_MAX
 from meridian_resp.config.settings import Settings
 from meridian_resp.config.sources import (
     Assignment,
@@ -45,7 +46,6 @@ from meridian_resp.config.sources import (
 from meridian_resp.config.user_files import UsersType, read_acl_file
 from meridian_resp.config.workers import broken_with_workers
 
-PORT_MAX = 65535
 _OTHER_PASSWORDS = (
     "requirepass has no effect, because the rules of `user default` contain other passwords."
     " Remove one of the two."
@@ -322,6 +322,9 @@ def broken_relations(parameters: Parameters) -> list[str]:
         problems.append("dir must be the path of a directory, not empty")
     if parameters.phi_suspect > parameters.phi_threshold:
         problems.append("phi-suspect must be at most phi-threshold")
+    has_authority = parameters.tls_ca_cert_file or parameters.tls_ca_cert_dir
+    if parameters.tls_replication and not (has_authority or parameters.cluster_enabled):
+        problems.append("tls-replication needs tls-ca-cert-file or tls-ca-cert-dir")
     if parameters.cluster_enabled:
         problems += _broken_in_clusters(parameters)
     return problems
@@ -343,6 +346,10 @@ def _broken_in_clusters(parameters: Parameters) -> list[str]:
             problems.append(f"cluster-enabled needs a {name}; it is empty")
     if parameters.min_replicas_to_write:
         problems.append("min-replicas-to-write must be 0 in a cluster; use consistency-default")
+    if parameters.replicaof is not None:
+        problems.append("replicaof is not allowed with cluster-enabled or workers")
+    if parameters.tls_replication:
+        problems.append("tls-replication does not encrypt a cluster; use cluster-tls-cert-file")
     host = gossip_host(parameters)
     if not host:
         problems.append("cluster-enabled needs an address for other nodes: set gossip-bind")

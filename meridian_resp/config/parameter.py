@@ -45,6 +45,7 @@ class Section(enum.Enum):
     MEMORY = "Memory and eviction"
     CONSISTENCY = "Consistency"
     CLUSTER = "Cluster"
+    REPLICA = "Replica of another server"
     BACKGROUND = "Expiry and background work"
     OBSERVABILITY = "Log, slow log and events"
     ENCODINGS = "Encodings"

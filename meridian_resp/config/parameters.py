@@ -200,7 +200,7 @@ class Parameters(ProcessParameters):
         Section.LIMITS, "Seconds between two PINGs to Redis replicas.",
         aliases=("repl-ping-slave-period",))
     repl_timeout_s: int = integer("repl-timeout", 60, 1, (1 << 31) - 1, Section.LIMITS,
-        "Seconds for which a Redis replica may stop reading its snapshot.")
+        "Seconds for which a primary may be silent, or a replica may stop reading its snapshot.")
     repl_json: bool = switch("repl-json", False, Section.LIMITS,
         "All Redis replicas have RedisJSON. Otherwise they are refused while there is JSON.")
     repl_field_expiry: bool = switch("repl-field-expiry", False, Section.LIMITS,
@@ -460,7 +460,7 @@ class Parameters(ProcessParameters):
         "Secret that all nodes of the cluster share. Nodes without it are refused. It is needed"
         " with protected-mode or requirepass if other machines can reach the gossip port. CONFIG"
         " GET does not show it.",
-        change=Change.NEVER, visible=False, aliases=("masterauth", "primaryauth"),
+        change=Change.NEVER, visible=False,
     )
     cluster_announce_ip: str = row(
         "cluster-announce-ip", AddressType("ADDRESS"), "", Section.CLUSTER,

@@ -8,11 +8,11 @@ from __future__ import annotations
 import attrs
 
 from meridian_resp.config.parameter import Change, Section, integer, path
-from meridian_resp.config.user_parameters import UserParameters
+from meridian_resp.config.replica_parameters import ReplicaParameters
 
 
 @attrs.define(eq=False, kw_only=True)
-class ProcessParameters(UserParameters):
+class ProcessParameters(ReplicaParameters):
     workers: int = integer(
         "workers", 0, 0, 128, Section.CLUSTER,
         "Run this many nodes of a cluster behind one port, to use that many cores. They divide"

@@ -102,7 +102,7 @@ class Settings(Parameters):
     def shown(self, name: bytes) -> bytes | None:
         """The value as CONFIG GET returns it; None for unknown and hidden options."""
         parameter = find(name.decode("utf-8", "surrogateescape"))
-        if parameter is None or not parameter.visible:
+        if parameter is None or not self._is_visible(parameter):
             return None
         value = self._configured.get(parameter.attribute, self.value(parameter))
         text: str = parameter.type.format(value)
@@ -165,7 +165,7 @@ class Settings(Parameters):
         for name_given, value in pairs:
             name = name_given.decode("utf-8", "surrogateescape")
             parameter = find(name)
-            if parameter is None or not parameter.visible:
+            if parameter is None or not self._is_visible(parameter):
                 reason = reason_ignored(name)
                 if reason is None:
                     raise UnknownParameterError(name)
@@ -178,6 +178,10 @@ class Settings(Parameters):
             words = text.split(" ") if parameter.type.several else [text]
             requests.append(_Request(name=name.lower(), parameter=parameter, words=words))
         return requests
+
+    def _is_visible(self, parameter: Parameter) -> bool:
+        is_node_secret = self.cluster_enabled and parameter.name == "masterauth"
+        return parameter.visible and not is_node_secret
 
     def _is_changeable(self, parameter: Parameter) -> bool:
         if parameter.attribute in self._configured:

@@ -9,7 +9,7 @@ from typing import Final
 from cluster.identity import Endpoint, is_wildcard, parse_endpoint
 from cluster.membership.node_metadata import TEXT_CHARACTERS_MAX
 from cluster.transport.network import family_of, is_numeric, own_address_towards
-from meridian_resp.config.component_options import gossip_port, listening_endpoint
+from meridian_resp.config.component_options import gossip_port, listening_endpoint, node_secret
 from meridian_resp.config.parameters import Parameters
 from meridian_resp.config.settings import Settings
 from meridian_resp.config.sources import Origin
@@ -83,7 +83,7 @@ def become_worker(
         "wal-archive-dir": archive and os.path.join(archive, name),
         "node-name": f"{prefix}-{name}" if prefix else name,
         "seeds": tuple(dict.fromkeys(map(str, seeds))),
-        "cluster-secret": settings.cluster_secret or (secret if is_alone else b""),
+        "cluster-secret": node_secret(settings) or (secret if is_alone else b""),
         "cluster-replicas": 1 if is_alone and not is_chosen else settings.cluster_replicas,
         "cluster-bootstrap": may_form_alone and settings.workers == 1,
         # These stay as they are, but cannot change at run time.

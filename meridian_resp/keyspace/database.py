@@ -149,8 +149,11 @@ class Database:
 
     def expire(self, key: bytes, reason: Removed = EXPIRED) -> None:
         """Deletes an expired key by an effect of the running command, if writes are possible."""
-        if self.state.may_log and not self.state.is_paused:
-            self.state.pending.append((self, key, reason))
+        state = self.state
+        if state.may_log and not (
+            state.is_paused or (state.keeps_expired and state.keeps_expired())
+        ):
+            state.pending.append((self, key, reason))
 
     def get_string(self, key: bytes) -> bytes | None:
         """Returns the string at a key, or None.
@@ -233,7 +236,9 @@ class Database:
             state.jobs.changed(self, key)
             if state.on_fields_expired is not None:
                 state.on_fields_expired(self, key, fields)
-        if key in self.changed or (self.may_write(key) and not state.is_paused):
+        if key not in self.changed and state.keeps_expired and state.keeps_expired():
+            state.with_hidden_fields.add((self, key))
+        elif key in self.changed or (self.may_write(key) and not state.is_paused):
             state.counters.expired_fields += count - len(value)
             self.follow_expiries(key, entry)
             state.note_change(self, key)
@@ -463,8 +468,16 @@ class KeyspaceState:
         self.may_log = True
         #: During CLIENT PAUSE, expired keys are invisible but not deleted.
         self.is_paused = False
+        #: Only on a replica: whether the running command must leave expired keys to the primary.
+        self.keeps_expired: Callable[[], bool] | None = None
+        #: There, the cached hashes from which reads have removed expired fields.
+        self.with_hidden_fields: set[Place] = set()
         #: Set by DEBUG QUICKLIST-PACKED-THRESHOLD; see `write_entry`.
         self.list_threshold_bytes = 0
+        self._begin_changes()
+
+    def _begin_changes(self) -> None:
+        """Initializes what is recorded about changes."""
         #: Number of records written since the start, for SAVE and INFO.
         self.changes = 0
         #: Elements written since the reactor last ran the garbage collector.

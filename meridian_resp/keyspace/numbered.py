@@ -14,6 +14,7 @@ new keyspace id, and compaction drops the records of the old one.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from meridian_resp.keyspace.database import Database, KeyspaceState
@@ -22,13 +23,17 @@ from meridian_resp.keyspace.system_records import (
     COUNTS_KEY,
     KEYSPACES_KEY,
     LIBRARIES_KEY,
+    POSITION_KEY,
+    Position,
     decode_counts,
     decode_libraries,
     decode_number,
+    decode_position,
     encode_counts,
     encode_keyspaces,
     encode_libraries,
     encode_number,
+    encode_position,
     keyspace_ids,
 )
 from meridian_resp.keyspace.values import OVERHEAD_BYTES
@@ -73,9 +78,16 @@ class NumberedDatabases:
         self.ceiling = 0
         #: The code of function libraries by name. It is replaced, not changed in place.
         self.libraries: Mapping[str, bytes] = {}
+        #: None unless the data is a copy of a primary, and can continue with its stream.
+        self.position: Position | None = None
+        #: The databases into which a snapshot is being loaded (staging.py).
+        self.staged: list[Database] = []
         #: The state before this tick, for `undo_tick`.
         self._stored_counts: Mapping[int, tuple[int, int]] = {}
         self._stored_libraries: Mapping[str, bytes] = {}
+        self._stored_position: Position | None = None
+        #: The index of the position's record in `batch`.
+        self._position_at = 0
         self._next_keyspace_id = count
         self._undo: list[Callable[[], None]] = []
 
@@ -88,6 +100,8 @@ class NumberedDatabases:
         self._read_counts()
         record = self._state.store.get(LIBRARIES_KEY)
         self.libraries = {} if record is None else decode_libraries(record)
+        record = self._state.store.get(POSITION_KEY)
+        self.position = None if record is None else decode_position(record)
         record = self._state.store.get(CLOCK_KEY)
         self.ceiling = 0 if record is None else decode_number(record)
         self._state.version = self.ceiling
@@ -108,7 +122,7 @@ class NumberedDatabases:
     @property
     def live_keyspace_ids(self) -> frozenset[int]:
         """Keyspace ids whose records compaction must keep."""
-        return frozenset(database.keyspace_id for database in self.databases)
+        return frozenset(database.keyspace_id for database in (*self.databases, *self.staged))
 
     def forget_undivided(self) -> None:
         """Empties database 0 after a single server has become a cluster node.
@@ -162,6 +176,36 @@ class NumberedDatabases:
     def _libraries_record(self, libraries: Mapping[str, bytes]) -> bytes:
         self._state.version += 1
         return encode_libraries(self._state.version, libraries)
+
+    # --- the position of a replica ---
+
+    def set_position(self, position: Position) -> None:
+        """Replaces the position as part of this tick."""
+        before, self.position, entries = self.position, position, self.batch.entries
+        self._state.version += 1
+        entry = POSITION_KEY, encode_position(self._state.version, position)
+        if self._restore_position in self._undo:  # a tick needs only its last record
+            entries[self._position_at] = entry
+        else:
+            self._stored_position, self._position_at = before, len(entries)
+            self._undo.append(self._restore_position)
+            entries.append(entry)
+
+    def _restore_position(self) -> None:
+        self.position = self._stored_position
+
+    def drop_position(self) -> None:
+        """Deletes the position, and appends that to the log ahead of the writes of this tick.
+
+        Raises:
+            StorageError: the log could not be written, and nothing has changed.
+        """
+        if self.position is not None:
+            self._state.version += 1
+            batch = WriteBatch()
+            batch.put(POSITION_KEY, encode_position(self._state.version, None))
+            self._state.store.commit(batch)
+            self.position = None
 
     # --- the end of a tick ---
 
@@ -224,6 +268,21 @@ class NumberedDatabases:
         database.keyspace_id = self._next_keyspace_id
         self._next_keyspace_id += 1
         self._write_ids(database)
+
+    def reserve_ids(self) -> range:
+        """Returns an unused keyspace id for each database, as part of this tick."""
+        ids = range(self._next_keyspace_id, self._next_keyspace_id + len(self.databases))
+        self._next_keyspace_id = ids.stop
+        self._write_ids(self.databases[0])
+        return ids
+
+    def replace(self, others: list[Database]) -> None:
+        """Gives each database the records of another one, whose changes must be in the batch."""
+        for database, other in zip(self.databases, others, strict=True):
+            self._undo.append(partial(self._restore_id, database, database.keyspace_id))
+            self._restore_id(database, other.keyspace_id)
+            database.count, database.expiring = other.count, other.expiring
+        self._write_ids(self.databases[0])
 
     def swap(self, first: Database, second: Database) -> None:
         """Exchanges the contents of two databases."""

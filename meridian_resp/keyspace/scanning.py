@@ -216,7 +216,7 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
         key = _cached_key(database, rng)
     # If expired keys cannot be deleted, they would be visited again in every call.
     state = database.state
-    are_kept = state.is_paused or not state.may_log
+    are_kept = state.is_paused or not state.may_log or state.keeps_expired
     bound = EXAMINED_MAX if are_kept else None
     return _key_near(database, rng, 0, bound) if key is None else key
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
@@ -31,10 +31,31 @@ COUNTS_KEY: Final = system_key("counts")
 KEYSPACES_KEY: Final = system_key("keyspaces")
 CLOCK_KEY: Final = system_key("clock")
 LIBRARIES_KEY: Final = system_key("libraries")
+POSITION_KEY: Final = system_key("position")
 
 _count = struct.Struct(">IQQ")
 _number = struct.Struct(">Q")
 _id = struct.Struct(">I")
+
+
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """How much of the stream of a primary the data of a replica has.
+
+    Attributes:
+        history: the id of the stream.
+        database: the one that the stream has selected.
+        is_redis_8: the snapshot came from Redis 8 or later, whose JSON.DEL differs.
+    """
+
+    history: str
+    offset: Annotated[int, msgspec.Meta(ge=0)]
+    database: Annotated[int, msgspec.Meta(ge=0)]
+    is_redis_8: bool
+
+
+_position_decoder: msgspec.msgpack.Decoder[Position | None] = msgspec.msgpack.Decoder(
+    Position | None
+)
 
 
 def encode_counts(version: int, counts: Mapping[int, tuple[int, int]]) -> bytes:
@@ -102,6 +123,21 @@ def decode_libraries(record: bytes) -> dict[str, bytes]:
         raise CorruptionError("", None, f"the record of libraries is malformed: {error}") from None
 
 
+def encode_position(version: int, position: Position | None) -> bytes:
+    """Encodes a MessagePack array, or nil."""
+    return encode_record(Record(version, msgspec.msgpack.encode(position), Kind.SYSTEM))
+
+
+def decode_position(record: bytes) -> Position | None:
+    """Decodes a record of `encode_position`. Raises CorruptionError."""
+    try:
+        return _position_decoder.decode(_payload(record, 1))
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CorruptionError(
+            "", None, f"the record of the position is malformed: {error}"
+        ) from None
+
+
 def recount(store: Store) -> int:
     """Counts all keys again after some were lost; returns their number.
 
@@ -121,6 +157,8 @@ def recount(store: Store) -> int:
             counts[number] = keys + 1, expiring + (expiry_of(record) is not None)
     batch = WriteBatch()
     batch.put(COUNTS_KEY, encode_counts(version, counts))
+    if store.get(POSITION_KEY) is not None:  # a replica needs a snapshot to get the keys back
+        batch.put(POSITION_KEY, encode_position(version, None))
     store.commit(batch)
     return sum(keys for keys, _ in counts.values())
 

@@ -358,6 +358,13 @@ class Scripts:
         """Returns whether a script must not write. Raises CommandError if it must not run."""
         if ScriptFlag.NO_CLUSTER in flags and self._context.server.cluster is not None:
             raise CommandError(NOT_IN_CLUSTERS)
+        if self._settings.replicaof is not None and (
+            refusal := self._context.server.primary.refusal(
+                is_write=ScriptFlag.NO_WRITES not in flags,
+                allows_stale=ScriptFlag.ALLOW_STALE in flags,
+            )
+        ):
+            raise CommandError(refusal)
         if ScriptFlag.NO_WRITES in flags:
             return True
         if is_read_only:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from meridian_resp import errors
 from meridian_resp.session.registry import WRITING, CommandSpec, Flag
 from meridian_resp.session.runnable import AllowedCommands, Runnable
 from meridian_resp.session.session import ReplyMode, Session
@@ -40,11 +41,9 @@ def needs_memory(session: Session, spec: CommandSpec) -> bool:
     return Flag.DENYOOM in spec.flags
 
 
-def needs_replicas(session: Session, spec: CommandSpec) -> bool:
-    """Returns whether `min-replicas-to-write` applies. Scripts are checked when they write."""
-    if spec.name == "exec":
-        return any(Flag.WRITE in queued.flags for queued, _ in session.queue or ())
-    return Flag.WRITE in spec.flags
+def _runs_while_loading(spec: CommandSpec) -> bool:
+    """Unlike in Redis, REPLICAOF may end a load, because the old data is still there."""
+    return Flag.LOADING in spec.flags or spec.name in ("replicaof", "slaveof")
 
 
 class Conditions:
@@ -62,6 +61,9 @@ class Conditions:
         self.refusal: str | None = None
         #: Writes are refused because of `min-replicas-to-write`.
         self.lacks_replicas = False
+        #: `role_refusal` may return an error.
+        self.has_role_checks = False
+        self._is_replica = self._is_read_only = self._is_stale = self._is_loading = False
         self.monitors: list[Session] = []
         #: Consistency level of requests that name none.
         self.default_level = ""
@@ -98,6 +100,34 @@ class Conditions:
     def set_lacking_replicas(self, is_lacking: bool) -> None:
         self.lacks_replicas = is_lacking
         self._derive()
+
+    def set_replica(
+        self, *, is_replica: bool, is_read_only: bool, is_stale: bool, is_loading: bool
+    ) -> None:
+        """`is_stale`: the link is down, and reads are refused for that reason."""
+        self._is_replica, self._is_loading = is_replica, is_loading
+        self._is_read_only, self._is_stale = is_replica and is_read_only, is_replica and is_stale
+        self._derive()
+
+    def role_refusal(self, session: Session, spec: CommandSpec) -> str | None:
+        """Returns the error of a replica, or of a primary with too few replicas.
+
+        EXEC counts as its queued commands. Scripts are checked when they run.
+        """
+        specs = [queued for queued, _ in session.queue or ()] if spec.name == "exec" else [spec]
+        is_write = any(Flag.WRITE in one.flags for one in specs)
+        if is_write and self.lacks_replicas:
+            return errors.NO_REPLICAS
+        allows_stale = not self._is_stale or all(Flag.STALE in one.flags for one in specs)
+        refusal = self.replica_refusal(is_write=is_write, allows_stale=allows_stale)
+        if refusal is None and self._is_loading and not all(map(_runs_while_loading, specs)):
+            return errors.LOADING
+        return refusal
+
+    def replica_refusal(self, *, is_write: bool, allows_stale: bool) -> str | None:
+        if is_write and self._is_read_only:
+            return errors.READ_ONLY_REPLICA
+        return errors.PRIMARY_DOWN if self._is_stale and not allows_stale else None
 
     def set_busy(self, is_busy: bool) -> None:
         """Sets whether most commands are refused, because a long script is running."""
@@ -180,9 +210,10 @@ class Conditions:
         return bool(runnable.spec.flags & WRITING)
 
     def _derive(self) -> None:
+        self.has_role_checks = self.lacks_replicas or self._is_replica
         self.is_plain = not (
             self.refusal is not None
-            or self.lacks_replicas
+            or self.has_role_checks
             or self.is_busy
             or self.is_starting
             or self.is_out_of_memory

@@ -27,13 +27,7 @@ from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
-from meridian_resp.server.conditions import (
-    Conditions,
-    has_writes,
-    needs_map,
-    needs_memory,
-    needs_replicas,
-)
+from meridian_resp.server.conditions import Conditions, has_writes, needs_map, needs_memory
 from meridian_resp.server.no_touch import run_without_touch
 from meridian_resp.session.outcomes import (
     Later,
@@ -387,8 +381,10 @@ class Dispatcher:
         ):
             text = errors.writes_refused(self._conditions.refusal)
             return self._refuse(session, runnable, text)
-        if self._conditions.lacks_replicas and needs_replicas(session, spec):
-            return self._refuse(session, runnable, errors.NO_REPLICAS)
+        if self._conditions.has_role_checks and (
+            text := self._conditions.role_refusal(session, spec)
+        ):
+            return self._refuse(session, runnable, text)
         if session.protocol == 2 and session.is_subscriber and not _is_for_subscribers(spec):
             return self._refuse(session, runnable, errors.not_for_subscribers(runnable.name))
         if self._conditions.is_busy and Flag.ALLOW_BUSY not in spec.flags:

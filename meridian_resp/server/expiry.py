@@ -101,6 +101,11 @@ class Expiry:
         deadline = started + CYCLE_S * share
         keyspace = self._keyspace
         self._reactor.begin_tick()
+        if keyspace.state.keeps_expired:  # the indexes stay as they are until a promotion
+            has_more = keyspace.large.clean_up()
+            if keyspace.has_changes:
+                self._reactor.end_tick()
+            return has_more
         has_fields = self._hash or keyspace.state.field_index.has_due(keyspace.state.now_ms)
         keys_deadline = (started + deadline) / 2 if has_fields else deadline
         due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)

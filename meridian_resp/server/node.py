@@ -45,8 +45,10 @@ from meridian_resp.server.late_replies import LateReplies
 from meridian_resp.server.listeners import Listeners
 from meridian_resp.server.long_commands import LongCommands
 from meridian_resp.server.output import Output
+from meridian_resp.server.primary_link import PrimaryLink
 from meridian_resp.server.reactor import Reactor
 from meridian_resp.server.redis_replicas import RedisReplicas
+from meridian_resp.server.replaying import Replaying
 from meridian_resp.server.saving import Saving
 from meridian_resp.server.script_calls import ScriptCalls
 from meridian_resp.server.sessions import Sessions
@@ -94,6 +96,9 @@ def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
         cache_bytes_max=settings.share(settings.cache_size_mb << 20),
     )
     keyspace.open(now_ms)
+    if settings.replicaof is None and keyspace.numbered.position is not None:
+        logger.warning("This server was a replica. Without the option replicaof it accepts writes")
+        keyspace.numbered.drop_position()
     return keyspace
 
 
@@ -279,6 +284,13 @@ class Node:
             self.context, self.runnables, self.conditions, self.engine, self.reactor, self.output,
             self.backups, self.run_id,
         )  # fmt: skip
+        replaying = Replaying(
+            self.context, self.conditions, self.dispatcher, self.engine, self.reactor, self.output
+        )
+        self.primary: PrimaryLink = PrimaryLink(
+            self.context, self.conditions, self.engine, replaying, self.redis_replicas,
+            self._take_memory_limit,
+        )  # fmt: skip
 
     def _follow_settings(self) -> None:
         """Applies settings now and whenever CONFIG SET changes them."""
@@ -320,7 +332,8 @@ class Node:
 
     def _take_memory_limit(self) -> None:
         settings, limit = self.settings, self.keyspace.memory_limit
-        limit.set(settings.share(settings.maxmemory_bytes), settings.maxmemory_policy)
+        bytes_max = 0 if settings.replicaof else settings.maxmemory_bytes  # the primary evicts
+        limit.set(settings.share(bytes_max), settings.maxmemory_policy)
         self.dispatcher.follow_memory()
         self.value_loading.wake()
 
@@ -355,6 +368,7 @@ class Node:
             await nursery.start(self.saving.run)
             nursery.start_soon(self.backups.run)
             nursery.start_soon(self.redis_replicas.run)
+            nursery.start_soon(self.primary.run)
             nursery.start_soon(self.expiry.run)
             nursery.start_soon(self.value_loading.run)
             nursery.start_soon(self.beats.run)
@@ -429,6 +443,7 @@ class Node:
         self.listeners.close_stalled()
         self.output.close_slow(now_s)
         self.redis_replicas.beat(now_s)
+        self.primary.beat()
         limit_s = self.settings.timeout_s
         if limit_s:
             for session in list(self.registry.all()):
@@ -508,6 +523,10 @@ class Node:
             wait.refusal = self.accounting.count_error(refusal)
         return True
 
+    def end_blocking(self, session: Session, refusal: str) -> None:
+        if self.unblock(session, refusal) and session not in self.long_commands.waits:
+            self.output.close_after_output(session, "the role of the server has changed")
+
     def _end_wait_for_keys(self, session: Session, refusal: str | None) -> bool:
         if self.dispatcher.unblock(session, refusal):
             return True
@@ -560,10 +579,11 @@ class Node:
         if self.serving is not None:
             gathering = self.serving.gathering
             return await gathering.wait_copies(session, wanted, timeout, is_fsynced=is_fsynced)
+        if not is_fsynced:
+            return 1 + await self.redis_replicas.wait_acknowledged(wanted - 1, timeout)
         copies = 0
         with timeout:
-            if is_fsynced:
-                await self.engine.sync()
+            await self.engine.sync()
             copies = 1
             if wanted > copies:
                 await trio.sleep_forever()

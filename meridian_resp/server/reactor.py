@@ -118,6 +118,8 @@ class Reactor:
         self.waits_for_sync = False
         #: `Keyspace.commit`, or a function that calls it while there are Redis replicas.
         self.commit_keyspace = self._keyspace.commit
+        #: Set when a tick is undone, to the reason.
+        self.failure = ""
 
     # --- the loop ---
 
@@ -361,7 +363,7 @@ class Reactor:
     def _fail_tick(self, failure: StorageError) -> None:
         """Replaces all replies of the tick by errors. The keyspace has already undone it."""
         logger.error("The last commands were not logged, and were undone: %s", failure)
-        refusal = error(append_failed(failure))
+        refusal, self.failure = error(append_failed(failure)), str(failure)
         self._long_commands.fail_tick(refusal)
         for session in self._dispatcher.new_readers:  # `$` may stand for an undone entry
             self._dispatcher.unblock(session, append_failed(failure))

@@ -54,6 +54,8 @@ _KEEPALIVE_S: Final = 1.0
 _PSYNC_GAP_S: Final = 1.0
 _REFUSAL_GAP_S: Final = 5.0
 _PING: Final = bulks([b"PING"])
+_GET_ACKNOWLEDGEMENT: Final = bulks([b"REPLCONF", b"GETACK", b"*"])
+_NO_CHAIN: Final = "NOMASTERLINK This server is a replica itself. Connect to its primary"
 _NO_STREAM: Final = (
     "ERR A cluster node sends a snapshot of its slots, but no stream of writes. Stop the programs"
     " that write, then use meridian-ctl export or redis-cli --cluster backup"
@@ -116,6 +118,9 @@ class RedisReplicas:
         self._wakeup = Wakeup()
         #: The replicas that get the ticks. The stream runs while there are some.
         self._followers: list[_Replica] = []
+        #: The offsets after the last write, and after the last REPLCONF GETACK.
+        self._written_offset, self._asked_offset = 0, -1
+        self._acknowledged = trio.Event()
         self._pinged_at_s = self._next_psync_s = 0.0
         #: In a cluster, the slots that this node leads, and since when.
         self._led, self._led_since_s = SlotSet(), 0.0
@@ -132,6 +137,8 @@ class RedisReplicas:
     def attach(self, session: Session, state: ReplicaState) -> None:
         if len(self._replicas) >= REPLICAS_MAX:
             raise CommandError(f"TRYAGAIN This server has {REPLICAS_MAX} replicas already")
+        if self._context.settings.replicaof is not None and not state.is_rdb_only:
+            raise CommandError(_NO_CHAIN)
         is_in_cluster = self._context.server.cluster is not None
         # Redis sends SYNC after a refused PSYNC.
         if is_in_cluster and (state.is_psync or state.is_server) and not state.is_rdb_only:
@@ -146,6 +153,32 @@ class RedisReplicas:
         self.full_syncs += 1
         self._new.append(replica)
         self._wakeup.ring()
+
+    def note_acknowledgement(self) -> None:
+        self._acknowledged.set()
+        self._acknowledged = trio.Event()
+
+    async def wait_acknowledged(self, wanted: int, timeout: trio.CancelScope) -> int:
+        """Waits until this many replicas have all committed writes; returns how many have."""
+        # A replica may acknowledge 0 before it has loaded its file.
+        offset = max(self._written_offset, 1)
+
+        def count() -> int:
+            states = [one.state for one in self._followers if one.state.is_online]
+            return sum([state.offset >= offset for state in states])
+
+        if self._followers and count() < wanted and self._asked_offset != self.offset:
+            self._publish(_GET_ACKNOWLEDGEMENT)
+            self._asked_offset = self.offset
+            self._output.request_tick()
+        with timeout:
+            while count() < wanted:
+                await self._acknowledged.wait()
+        return count()
+
+    def disconnect_all(self, reason: str) -> None:
+        for replica in self._replicas.values():
+            self._disconnect(replica, reason)
 
     def forget(self, session: Session) -> None:
         """Must be called when a session is closed."""
@@ -164,7 +197,9 @@ class RedisReplicas:
             raise ValueRefusedError("it must be 0 in a cluster; use consistency-default")
         states = [replica.state for replica in self._followers if replica.state.is_online]
         count = sum([int(now_s - state.acknowledged_at_s) <= lag_s for state in states])
-        self._conditions.set_lacking_replicas(count < wanted and lag_s > 0)
+        self._conditions.set_lacking_replicas(
+            count < wanted and lag_s > 0 and not settings.replicaof
+        )
 
     # --- the stream ---
 
@@ -199,6 +234,7 @@ class RedisReplicas:
                 self._disconnect(replica, tick.failure)
         elif tick.pieces:
             self._publish(b"".join(tick.pieces), tick)
+            self._written_offset = self.offset
         return log_offset
 
     def _publish(self, data: bytes, tick: Tick | None = None) -> None:
@@ -215,7 +251,9 @@ class RedisReplicas:
 
     def _check_extensions(self, replica: _Replica) -> None:
         """A Redis replica skips a command that it does not have, but refuses such a file."""
-        if (replica.state.is_psync or replica.state.is_server) and replica.known is not None:
+        state = replica.state
+        may_skip = (state.is_psync or state.is_server) and not state.has_all_types
+        if may_skip and replica.known is not None:
             for extension in replica.needed - replica.known:
                 self._disconnect(replica, f"it needs a new snapshot with {extension.value}")
 
@@ -230,7 +268,9 @@ class RedisReplicas:
             Extension.FIELD_EXPIRY: ("repl-field-expiry", settings.repl_field_expiry),
         }
         for _ in file.measure():
-            for extension in file.extensions if state.is_server else ():
+            for extension in (
+                file.extensions if state.is_server and not state.has_all_types else ()
+            ):
                 name, is_allowed = options[extension]
                 if not is_allowed:
                     self._next_psync_s = self._monotonic() + _REFUSAL_GAP_S

@@ -36,6 +36,7 @@ UNKNOWN: Final = "ERR Unknown Redis command called from script"
 WRONG_ARGUMENTS: Final = "ERR Wrong number of args calling Redis command from script"
 NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
+STALE: Final = "ERR Can not execute the command on a stale replica"
 WAITS: Final = "ERR This command must wait, which is not possible in a script"
 
 #: While `Conditions.is_plain` is true, the SLOWLOG threshold is at least this high. Scripts that
@@ -215,8 +216,11 @@ class ScriptCalls:
         refusal = self._conditions.refusal
         if refusal is not None and runnable.is_write and not run.has_written:
             return errors.writes_refused(refusal)
-        if self._conditions.lacks_replicas and runnable.is_write:
-            return errors.NO_REPLICAS
+        if self._conditions.has_role_checks and (
+            refusal := self._conditions.role_refusal(self._session, runnable.spec)
+        ):
+            is_declared = refusal == errors.PRIMARY_DOWN and run.script.flags is not None
+            return STALE if is_declared else refusal
         if self._router is not None:
             try:
                 self._router.check_call(self._client, runnable.spec, arguments, self._slot)

@@ -67,7 +67,27 @@ def load_context(settings: Settings) -> ssl.SSLContext:
     Raises:
         OSError: an option or a file is missing or invalid. The message names it.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = _new_context(ssl.PROTOCOL_TLS_SERVER, settings)
+    _load_certificate(context, settings)
+    _load_authorities(context, settings)
+    return context
+
+
+def load_replica_context(settings: Settings) -> ssl.SSLContext:
+    """Like `load_context`, for the link to a primary. As in Redis, its name is not checked."""
+    if not (settings.tls_ca_cert_file or settings.tls_ca_cert_dir):
+        raise OSError("tls-replication needs tls-ca-cert-file or tls-ca-cert-dir")
+    context = _new_context(ssl.PROTOCOL_TLS_CLIENT, settings)
+    context.check_hostname = False
+    if settings.tls_cert_file:
+        _load_certificate(context, settings)
+    _load_authorities(context, settings)
+    context.verify_mode = ssl.CERT_REQUIRED
+    return context
+
+
+def _new_context(protocol: int, settings: Settings) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.minimum_version, context.maximum_version = _version_range(settings.tls_protocols)
     if settings.tls_ciphers:
@@ -75,8 +95,6 @@ def load_context(settings: Settings) -> ssl.SSLContext:
             context.set_ciphers(settings.tls_ciphers)
         except (ssl.SSLError, ValueError):
             raise OSError(f"tls-ciphers selects no cipher: {settings.tls_ciphers}") from None
-    _load_certificate(context, settings)
-    _load_authorities(context, settings)
     return context
 
 

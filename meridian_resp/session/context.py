@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.access_log import AccessLog
     from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus, SlotMarks
     from meridian_resp.session.latency import LatencyMonitor
+    from meridian_resp.session.primary_port import PrimaryPort
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.registry import CommandSpec, CommandTable
     from meridian_resp.session.script_port import FunctionPort, ScriptPort
@@ -72,6 +73,9 @@ class ReplicaPort(Protocol):
     def attach(self, session: Session, state: ReplicaState) -> None:
         """Makes a client without unsent replies a replica. Raises CommandError."""
 
+    def note_acknowledgement(self) -> None:
+        """Must be called when a replica has acknowledged an offset."""
+
 
 class ServerPort(Protocol):
     """The functions of the server for commands."""
@@ -99,6 +103,10 @@ class ServerPort(Protocol):
     @property
     def redis_replicas(self) -> ReplicaPort:
         """The replicas in the sense of Redis, which are not nodes of a cluster."""
+
+    @property
+    def primary(self) -> PrimaryPort:
+        """The server of which this one is a replica, if any."""
 
     @property
     def notifications(self) -> MissObserver:
@@ -136,6 +144,9 @@ class ServerPort(Protocol):
 
         Returns False if the client is not blocked.
         """
+
+    def end_blocking(self, session: Session, refusal: str) -> None:
+        """Like `unblock` with an error. A client that waits for keys is then closed."""
 
     def add_monitor(self, session: Session) -> None:
         """Sends every command from now on to this client (MONITOR)."""

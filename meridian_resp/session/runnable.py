@@ -31,7 +31,7 @@ Duration = tuple["Runnable", int, float]
 #: Commands that always run on the gated path (server/dispatch.py).
 _NEVER_PLAIN: Final = frozenset(
     {"quit", "reset", "consistency", "exec", "multi", "monitor", "select", "auth", "hello"}
-    | {"subscribe", "psubscribe", "ssubscribe"}
+    | {"subscribe", "psubscribe", "ssubscribe", "replicaof", "slaveof"}
 )
 
 

@@ -115,6 +115,7 @@ class ReplicaState:
     Attributes:
         host, port: where it says that it listens.
         is_server: it has sent a port, as Redis does, so the file replaces its data.
+        has_all_types: it is a Meridian server, so it can load every value.
         is_rdb_only: it wants no commands after the RDB file.
         is_online: it has got the file.
         offset: the last one that it has acknowledged.
@@ -124,6 +125,7 @@ class ReplicaState:
     port: int = 0
     is_server: bool = False
     is_psync: bool = False
+    has_all_types: bool = False
     is_rdb_only: bool = False
     wants_keys: bool = True
     wants_functions: bool = True

@@ -1,13 +1,14 @@
-"""SYNC, PSYNC and REPLCONF, with which a Redis replica or redis-cli asks for all data."""
+"""REPLICAOF, and the commands with which a replica or redis-cli asks for all data."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument, shown
+from meridian_resp.config.replica_parameters import PORT_MAX, Primary, is_host
 from meridian_resp.errors import NOT_IN_MULTI, SYNTAX, CommandError
 from meridian_resp.protocol.numbers import parse_int64
-from meridian_resp.protocol.replies import OK, Reply
+from meridian_resp.protocol.replies import OK, Reply, simple
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.session.replies import PushedMessage
@@ -20,6 +21,49 @@ if TYPE_CHECKING:
 _NO_REPLY: Final = PushedMessage(b"")
 _SYNCING: Final = Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_ASYNC_LOADING | Flag.NO_MULTI
 _HOST_BYTES_MAX: Final = 255
+#: The capability that a Meridian replica announces.
+ALL_TYPES: Final = b"meridian"
+_FOLLOWING: Final = Flag.ADMIN | Flag.NOSCRIPT | Flag.STALE | Flag.NO_ASYNC_LOADING
+_PRIMARY: Final = Argument("args", "oneof", arguments=(
+    Argument("host-port", "block", arguments=(Argument("host"), Argument("port", "integer"))),
+    Argument("no-one", "block", arguments=(
+        Argument("no", "pure-token", token="NO"), Argument("one", "pure-token", token="ONE"),
+    )),
+))  # fmt: skip
+
+
+@command(
+    "REPLICAOF", arity=3, flags=_FOLLOWING, group=Group.SERVER, since="5.0.0",
+    summary="Makes this server a replica of another one, or a primary again.", complexity="O(1)",
+    arguments=[_PRIMARY],
+)  # fmt: skip
+@command(
+    "SLAVEOF", arity=3, flags=_FOLLOWING, group=Group.SERVER, since="1.0.0",
+    summary="The former name of REPLICAOF.", complexity="O(1)", arguments=[_PRIMARY],
+    documentation_flags=["deprecated"], deprecated_since="5.0.0", replaced_by="`REPLICAOF`",
+)  # fmt: skip
+def replicaof(context: Context, arguments: list[bytes]) -> Reply:
+    """REPLICAOF host port | NO ONE."""
+    if context.settings.workers:
+        raise CommandError("ERR REPLICAOF not allowed with the option workers.")
+    if context.server.cluster is not None:
+        raise CommandError("ERR REPLICAOF not allowed in cluster mode.")
+    host, current = arguments[1].decode("latin-1"), context.settings.replicaof
+    if (host.lower(), arguments[2].lower()) == ("no", b"one"):
+        if current is not None:
+            context.server.primary.follow(None)
+        return OK
+    if context.session.is_replica:
+        raise CommandError("ERR Command is not valid when client is a replica.")
+    port = parse_int64(arguments[2])
+    if port is None or not 0 <= port <= PORT_MAX:
+        raise CommandError("ERR Invalid master port")
+    if not is_host(host):
+        raise CommandError("ERR Invalid master host")
+    if current is not None and (current.host.lower(), current.port) == (host.lower(), port):
+        return simple("OK Already connected to specified master")
+    context.server.primary.follow(Primary(host, port))
+    return OK
 
 
 @command(
@@ -75,6 +119,7 @@ def replconf(context: Context, arguments: list[bytes]) -> Reply:
         if name == b"ack" and session.is_replica and (offset := parse_int64(value)) is not None:
             state.offset = max(state.offset, offset)
             state.acknowledged_at_s = context.server.monotonic()
+            context.server.redis_replicas.note_acknowledgement()
         if name in (b"ack", b"getack"):
             return _NO_REPLY
         _set_option(state, given, value)
@@ -102,5 +147,7 @@ def _set_option(state: ReplicaState, given: bytes, value: bytes) -> None:
             if word.lower() != b"functions":
                 raise CommandError(f"ERR Unsupported rdb-filter-only option: {shown(word)}")
         state.wants_keys, state.wants_functions = False, bool(value.split())
-    elif name != b"capa":  # every client accepts a file whose length comes first
+    elif name == b"capa":  # every client accepts a file whose length comes first
+        state.has_all_types |= value == ALL_TYPES
+    else:
         raise CommandError(f"ERR Unrecognized REPLCONF option: {shown(given)}")

@@ -38,6 +38,16 @@ class NoReplicas:
         return []
 
 
+class NoPrimary:
+    """`PrimaryPort` for tests of commands."""
+
+    def status(self) -> None:
+        return None
+
+    def disconnect(self) -> bool:
+        return False
+
+
 class FakeServer:
     """`ServerPort` for tests: its clients are a list, its answers are attributes."""
 
@@ -50,6 +60,7 @@ class FakeServer:
         self.is_in_transaction = False
         self.scripts = NoScripts()
         self.redis_replicas = NoReplicas()
+        self.primary = NoPrimary()
         self.cluster: ClusterPort | None = None
         self.slot_marks = SlotMarks()
         self.cluster_events: list[Event] = []

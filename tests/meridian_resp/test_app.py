@@ -54,9 +54,9 @@ def test_renamed_commands() -> None:
 
 
 def test_commands_that_do_not_exist_yet_can_be_disabled(caplog: pytest.LogCaptureFixture) -> None:
-    disabled = (CommandRename(b"SLAVEOF", b""), CommandRename(b"FLUSHALL", b""))
+    disabled = (CommandRename(b"FAILOVER", b""), CommandRename(b"FLUSHALL", b""))
     assert renamed_table(disabled).find(b"flushall") is None
-    assert "no command SLAVEOF" in caplog.text
+    assert "no command FAILOVER" in caplog.text
     with pytest.raises(ValueError, match="flushal"):
         renamed_table([CommandRename(b"FLUSHAL", b"")])
 

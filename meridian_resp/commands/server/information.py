@@ -18,6 +18,7 @@ from meridian_resp.commands.server.server import replicas_of
 from meridian_resp.config.choices import Supervision
 from meridian_resp.protocol.replies import Reply, Verbatim
 from meridian_resp.session.handlers import command
+from meridian_resp.session.primary_port import LinkState, LinkStatus
 from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ def gather(context: Context) -> InfoState:
         ),
         system=f"{system.sysname} {system.release} {system.machine}",
         replicas=replicas_of(context),
+        link=server.primary.status(),
         stream_id=server.redis_replicas.identifier,
         stream_offset=server.redis_replicas.offset,
         full_syncs=server.redis_replicas.full_syncs,
@@ -93,6 +95,7 @@ class InfoState:
     system: str
     executable: str
     replicas: Sequence[ReplicaState] = ()
+    link: LinkStatus | None = None
     stream_id: str = ""
     stream_offset: int = 0
     full_syncs: int = 0
@@ -220,7 +223,7 @@ def _persistence(state: InfoState) -> Fields:
     tables = sum([level.tables for level in storage.levels])
     table_bytes = sum([level.bytes for level in storage.levels])
     return [
-        ("loading", 0),
+        ("loading", int(state.link is not None and state.link.state is LinkState.LOADING)),
         ("async_loading", 0),
         ("rdb_changes_since_last_save", state.server.changes_since_save),
         ("rdb_bgsave_in_progress", int(state.is_saving)),
@@ -308,19 +311,48 @@ def _replication(state: InfoState) -> Fields:
         )
         for index, one in enumerate(state.replicas)
     ]
+    link = state.link
     return [
-        ("role", "master"),
+        ("role", "master" if link is None else "slave"),
+        *(() if link is None else _link(link, state.settings)),
         ("connected_slaves", len(replicas)),
         *replicas,
         ("master_failover_state", "no-failover"),
-        ("master_replid", state.stream_id),
+        ("master_replid", (link and link.history) or state.stream_id),
         ("master_replid2", "0" * 40),
-        ("master_repl_offset", state.stream_offset),
+        ("master_repl_offset", state.stream_offset if link is None else link.offset),
         ("second_repl_offset", -1),
         ("repl_backlog_active", 0),
         ("repl_backlog_size", 0),
         ("repl_backlog_first_byte_offset", 0),
         ("repl_backlog_histlen", 0),
+    ]
+
+
+def _link(link: LinkStatus, settings: Settings) -> Fields:
+    is_up = link.state is LinkState.CONNECTED
+    is_syncing = link.state in (LinkState.SYNC, LinkState.LOADING)
+    transfer: Fields = [
+        ("master_sync_total_bytes", link.snapshot_bytes),
+        ("master_sync_read_bytes", link.downloaded_bytes),
+        ("master_sync_left_bytes", link.snapshot_bytes - link.downloaded_bytes),
+        ("master_sync_perc", f"{_percent(link.downloaded_bytes, link.snapshot_bytes):.2f}"),
+        ("master_sync_last_io_seconds_ago", link.silent_s),
+    ]
+    return [
+        ("master_host", link.primary.host),
+        ("master_port", link.primary.port),
+        ("master_link_status", "up" if is_up else "down"),
+        ("master_last_io_seconds_ago", link.silent_s if is_up else -1),
+        ("master_sync_in_progress", int(is_syncing)),
+        ("slave_read_repl_offset", link.received_offset),
+        ("slave_repl_offset", link.offset),
+        *(transfer if is_syncing else ()),
+        *(() if is_up else [("master_link_down_since_seconds", link.down_s)]),
+        ("slave_priority", link.priority),
+        ("slave_read_only", int(settings.replica_read_only)),
+        ("replica_announced", int(link.is_announced)),
+        ("meridian_link_error", link.problem),
     ]
 
 

@@ -23,12 +23,22 @@ from meridian_resp.protocol.replies import (
 )
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Outcome
+from meridian_resp.session.primary_port import LinkState
 from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.session.session import ReplicaState
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
+_WAIT_ON_REPLICA = (
+    "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a"
+    " replica is configured to be writable (which is not the default) writes to replicas are just"
+    " local and are not propagated."
+)
+_WAITAOF_ON_REPLICA = (
+    "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas"
+    " are just local and are not propagated."
+)
 FIGURE = r"""
             .   .-'''-.   .
          .   .'  .-|-.  '.   .
@@ -57,7 +67,12 @@ def time(context: Context, arguments: list[bytes]) -> Reply:
     complexity="O(1)", categories=["@admin", "@dangerous"],
 )  # fmt: skip
 def role(context: Context, arguments: list[bytes]) -> Reply:
-    """ROLE: always a master."""
+    """ROLE."""
+    if (link := context.server.primary.status()) is not None:
+        state = LinkState.SYNC if link.state is LinkState.LOADING else link.state
+        offset = link.offset if state is LinkState.CONNECTED else -1
+        address = text(link.primary.host), integer(link.primary.port)
+        return array([text("slave"), *address, text(state.value), integer(offset)])
     replicas = [
         bulks([replica.host.encode(), b"%d" % replica.port, b"%d" % replica.offset])
         for replica in replicas_of(context)
@@ -102,6 +117,8 @@ def _connected_nodes(context: Context) -> list[tuple[str, int]]:
 )  # fmt: skip
 def wait(context: Context, arguments: list[bytes]) -> Outcome:
     """WAIT numreplicas timeout: how many replicas besides the leader have confirmed the writes."""
+    if context.settings.replicaof is not None:
+        raise CommandError(_WAIT_ON_REPLICA)
     wanted, timeout_s = integer_argument(arguments[1]), _timeout_s(arguments[2])
     server, session = context.server, context.session
     if wanted <= 0 or server.is_in_transaction:
@@ -122,6 +139,8 @@ def wait(context: Context, arguments: list[bytes]) -> Outcome:
 )  # fmt: skip
 def waitaof(context: Context, arguments: list[bytes]) -> Outcome:
     """WAITAOF numlocal numreplicas timeout: the first fsynced copy counts as the local one."""
+    if context.settings.replicaof is not None:
+        raise CommandError(_WAITAOF_ON_REPLICA)
     local = integer_argument(arguments[1])
     if local not in (0, 1):
         raise CommandError("ERR value is out of range, value must between 0 and 1")

@@ -125,7 +125,7 @@ def hexpire(context: Context, arguments: list[bytes]) -> Reply:
     at_ms = _time(context, arguments, _OPTION_OF[arguments[0].upper()], arguments[2])
     start = 4 if condition in (b"NX", b"XX", b"GT", b"LT") else 3
     fields = _fields(arguments, start, "ERR Parameter `numFields` should be greater than 0")
-    is_past = at_ms <= context.now_ms
+    is_past = at_ms <= context.keyspace.state.now_ms
     changed: dict[bytes, int] = {}
     results = []
     for field in fields:
@@ -226,7 +226,7 @@ def hgetex(context: Context, arguments: list[bytes]) -> Reply:
         at_ms = _time(context, arguments, option, arguments[3])
         fields = _fields(arguments, 4)
         _expire(context, key, [field for field in fields if field in current.fields], at_ms)
-        return _values(current, fields, are_deleted=at_ms <= context.now_ms)
+        return _values(current, fields, are_deleted=at_ms <= context.keyspace.state.now_ms)
     fields = _fields(arguments, 3 if option == b"PERSIST" else 2)
     if option == b"PERSIST":
         _update(context, key, {}, {field: 0 for field in fields if current.expiry_ms(field)})
@@ -282,7 +282,7 @@ def hsetex(context: Context, arguments: list[bytes]) -> Reply:
         present = 0 if current is None else sum([field in current.fields for field in values])
         if present != (len(values) if condition == b"FXX" else 0):
             return ZERO
-    if option in EXPIRY_UNITS and at_ms <= context.now_ms:
+    if option in EXPIRY_UNITS and at_ms <= context.keyspace.state.now_ms:
         _update(context, key, values, {})
         _delete(context, key, list(values))
     else:
@@ -348,7 +348,7 @@ def _time(context: Context, arguments: list[bytes], option: bytes, text: bytes) 
 
 
 def _expire(context: Context, key: bytes, fields: list[bytes], at_ms: int) -> None:
-    if at_ms <= context.now_ms:
+    if at_ms <= context.keyspace.state.now_ms:
         _delete(context, key, fields)
     else:
         _update(context, key, {}, dict.fromkeys(fields, at_ms))

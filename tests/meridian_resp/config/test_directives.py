@@ -55,11 +55,8 @@ def test_case_does_not_matter() -> None:
 @pytest.mark.parametrize(
     ("name", "arguments"),
     [
-        ("TLS-REPLICATION", ("yes",)),
         ("tls-ciphersuites", ("TLS_AES_256_GCM_SHA384",)),
-        ("tls-cluster", ("yes",)),
-        ("replicaof", ("db1", "6379")),
-        ("slaveof", ("db1", "6379")),
+        ("TLS-CLUSTER", ("yes",)),
         ("sentinel", ("monitor", "mymaster", "127.0.0.1", "6379", "2")),
     ],
 )
@@ -72,9 +69,7 @@ def test_protection_that_is_not_supported_is_refused(
 @pytest.mark.parametrize(
     ("name", "arguments"),
     [
-        ("tls-replication", ("no",)),
         ("tls-cluster", ("no",)),
-        ("replicaof", ("no", "one")),
         ("dbfilename", ("dump.rdb",)),
     ],
 )
@@ -122,4 +117,4 @@ def test_other_unknown_names_resemble_nothing(name: str) -> None:
 
 
 def test_harmless_values_are_accepted_in_any_case() -> None:
-    assert reason_refused("REPLICAOF", ["NO", "ONE"]) is None
+    assert reason_refused("TLS-CLUSTER", ["NO"]) is None

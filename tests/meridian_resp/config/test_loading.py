@@ -199,7 +199,7 @@ def test_options_without_effect_warn_unless_at_their_default() -> None:
 @pytest.mark.parametrize(
     ("text", "problems", "unknown", "remarks"),
     [
-        ("replicaof db1 6379\n", 1, 0, 0),
+        ("tls-cluster yes\n", 1, 0, 0),
         ("requirepas x\n", 1, 0, 0),
         ("dbfilename x\n", 0, 0, 1),
         ("dbfilenam x\n", 0, 1, 0),

@@ -41,7 +41,7 @@ def test_values_are_shown_by_name_and_alias() -> None:
     assert settings.shown(b"hash-max-ziplist-entries") == b"512"
     assert settings.shown(b"nothing") is None
     hidden = {name for name in names() if settings.shown(name.encode()) is None}
-    assert hidden == {"rename-command", "user", "cluster-secret", "masterauth", "primaryauth"}
+    assert hidden == {"rename-command", "user", "cluster-secret"}
     assert {name.decode() for name in SHOWN_NAMES} == set(names()) - hidden
 
 

@@ -37,7 +37,8 @@ NAMES = [
         "cache-size-mb", "consistency-default", "cluster-redirects", "cluster-forward-timeout",
         "port", "bind", "cluster-announce-ip", "write-quorum", "read-quorum",
         "transfer-throughput-mb", "repair-interval", "transaction-size-max-bytes", "tls-port",
-        "repl-json", "repl-field-expiry",
+        "repl-json", "repl-field-expiry", "primaryauth", "primaryuser", "replica-backlog-max",
+        "tls-replication", "replica-announce-ip", "slave-announce-ip",
     }
 ]  # fmt: skip
 VALUES = st.one_of(
