@@ -50,7 +50,7 @@ GENERIC = (
 SERVER = (
     "bgsave", "command", "config", "debug", "info", "lastsave", "latency", "memory", "monitor",
     "save", "shutdown", "slowlog", "time", "acl", "sync", "psync", "replconf", "replicaof",
-    "slaveof",
+    "slaveof", "bgrewriteaof",
 )  # fmt: skip
 CLUSTER = ("cluster", "asking", "readonly", "readwrite")
 PUBSUB = (

@@ -217,7 +217,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "save",
-        "SAVE, BGSAVE, LASTSAVE",
+        "SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE",
         "writes an RDB file",
         "writes all data into tables, but no RDB file; an error if the data directory holds an "
         "RDB or AOF file of Redis",

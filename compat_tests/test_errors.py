@@ -26,7 +26,7 @@ ARGUMENTS_BEYOND = 3
 UNSAFE = frozenset(
     {"quit", "monitor", "shutdown", "debug", "reset", "hello", "multi", "exec", "discard"}
     | {"client|reply", "client|pause", "client|kill", "client|tracking", "command|help"}
-    | {"sync", "psync", "replicaof", "slaveof"}
+    | {"sync", "psync", "replicaof", "slaveof", "bgrewriteaof"}
 )
 
 

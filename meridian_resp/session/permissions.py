@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 #: Commands of Redis 7.0 that Meridian lacks. Rules and `rename-command` may name them.
 ABSENT_COMMANDS: Final = """
-bgrewriteaof failover module module|help module|list module|load module|loadex
+failover module module|help module|list module|load module|loadex
 module|unload pfdebug pfselftest
 """
 #: The arguments that are channels. Unsubscribing is always allowed.

@@ -36,6 +36,7 @@ _SUMS: Final = (
 #: Fields of INFO that show the worst value. `err` sorts before `ok`.
 _WORST: Final[Mapping[str, Callable[[list[str]], str]]] = {
     "rdb_bgsave_in_progress": max, "rdb_last_save_time": min, "rdb_last_bgsave_status": min,
+    "aof_rewrite_in_progress": max, "aof_last_bgrewrite_status": min,
     "aof_last_write_status": min, "meridian_writes_refused": max, "meridian_damaged_tables": max,
     "meridian_last_read_failure": max,
 }  # fmt: skip
@@ -196,7 +197,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("config|set", "acl|setuser", "acl|deluser", "acl|load"), _CHANGE),
     **dict.fromkeys(("config|resetstat", "slowlog|reset", "acl|log"), Rule(_first)),
     **dict.fromkeys(("client|unpause", "memory|purge"), Rule(_first)),
-    **dict.fromkeys(("client|pause", "bgsave"), Rule(_first, needs_all=True)),
+    **dict.fromkeys(("client|pause", "bgsave", "bgrewriteaof"), Rule(_first, needs_all=True)),
     **dict.fromkeys(("client|unblock", "latency|reset", "pubsub|numpat"), Rule(_sum)),
     **dict.fromkeys(("pubsub|channels", "pubsub|shardchannels"), Rule(_union)),
     **dict.fromkeys(("pubsub|numsub", "pubsub|shardnumsub"), Rule(_subscribers)),

@@ -1,4 +1,4 @@
-"""SAVE, BGSAVE, LASTSAVE and SHUTDOWN.
+"""SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE and SHUTDOWN.
 
 Every write is in the log before it is acknowledged, so nothing here is needed for durability. SAVE
 and BGSAVE flush the memtables, after which a start reads no log. They write no RDB file. If Redis
@@ -91,6 +91,20 @@ def bgsave(context: Context, arguments: list[bytes]) -> Reply:
     if not context.server.start_background_flush():
         raise CommandError(SAVE_RUNS)
     return simple("Background saving started")
+
+
+@command(
+    "BGREWRITEAOF", arity=1, group=Group.SERVER, since="1.0.0",
+    flags=Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_ASYNC_LOADING,
+    summary="Starts to replace the log by tables, as BGSAVE does. Writes no AOF file.",
+    complexity="O(1)",
+)  # fmt: skip
+def bgrewriteaof(context: Context, arguments: list[bytes]) -> Reply:
+    """BGREWRITEAOF: like a rewrite, a flush shortens the log and the next start."""
+    _warn_about_dumps(context)
+    if not context.server.start_background_flush():
+        raise CommandError("ERR Background append only file rewriting already in progress")
+    return simple("Background append only file rewriting started")
 
 
 @command(

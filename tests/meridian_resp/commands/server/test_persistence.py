@@ -50,6 +50,13 @@ def test_bgsave_accepts_only_schedule() -> None:
     assert runner.run("bgsave schedule") == b"+Background saving started\r\n"
 
 
+def test_bgrewriteaof_starts_the_same_flush() -> None:
+    runner = ServerRunner()
+    assert runner.run("bgrewriteaof") == b"+Background append only file rewriting started\r\n"
+    assert b"aof_rewrite_in_progress:1" in runner.run("info persistence")
+    assert b"already in progress" in runner.run("bgrewriteaof")
+
+
 def test_lastsave() -> None:
     assert ServerRunner().run("lastsave") == b":%d\r\n" % (START_MS // 1000 - 60)
 
