@@ -462,8 +462,7 @@ def test_a_snapshot_that_cannot_be_loaded_changes_nothing(
     assert scripted.keys() == [b"old"] and reason in scripted.replica.output.read_text()
 
 
-@pytest.mark.parametrize("end", ["promotion", "crash"])
-def test_an_interrupted_load_leaves_the_old_data(scripted: Scripted, end: str) -> None:
+def test_a_promotion_during_a_load_leaves_the_old_data(scripted: Scripted) -> None:
     scripted.attach(string(b"old"))
     scripted.reader.do("REPLICAOF", "localhost", scripted.address[1])
     scripted.accept()
@@ -477,10 +476,7 @@ def test_an_interrupted_load_leaves_the_old_data(scripted: Scripted, end: str) -
     wait_until(has_begun, WITHIN_S, "the load")
     assert scripted.reader.do("GET", "1").startswith(b"-LOADING")
     assert information(scripted.reader)["slave_priority"] == "0"
-    if end == "crash":
-        scripted.crash()
-    else:
-        assert scripted.reader.do("REPLICAOF", "NO", "ONE") == OK
+    assert scripted.reader.do("REPLICAOF", "NO", "ONE") == OK
     assert scripted.keys() == [b"old"] and scripted.reader.value("DBSIZE") == 1
     # The next database does not get a keyspace id that the load has used.
     scripted.reader.pipeline([["FLUSHALL"], ["SET", "own", 1]])
@@ -508,9 +504,7 @@ def test_a_transaction_with_an_error_ends_the_link_and_has_no_effect(
     assert (fields["master_link_status"], fields["slave_priority"]) == ("down", "0")
     assert scripted.keys() == [b"old"]
     if reason == "WRONGTYPE":
-        scripted.crash("--replicaof", *map(str, scripted.address))
         assert scripted.accept() == [b"?", b"-1"]
-        assert information(scripted.reader)["slave_priority"] == "0"
 
 
 def test_a_restart_continues_after_the_last_whole_transaction(scripted: Scripted) -> None:
@@ -526,13 +520,8 @@ def test_a_restart_continues_after_the_last_whole_transaction(scripted: Scripted
     scripted.offset = whole
     scripted.send("MULTI", "INCR n", "INCR n", "EXEC")
     scripted.wait_acknowledged()
-    assert scripted.reader.pipeline([["SELECT", 3], ["GET", "n"]])[1] == b"$1\r\n3\r\n"
+    assert scripted.reader.pipeline([["SELECT", 3], ["GET", "n"], ["RESET"]])[1] == b"$1\r\n3\r\n"
     assert information(scripted.reader)["master_replid"] == "b" * 40
-    # Without the option it is a primary, whose data may then differ from the stream.
-    scripted.crash()
-    assert scripted.reader.do("SET", "own", 1) == OK
-    scripted.crash("--replicaof", *map(str, scripted.address))
-    assert scripted.accept() == [b"?", b"-1"]
 
 
 def test_late_commands_find_keys_and_fields_that_have_expired_here(scripted: Scripted) -> None:

@@ -1,0 +1,116 @@
+"""A replica on the simulated disk. tests/process/test_replicaof.py has the link to its primary."""
+
+from __future__ import annotations
+
+import errno
+from random import Random
+from typing import TYPE_CHECKING
+
+import pytest
+
+from compat_tests.raw_client import parse
+from meridian_resp.config.replica_parameters import Primary
+from meridian_resp.keyspace.system_records import Position
+from meridian_resp.server.replaying import CannotApply, Replaying
+from meridian_resp.transfer.rdb import Key
+from meridian_resp.transfer.received import CommandReader
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.failing_files import fail_at
+from tests.harness.simulated_server import SimulatedServer, line
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+HISTORY = "a" * 40
+LIBRARY = b"#!lua name=%b\nredis.register_function('f', function() return '%b' end)"
+QUESTIONS = "DBSIZE", "GET k", "SCARD large", "SISMEMBER large 7", "FCALL f 0"
+
+
+class Replica:
+    """A server without tasks, so it never connects to its primary."""
+
+    def __init__(self, files: CrashableFileSystem | None = None) -> None:
+        self.server = SimulatedServer(files=files, replicaof=Primary("db1", 1)).open()
+        node = self.server.node
+        self.replaying: Replaying = node.primary._replaying
+        self.numbered = node.keyspace.numbered
+        self.client = self.server.connect()
+
+    def ask(self, *commands: str | bytes) -> bytes:
+        return self.server.ask(self.client, *commands)
+
+    async def load(self, keys: list[Key], name: bytes, offset: int = 0) -> None:
+        try:
+            await self.replaying.begin_load()
+            await self.replaying.load(keys)
+            position = Position(HISTORY, offset, 0, False)
+            await self.replaying.install([LIBRARY % (name, name)], position)
+        finally:
+            self.replaying.end_load()
+
+    async def apply(self, *commands: str | bytes) -> None:
+        assert self.numbered.position is not None
+        reader = CommandReader(self.numbered.position.offset)
+        await self.replaying.apply(reader.feed(b"".join(map(line, commands))), HISTORY)
+
+    def state(self) -> tuple[object, ...]:
+        self.ask("CONFIG SET replica-read-only no")  # for FCALL
+        return self.numbered.position, self.ask(*QUESTIONS)
+
+
+def dumped(*commands: str) -> list[Key]:
+    """Returns the key of each command."""
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, *commands)
+    names = [command.split()[1] for command in commands]
+    return [Key(0, one.encode(), None, parse(server.ask(client, f"DUMP {one}"))) for one in names]
+
+
+def disks_after_a_crash(files: CrashableFileSystem) -> Iterator[CrashableFileSystem]:
+    yield files.process_clone()
+    yield files.crash_clone(Random(files.calls), "torn")
+
+
+async def with_old_data() -> Replica:
+    replica = Replica()
+    await replica.load(dumped("SET k old", "SADD large a b", "SET other 1"), b"old", 1)
+    await replica.server.engine.sync()
+    return replica
+
+
+def new_keys() -> list[Key]:
+    return dumped("SET k new", "SADD large " + " ".join(map(str, range(3000))))
+
+
+async def test_a_crash_at_any_call_of_a_load_leaves_the_old_or_the_new_data() -> None:
+    replica, disks = await with_old_data(), list[CrashableFileSystem]()
+    files, old = replica.server.files, Replica(replica.server.files.process_clone()).state()
+    files.on_call = lambda *_: disks.extend(disks_after_a_crash(files))
+    await replica.load(new_keys(), b"new", 2)
+    await replica.server.engine.sync()
+    files.on_call = None
+    disks += disks_after_a_crash(files)
+    restarted = [Replica(disk) for disk in disks]
+    assert {one.state() for one in restarted} == {old, replica.state()}
+    for one in restarted:  # no database gets a keyspace id that the load has used
+        assert one.ask("FLUSHALL", "EXISTS k large") == b"+OK\r\n:0\r\n"
+
+
+async def test_a_failed_append_at_any_step_of_a_load_leaves_the_old_data() -> None:
+    keys, replica = new_keys(), await with_old_data()
+    disk, before = replica.server.files.process_clone(), replica.server.files.calls
+    old = Replica(disk.process_clone()).state()
+    await replica.load(keys, b"new", 2)
+    for number in range(1, replica.server.files.calls - before + 1):
+        failing = Replica(disk.process_clone())
+        files = failing.server.files
+        files.on_call = fail_at(files.calls + number, errno.EIO)
+        with pytest.raises(CannotApply):
+            await failing.load(keys, b"new", 2)
+        assert failing.state() == Replica(files.process_clone()).state() == old, number
+
+
+async def test_a_start_as_a_primary_deletes_the_position() -> None:
+    primary = SimulatedServer(files=(await with_old_data()).server.files.process_clone()).open()
+    assert Replica(primary.files.process_clone()).numbered.position is None
