@@ -92,7 +92,7 @@ def restore(context: Context, arguments: list[bytes]) -> Reply:
     if expire_at_ms < 0:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
     if expire_at_ms and b"ABSTTL" not in options:
-        expire_at_ms = expiry_argument(ttl, unit_ms=1, base_ms=now_ms, name="restore")
+        expire_at_ms = expiry_argument(ttl, unit_ms=1, base_ms=context.now_ms, name="restore")
     context.keyspace.check_length(key)
     reader, draft = PayloadReader(payload, context.settings.value_size_max_bytes), 0
     live: Live

@@ -16,7 +16,7 @@ from meridian_resp.transfer.rdb import Key
 from meridian_resp.transfer.received import CommandReader
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import fail_at
-from tests.harness.simulated_server import SimulatedServer, line
+from tests.harness.simulated_server import SimulatedServer, line, request
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -114,3 +114,10 @@ async def test_a_failed_append_at_any_step_of_a_load_leaves_the_old_data() -> No
 async def test_a_start_as_a_primary_deletes_the_position() -> None:
     primary = SimulatedServer(files=(await with_old_data()).server.files.process_clone()).open()
     assert Replica(primary.files.process_clone()).numbered.position is None
+
+
+async def test_the_lifetime_of_a_restored_key_begins_now() -> None:
+    """Before version 7, Redis passes on RESTORE with its relative time."""
+    replica = await with_old_data()
+    await replica.apply(request("RESTORE", "moved", 5000, dumped("SET k v")[0].payload))
+    assert replica.ask("PTTL moved") == b":5000\r\n"
