@@ -42,6 +42,7 @@ from storage.keys import (
     is_system_key,
     parse_key,
 )
+from storage.records import version_of
 
 #: How many milliseconds of versions are reserved in advance.
 CEILING_AHEAD_MS: Final = 10_000
@@ -100,11 +101,11 @@ class NumberedDatabases:
         self._read_counts()
         record = self._state.store.get(LIBRARIES_KEY)
         self.libraries = {} if record is None else decode_libraries(record)
-        record = self._state.store.get(POSITION_KEY)
-        self.position = None if record is None else decode_position(record)
-        record = self._state.store.get(CLOCK_KEY)
-        self.ceiling = 0 if record is None else decode_number(record)
+        clock, record = self._state.store.get(CLOCK_KEY), self._state.store.get(POSITION_KEY)
+        self.ceiling = 0 if clock is None else decode_number(clock)
         self._state.version = self.ceiling
+        if record is not None and (clock is None or version_of(record) >= version_of(clock)):
+            self.position = decode_position(record)
 
     def _read_counts(self) -> None:
         record = self._state.store.get(COUNTS_KEY)
@@ -191,6 +192,15 @@ class NumberedDatabases:
             self._undo.append(self._restore_position)
             entries.append(entry)
 
+    def _renew_position(self, position: Position) -> None:
+        """Writes the position with each new ceiling.
+
+        A build without replicas keeps the record, but writes a ceiling with its first change. So
+        a position that is older than the ceiling does not describe the data.
+        """
+        if self._state.version >= self.ceiling:
+            self.set_position(position)
+
     def _restore_position(self) -> None:
         self.position = self._stored_position
 
@@ -213,6 +223,8 @@ class NumberedDatabases:
         """See `Keyspace.commit`. The batch must not be empty."""
         batch = self.batch
         changes, counts = len(batch.entries), self._stored_counts
+        if self.position is not None:
+            self._renew_position(self.position)
         if self._state.has_new_counts:
             counts = {d.keyspace_id: (d.count, d.expiring) for d in self.databases if d.count}
             batch.entries.append((COUNTS_KEY, encode_counts(self._state.version, counts)))

@@ -121,3 +121,18 @@ async def test_the_lifetime_of_a_restored_key_begins_now() -> None:
     replica = await with_old_data()
     await replica.apply(request("RESTORE", "moved", 5000, dumped("SET k v")[0].payload))
     assert replica.ask("PTTL moved") == b":5000\r\n"
+
+
+async def test_the_position_is_void_after_writes_of_a_build_that_does_not_know_it() -> None:
+    older = Replica((await with_old_data()).server.files.process_clone())
+    older.numbered.position = None
+    older.ask("CONFIG SET replica-read-only no", "SET k own")
+    assert Replica(older.server.files.process_clone()).numbered.position is None
+
+
+async def test_the_position_stays_valid_when_other_records_are_written_later() -> None:
+    replica = await with_old_data()
+    replica.server.pass_s(60)
+    await replica.replaying.begin_load()
+    restarted = Replica(replica.server.files.process_clone())
+    assert restarted.numbered.position == Position(HISTORY, 1, 0, False)
