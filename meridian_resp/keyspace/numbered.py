@@ -17,6 +17,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from meridian_resp.keyspace.database import Database, KeyspaceState
 from meridian_resp.keyspace.system_records import (
     CLOCK_KEY,
@@ -81,6 +83,8 @@ class NumberedDatabases:
         self.libraries: Mapping[str, bytes] = {}
         #: None unless the data is a copy of a primary, and can continue with its stream.
         self.position: Position | None = None
+        #: Whether a tick that does not set the position may have writes of clients.
+        self.takes_own_writes = False
         #: The databases into which a snapshot is being loaded (staging.py).
         self.staged: list[Database] = []
         #: The state before this tick, for `undo_tick`.
@@ -193,11 +197,15 @@ class NumberedDatabases:
             entries.append(entry)
 
     def _renew_position(self, position: Position) -> None:
-        """Writes the position with each new ceiling.
+        """Writes the position with the first write of a client, and with each new ceiling.
 
         A build without replicas keeps the record, but writes a ceiling with its first change. So
         a position that is older than the ceiling does not describe the data.
         """
+        is_own = self.takes_own_writes and self._restore_position not in self._undo
+        if is_own and not position.has_own_writes:
+            position = msgspec.structs.replace(position, has_own_writes=True)
+            self.set_position(position)
         if self._state.version >= self.ceiling:
             self.set_position(position)
 

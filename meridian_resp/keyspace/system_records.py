@@ -45,12 +45,14 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
         history: the id of the stream.
         database: the one that the stream has selected.
         is_redis_8: the snapshot came from Redis 8 or later, whose JSON.DEL differs.
+        has_own_writes: clients have changed the data, so a new connection needs a snapshot.
     """
 
     history: str
     offset: Annotated[int, msgspec.Meta(ge=0)]
     database: Annotated[int, msgspec.Meta(ge=0)]
     is_redis_8: bool
+    has_own_writes: bool = False
 
 
 _position_decoder: msgspec.msgpack.Decoder[Position | None] = msgspec.msgpack.Decoder(

@@ -185,6 +185,8 @@ class PrimaryLink:
 
     def _tell_conditions(self) -> None:
         state, settings = None if self._link is None else self._link.state, self._settings
+        # It stays set until the next snapshot, because a blocked command may write much later.
+        self._numbered.takes_own_writes |= not settings.replica_read_only
         self._conditions.set_replica(
             is_replica=state is not None,
             is_read_only=settings.replica_read_only,
@@ -299,7 +301,9 @@ class PrimaryLink:
         if settings.replica_announce_ip:
             options[b"ip-address"] = settings.replica_announce_ip.encode()
         self._set_state(link, LinkState.HANDSHAKE)
-        known = ("", 0) if position is None else (position.history, position.offset)
+        known = "", 0
+        if position is not None and not position.has_own_writes:
+            known = position.history, position.offset
         snapshot = None
         if await _in_thread(source.request, options, *known):
             self._set_state(link, LinkState.SYNC)
@@ -356,6 +360,7 @@ class PrimaryLink:
                 source.history, source.offset, reader.stream_database, reader.is_redis_8
             )
             await self._replaying.install(libraries, position)
+            self._numbered.takes_own_writes = not settings.replica_read_only
         finally:
             self._replaying.end_load()
 

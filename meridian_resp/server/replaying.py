@@ -159,6 +159,7 @@ class Replaying:
         for unit in units:
             run = self._transaction if unit.is_transaction else self._commands
             yield from self._when_loaded(partial(run, unit.commands))
+            position = numbered.position or position  # clients may have written meanwhile
             numbered.set_position(
                 msgspec.structs.replace(
                     position, history=history, offset=unit.end, database=session.database.index

@@ -567,3 +567,15 @@ def test_a_silent_primary_times_out(scripted: Scripted) -> None:
     scripted.reader.do("CONFIG", "SET", "repl-timeout", 60)
     wait_for(scripted.reader, "meridian_link_error", "has sent nothing")
     assert information(scripted.reader)["slave_priority"] == "100"
+
+
+def test_a_replica_with_writes_of_its_own_asks_for_a_snapshot(scripted: Scripted) -> None:
+    scripted.attach()
+    writable = ["CONFIG", "SET", "replica-read-only"]
+    scripted.reader.pipeline([[*writable, "no"], ["SET", "own", 1], [*writable, "yes"]])
+    scripted.send("SET later 1")
+    scripted.wait_acknowledged()
+    assert scripted.accept() == [b"?", b"-1"]
+    scripted.send_file(rdb_file())
+    scripted.wait_acknowledged()
+    assert scripted.accept() == [HISTORY, b"101"]

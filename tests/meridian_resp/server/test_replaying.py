@@ -136,3 +136,15 @@ async def test_the_position_stays_valid_when_other_records_are_written_later() -
     await replica.replaying.begin_load()
     restarted = Replica(replica.server.files.process_clone())
     assert restarted.numbered.position == Position(HISTORY, 1, 0, False)
+
+
+@pytest.mark.parametrize("command", ["SET k own", "FLUSHALL", "SWAPDB 0 1", "FUNCTION FLUSH"])
+async def test_a_write_of_a_client_is_stored_with_the_position(command: str) -> None:
+    replica = await with_old_data()
+    replica.ask("CONFIG SET replica-read-only no", "GET k")
+    await replica.apply("SET k new")
+    assert replica.numbered.position and not replica.numbered.position.has_own_writes
+    replica.ask(command)
+    await replica.apply("PING")
+    position = Replica(replica.server.files.process_clone()).numbered.position
+    assert position and position.has_own_writes
