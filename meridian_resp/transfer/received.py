@@ -6,12 +6,15 @@ from collections.abc import Iterator
 from typing import Final
 
 import attrs
-import hiredis
 
+from meridian_resp.protocol.request_limits import ProtocolError, RequestLimits
+from meridian_resp.protocol.strict_requests import StrictRequestParser
 from meridian_resp.transfer.psync import LinkError
 
 #: Limit of a command or transaction that has not arrived completely.
 _INCOMPLETE_BYTES_MAX: Final = 1 << 30
+#: The parser gets pieces of this length, because the rest of a piece is copied for each command.
+_PIECE_BYTES: Final = 4096
 
 
 @attrs.define
@@ -36,17 +39,14 @@ class CommandReader:
     """
 
     def __init__(self, offset: int) -> None:
-        self._reader = hiredis.Reader()
+        self._parser = StrictRequestParser(RequestLimits(bulk_bytes_max=_INCOMPLETE_BYTES_MAX))
         #: The offsets after the last command, and after the last unit.
         self.fed = self._parsed = self._complete = offset
         self.transaction: list[list[bytes]] | None = None
 
     def feed(self, data: bytes) -> Iterator[Unit]:
         """Yields the units that are complete now. Raises LinkError."""
-        self._reader.feed(data)
-        self.fed += len(data)
-        while (command := self._next_command()) is not None:
-            self._parsed += _encoded_bytes(command)
+        for command in self._commands(data):
             name = command[0] = command[0].upper()
             commands, transaction = [] if name == b"REPLCONF" else [command], self.transaction
             if transaction is None and name == b"MULTI":
@@ -62,18 +62,26 @@ class CommandReader:
         if self.fed - self._complete > _INCOMPLETE_BYTES_MAX:
             raise LinkError(f"the stream has a transaction above {_INCOMPLETE_BYTES_MAX} bytes")
 
-    def _next_command(self) -> list[bytes] | None:
-        try:
-            command = self._reader.gets()
-        except hiredis.ProtocolError:
-            command = None
-        if command is False:
-            return None
-        if not (command and isinstance(command, list) and {*map(type, command)} == {bytes}):
-            raise LinkError(
-                f"the stream has something other than a command at offset {self._parsed}"
-            )
-        return command
+    def _commands(self, data: bytes) -> Iterator[list[bytes]]:
+        parser, start = self._parser, self.fed
+        self.fed += len(data)
+        at = 0
+        while at < len(data):
+            piece, found = data[at : at + _PIECE_BYTES], list[list[bytes]]()
+            if start + at == self._parsed and not piece.startswith(b"*"):
+                raise self._no_command()
+            try:
+                at += len(piece) - parser.read(piece, found, to_boundary=True)
+            except ProtocolError:
+                raise self._no_command() from None
+            if found:
+                self._parsed = start + at
+                yield found[0]
+            elif not parser.buffered:
+                raise self._no_command()
+
+    def _no_command(self) -> LinkError:
+        return LinkError(f"the stream has something other than a command at offset {self._parsed}")
 
 
 def deletes_inside_document(command: list[bytes]) -> bool:
@@ -96,8 +104,3 @@ def without_limit(command: list[bytes]) -> list[bytes]:
             else:
                 break
     return command
-
-
-def _encoded_bytes(command: list[bytes]) -> int:
-    lengths = [len(command), *map(len, command)]
-    return sum(lengths[1:]) + len("".join(map(str, lengths))) + 5 * len(command) + 3
