@@ -133,6 +133,8 @@ class Source:
         self.send(*request)
         line = self._line()
         if not line.startswith(b"+"):
+            if request[0] == b"AUTH":  # the error for an unknown command quotes its arguments
+                line = re.split(rb"['`]", line)[0]
             raise LinkError(f"{self.name} refused {request[0].decode()}: {printable(line[1:])}")
         return line
 

@@ -383,11 +383,14 @@ class Scripted:
         self.peer = socket.socket()
         self.offset = 0
 
-    def accept(self) -> list[bytes]:
-        """Answers the handshake; returns the arguments of PSYNC."""
+    def connect(self) -> None:
         self.peer.close()
         self.peer = self._listener.accept()[0]
         self.peer.settimeout(WITHIN_S)
+
+    def accept(self) -> list[bytes]:
+        """Answers the handshake; returns the arguments of PSYNC."""
+        self.connect()
         while b"PSYNC" not in (request := self.peer.recv(999)):
             if not request:  # of an earlier attempt
                 return self.accept()
@@ -579,3 +582,14 @@ def test_a_replica_with_writes_of_its_own_asks_for_a_snapshot(scripted: Scripted
     scripted.send_file(rdb_file())
     scripted.wait_acknowledged()
     assert scripted.accept() == [HISTORY, b"101"]
+
+
+def test_an_error_that_repeats_the_password_is_not_shown(scripted: Scripted) -> None:
+    scripted.attach()
+    scripted.reader.do("CONFIG", "SET", "masterauth", "hunter2")
+    scripted.connect()
+    assert b"hunter2" in scripted.peer.recv(999)
+    scripted.reader.do("CONFIG", "SET", "masterauth", "")
+    scripted.peer.sendall(b"-ERR unknown command 'AUTH', with args beginning with: 'hunter2' \r\n")
+    wait_for(scripted.reader, "meridian_link_error", "refused AUTH: ERR unknown command")
+    assert "hunter2" not in f"{information(scripted.reader)} {scripted.replica.tail()}"
