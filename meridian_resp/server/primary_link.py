@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
 import attrs
 import trio
 
+from cluster.metadata.libraries import CODE_BYTES_MAX
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.errors import CommandError, append_failed
 from meridian_resp.keyspace.system_records import Position
@@ -53,6 +54,8 @@ _BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
 _CONNECTING_MAX: Final = 8
 _HIDDEN_MAX: Final = 10_000
 _NOTES_MAX: Final = 100
+#: No library with a function has fewer than 50 bytes.
+_LIBRARIES_MAX: Final = CODE_BYTES_MAX // 50
 _UNBLOCKED: Final = (
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
@@ -378,6 +381,8 @@ def _next_keys(
                 break
         elif isinstance(item, Library):
             libraries.append(item.code)
+            if sum(map(len, libraries)) > CODE_BYTES_MAX or len(libraries) > _LIBRARIES_MAX:
+                raise CannotApply("cannot load the snapshot: its libraries exceed the limits")
         elif len(notes) < _NOTES_MAX:
             notes.add(item.description)
     return keys

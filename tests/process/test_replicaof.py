@@ -450,6 +450,8 @@ MODULE = b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x09\x02\x07\0"
         (rdb_file(string(b"new"), MODULE), "module type"),
         (rdb_file(string(b"new"), b"\xfe\x20", string(b"far")), "option databases"),
         (rdb_file(string(b"new"), b"\xf5\x03bad"), "libraries"),
+        # The limit applies before the end of the file, or endless libraries would fill the memory.
+        (rdb_file(*[b"\xf5" + encode_string(bytes(600_000))] * 2)[:-1], "libraries exceed"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
