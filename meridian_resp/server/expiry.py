@@ -35,6 +35,7 @@ from storage.wakeup import Wakeup
 CYCLE_S: Final = 0.002
 BUSY_S: Final = 0.010
 _KEYS_PER_STEP: Final = 50
+_FORGOTTEN_PER_STEP: Final = 2000
 
 
 class Expiry:
@@ -101,8 +102,8 @@ class Expiry:
         deadline = started + CYCLE_S * share
         keyspace = self._keyspace
         self._reactor.begin_tick()
-        if keyspace.state.keeps_expired:  # the indexes stay as they are until a promotion
-            has_more = keyspace.large.clean_up()
+        if keyspace.state.keeps_expired:
+            has_more = self._forget_due() | keyspace.large.clean_up()
             if keyspace.has_changes:
                 self._reactor.end_tick()
             return has_more
@@ -125,6 +126,15 @@ class Expiry:
             # The log could not be written, so the deletions were undone. The keys are no longer in
             # the expiry index, and a new sweep must add them again.
             self._sweep = self._sweep_all()
+        return has_more
+
+    def _forget_due(self) -> bool:
+        """Keeps the indexes of a replica small. After a promotion, a sweep finds these keys."""
+        state, has_more = self._keyspace.state, False
+        for index in (state.expiry_index, state.field_index):
+            if index.take_due(state.now_ms, _FORGOTTEN_PER_STEP):
+                index.ask_for_sweep()
+                has_more |= index.has_due(state.now_ms)
         return has_more
 
     def _look_at(self, due: list[tuple[int, bytes]]) -> None:

@@ -191,3 +191,16 @@ async def test_a_damaged_key_does_not_stop_expiry(
         monkeypatch.setattr(server.node.keyspace.state.store, "get", get)
         await trio.sleep(1)
         assert keys_left(server) == 1
+
+
+async def test_a_replica_keeps_expired_keys_but_not_their_index(autojump_clock: object) -> None:
+    async with serving() as server:
+        client, state = LiveClient(server.io.connect()), server.node.keyspace.state
+        await trio.sleep(1)  # the first sweep
+        await client.ask("SET k v PX 500", "HSETEX h PX 500 FIELDS 1 f v")
+        state.keeps_expired = lambda: True
+        await trio.sleep(2)
+        assert (keys_left(server), len(state.expiry_index), len(state.field_index)) == (2, 0, 0)
+        state.keeps_expired = None
+        await trio.sleep(2)
+        assert keys_left(server) == 0
