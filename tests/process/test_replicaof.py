@@ -353,13 +353,6 @@ def test_meridian_replicates_meridian_with_a_user_and_tls(
     assert information(writer, "stats")["sync_full"] == "1"
 
 
-def test_a_cluster_node_is_never_a_replica(servers: Servers) -> None:
-    node = servers.client(servers.start(meridian_server, "--cluster-enabled", "yes"))
-    assert (
-        node.do("REPLICAOF", "127.0.0.1", 1) == b"-ERR REPLICAOF not allowed in cluster mode.\r\n"
-    )
-
-
 # --- with a primary that sends what the test says ---
 
 

@@ -28,3 +28,8 @@ def test_there_is_one_database_in_cluster_mode() -> None:
     assert runner.run("copy a b DB 1") == refusal
     assert runner.run("copy a b DB 0") == b":0\r\n"
     assert runner.run("select x") == b"-ERR value is not an integer or out of range\r\n"
+
+
+def test_a_cluster_node_is_never_a_replica() -> None:
+    refusal = b"-ERR REPLICAOF not allowed in cluster mode.\r\n"
+    assert ClusterRunner().run("replicaof 127.0.0.1 1") == refusal
