@@ -186,6 +186,8 @@ class Settings(Parameters):
     def _is_changeable(self, parameter: Parameter) -> bool:
         if parameter.attribute in self._configured:
             return False
+        if self.cluster_enabled and parameter.name == "tls-replication":
+            return False  # it would not encrypt the connections between nodes
         if parameter.change is Change.HOOK:
             return parameter.attribute in self._hooks
         return parameter.change is Change.LIVE

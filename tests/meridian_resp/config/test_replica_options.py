@@ -50,3 +50,9 @@ def test_in_a_cluster_masterauth_is_the_hidden_secret() -> None:
     assert (node_secret(settings), settings.shown(b"primaryauth")) == (b"x", None)
     with pytest.raises(ChangeError):
         settings.change([(b"masterauth", b"y")])
+
+
+def test_a_cluster_refuses_tls_replication_at_run_time() -> None:
+    load([]).change([(b"tls-replication", b"yes")])
+    with pytest.raises(ChangeError):
+        load(["--cluster-enabled", "yes"]).change([(b"tls-replication", b"yes")])
