@@ -112,15 +112,19 @@ class PrimaryLink:
     # --- PrimaryPort ---
 
     def follow(self, primary: Primary | None) -> None:
-        server, position = self._context.server, self._numbered.position
+        server, status = self._context.server, self.status()
         if primary is None:
+            assert status is not None
             try:
                 self._numbered.drop_position()
             except StorageError as failure:
                 raise CommandError(append_failed(failure)) from None
             # Sentinel compares offsets, so they must not go back after a promotion.
-            self._replicas.offset = max(self._replicas.offset, position.offset if position else 0)
+            self._replicas.offset = max(self._replicas.offset, status.offset)
             logger.warning("This server is no longer a replica, and accepts writes")
+            lost = status.received_offset - status.offset
+            if lost > 0 and status.state is LinkState.CONNECTED:
+                logger.warning("%d bytes of commands were received but not applied", lost)
         else:
             for session in server.sessions():
                 if session.is_blocked:

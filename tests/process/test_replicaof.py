@@ -588,3 +588,12 @@ def test_an_error_that_repeats_the_password_is_not_shown(scripted: Scripted) -> 
     scripted.peer.sendall(b"-ERR unknown command 'AUTH', with args beginning with: 'hunter2' \r\n")
     wait_for(scripted.reader, "meridian_link_error", "refused AUTH: ERR unknown command")
     assert "hunter2" not in f"{information(scripted.reader)} {scripted.replica.tail()}"
+
+
+def test_a_promotion_logs_what_it_discards(scripted: Scripted) -> None:
+    scripted.attach()
+    scripted.send("MULTI", "SET k v")
+    wait_for(scripted.reader, "slave_read_repl_offset", str(scripted.offset))
+    scripted.reader.do("REPLICAOF", "NO", "ONE")
+    text = f"{scripted.offset - 100} bytes of commands were received but not applied"
+    wait_until(lambda: text in scripted.replica.tail(), 5, "the warning")
