@@ -11,7 +11,7 @@ from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.protocol.replies import OK, Reply, simple
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
-from meridian_resp.session.replies import PushedMessage
+from meridian_resp.session.replies import LastingReply, PushedMessage
 from meridian_resp.session.session import ReplicaState
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ def replicaof(context: Context, arguments: list[bytes]) -> Reply:
     if (host.lower(), arguments[2].lower()) == ("no", b"one"):
         if current is not None:
             context.server.primary.follow(None)
-        return OK
+        return LastingReply(OK)
     if context.session.is_replica:
         raise CommandError("ERR Command is not valid when client is a replica.")
     port = parse_int64(arguments[2])
@@ -63,7 +63,7 @@ def replicaof(context: Context, arguments: list[bytes]) -> Reply:
     if current is not None and (current.host.lower(), current.port) == (host.lower(), port):
         return simple("OK Already connected to specified master")
     context.server.primary.follow(Primary(host, port))
-    return OK
+    return LastingReply(OK)
 
 
 @command(

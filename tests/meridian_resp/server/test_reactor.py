@@ -322,7 +322,11 @@ def test_a_log_failure_closes_a_connection_that_has_just_changed(commands: str) 
 @pytest.mark.parametrize("is_queued", [False, True])
 @pytest.mark.parametrize(
     ("change", "question"),
-    [("CONFIG SET timeout 777", "CONFIG GET timeout"), ("ACL SETUSER 777", "ACL USERS")],
+    [
+        ("CONFIG SET timeout 777", "CONFIG GET timeout"),
+        ("ACL SETUSER 777", "ACL USERS"),
+        ("REPLICAOF db1 777", "ROLE"),
+    ],
 )
 def test_a_change_that_is_not_undone_keeps_its_reply(
     change: str, question: str, is_queued: bool
