@@ -148,3 +148,16 @@ async def test_a_write_of_a_client_is_stored_with_the_position(command: str) -> 
     await replica.apply("PING")
     position = Replica(replica.server.files.process_clone()).numbered.position
     assert position and position.has_own_writes
+
+
+async def test_a_primary_can_run_only_writes_that_do_not_wait() -> None:
+    replica = await with_old_data()
+    position = replica.numbered.position
+    for command in (
+        *("SHUTDOWN", "ACL SETUSER u on", "REPLICAOF NO ONE", "DEBUG SLEEP 9", "FCALL f 0"),
+        *("MIGRATE db2 1 k 0 9", "BLPOP none 0", "WAIT 1 0", "SUBSCRIBE c", "EXEC", "DISCARD"),
+        request("FUNCTION", "LOAD", "#!lua name=x\nregister()"),
+    ):
+        with pytest.raises(CannotApply, match="cannot apply"):
+            await replica.apply("DEL other", command)
+    assert (replica.numbered.position, replica.ask("DBSIZE")) == (position, b":3\r\n")
