@@ -609,6 +609,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Clients send the commands, or look them up with COMMAND INFO.",
     ),
     KnownDifference(
+        "search",
+        "FT.*, ACL CAT",
+        "has these commands and the category search only with the module RediSearch",
+        "has the main ones built in, with [differences](search.md#differences-from-redisearch)",
+        "Libraries for models, agents and vectors need them.",
+    ),
+    KnownDifference(
         "own-commands",
         "CONSISTENCY, MERIDIAN",
         "unknown",

@@ -95,7 +95,7 @@ def test_random_rules_allow_the_same_commands(both2: Both, seed: int) -> None:
     """Redis also gets Meridian's description of the user, which must mean the same."""
     random = Random(seed)
     in_redis, in_meridian = both2.values("ACL", "CAT")
-    assert in_meridian == [*in_redis, b"json"], reason_for("json")
+    assert in_meridian == [*in_redis, b"json", b"search"], reason_for("json")
     categories = [f"@{name.decode()}" for name in in_redis]
     names = [name for name in (*COMMANDS, *QUALIFIED) if name not in SUBCOMMANDS]
     arities = [entry[1] for entry in both2.redis.value("COMMAND", "INFO", *names)]

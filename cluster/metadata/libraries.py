@@ -3,6 +3,9 @@
 A library is an entry of `ClusterMap.settings`, so that a map without libraries has the same bytes
 as in protocol version 1. The key of the entry contains a space. `SetSetting` rejects such keys, so
 a setting cannot overwrite a library.
+
+From protocol version 7 on, an entry whose name begins with `INDEX_PREFIX` is the definition of a
+search index. The name of a library has no space, so the two cannot be confused.
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ from cluster.metadata.values import ClusterMap
 CODE_BYTES_MAX = 1 << 20
 #: The first protocol version with `ChangeLibraries`.
 PROTOCOL = 2
+INDEX_PREFIX = "index "
+INDEXES_PROTOCOL = 7
 OUTDATED = "another client has changed the libraries at the same time"
 _PREFIX = "library "
 

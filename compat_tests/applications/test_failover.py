@@ -25,6 +25,7 @@ from compat_tests.applications import (
     test_node,
     test_queues,
     test_rate_limiters,
+    test_search,
 )
 from compat_tests.both import wait_until
 from compat_tests.raw_client import RawClient
@@ -42,6 +43,9 @@ JOBS: list[Callable[..., None]] = [
     test_client_side_caches.test_the_cache_of_redis_py,
     test_models_and_messages.test_redis_om,
     test_documents.test_json_model,
+    partial(test_search.test_redis_om_finds, base="JsonModel"),
+    test_search.test_redisvl,
+    test_search.test_langgraph,
     test_queues.test_apscheduler,
     test_queues.test_dramatiq,
     test_queues.test_huey,

@@ -224,6 +224,9 @@ def check_flush_arguments(arguments: list[bytes]) -> None:
 
 
 def _flush(context: Context, database: Database) -> None:
+    numbered = context.keyspace.numbered
+    if database is numbered.databases[0]:  # as in RediSearch; never in a cluster
+        numbered.indexes.set({})
     # An empty database keeps its keyspace id: test suites flush all sixteen all the time.
     if database.may_have_keys:
         context.keyspace.flush_database(database)

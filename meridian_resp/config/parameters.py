@@ -369,8 +369,9 @@ class Parameters(ProcessParameters):
     cache_size_mb: int = integer(
         "cache-size-mb", 256, 1, 1 << 20, Section.MEMORY,
         "Memory for values that are kept decoded, so that reading them needs no storage engine.",
-        unit="MB",
-    )
+        unit="MB")
+    search_memory_mb: int = integer("search-memory-mb", 512, 1, 1 << 20, Section.MEMORY,
+        "Memory for all search indexes. Beyond it, queries of the largest one fail.", unit="MB")
     maxmemory_bytes: int = memory(
         "maxmemory", 0, 0, Section.MEMORY,
         "Memory limit for keys and values. With a limit, all data is kept in memory and"

@@ -459,8 +459,9 @@ class KeyspaceState:
         self.on_disk: OnDisk[Database] = OnDisk(self)
         #: None if there are no observers, so that the write path has a single check.
         self.observers: tuple[Observer, ...] | None = None
-        #: Gets the names of expired fields, which observers do not.
+        #: They get what observers do not: expired fields by name, and the keys of an undone tick.
         self.on_fields_expired: Callable[[Database, bytes, list[bytes]], None] | None = None
+        self.on_undone: Callable[[Database, bytes], None] | None = None
         self.now_ms = 0
         self.version = 0
         #: Whether the log accepts appends. If not, reading an expired key does not delete it,

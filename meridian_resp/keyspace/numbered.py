@@ -23,17 +23,18 @@ from meridian_resp.keyspace.database import Database, KeyspaceState
 from meridian_resp.keyspace.system_records import (
     CLOCK_KEY,
     COUNTS_KEY,
+    INDEXES_KEY,
     KEYSPACES_KEY,
     LIBRARIES_KEY,
     POSITION_KEY,
     Position,
     decode_counts,
-    decode_libraries,
+    decode_named,
     decode_number,
     decode_position,
     encode_counts,
     encode_keyspaces,
-    encode_libraries,
+    encode_named,
     encode_number,
     encode_position,
     keyspace_ids,
@@ -70,6 +71,60 @@ class TooFewDatabases(StorageError):
         )
 
 
+class NamedRecord:
+    """A system record with byte strings by name.
+
+    Args:
+        batch, undo: the records of the tick, and the functions that undo it.
+    """
+
+    def __init__(
+        self, key: bytes, state: KeyspaceState, batch: WriteBatch, undo: list[Callable[[], None]]
+    ) -> None:
+        self._key = key
+        self._state = state
+        self._batch = batch
+        self._undo = undo
+        #: It is replaced, not changed in place.
+        self.entries: Mapping[str, bytes] = {}
+        self._stored: Mapping[str, bytes] = {}
+
+    def open(self) -> None:
+        self.entries = decode_named(self._state.store.get(self._key))
+
+    def set(self, entries: Mapping[str, bytes]) -> None:
+        """Replaces the entries as part of this tick."""
+        if entries != self.entries:
+            records, record = self._batch.entries, self._record(entries)
+            if self._restore in self._undo:  # a tick needs only its last record
+                records[[key for key, _ in records].index(self._key)] = self._key, record
+            else:
+                self._stored = self.entries
+                self._undo.append(self._restore)
+                records.append((self._key, record))
+            self.entries = entries
+
+    def commit(self, entries: Mapping[str, bytes]) -> None:
+        """Replaces the entries, and appends the change to the log at once.
+
+        Cluster nodes use this instead of `set`, because they never commit the batch of the tick.
+
+        Raises:
+            StorageError: the log could not be written, and nothing has changed.
+        """
+        batch = WriteBatch()
+        batch.put(self._key, self._record(entries))
+        self._state.store.commit(batch)
+        self.entries = entries
+
+    def _restore(self) -> None:
+        self.entries = self._stored
+
+    def _record(self, entries: Mapping[str, bytes]) -> bytes:
+        self._state.version += 1
+        return encode_named(self._state.version, entries)
+
+
 class NumberedDatabases:
     """The databases that SELECT chooses from, and their system records."""
 
@@ -79,8 +134,6 @@ class NumberedDatabases:
         self.batch = WriteBatch()
         self.databases = [Database(state, one, one, self.batch) for one in range(count)]
         self.ceiling = 0
-        #: The code of function libraries by name. It is replaced, not changed in place.
-        self.libraries: Mapping[str, bytes] = {}
         #: None unless the data is a copy of a primary, and can continue with its stream.
         self.position: Position | None = None
         #: Whether a tick that does not set the position may have writes of clients.
@@ -89,12 +142,14 @@ class NumberedDatabases:
         self.staged: list[Database] = []
         #: The state before this tick, for `undo_tick`.
         self._stored_counts: Mapping[int, tuple[int, int]] = {}
-        self._stored_libraries: Mapping[str, bytes] = {}
         self._stored_position: Position | None = None
         #: The index of the position's record in `batch`.
         self._position_at = 0
         self._next_keyspace_id = count
         self._undo: list[Callable[[], None]] = []
+        #: The code of function libraries, and the definitions of indexes.
+        self.libraries = NamedRecord(LIBRARIES_KEY, state, self.batch, self._undo)
+        self.indexes = NamedRecord(INDEXES_KEY, state, self.batch, self._undo)
 
     def open(self) -> None:
         """Reads the system records. Raises TooFewDatabases."""
@@ -103,8 +158,8 @@ class NumberedDatabases:
         for database, keyspace_id in zip(self.databases, ids, strict=True):
             database.keyspace_id = keyspace_id
         self._read_counts()
-        record = self._state.store.get(LIBRARIES_KEY)
-        self.libraries = {} if record is None else decode_libraries(record)
+        self.libraries.open()
+        self.indexes.open()
         clock, record = self._state.store.get(CLOCK_KEY), self._state.store.get(POSITION_KEY)
         self.ceiling = 0 if clock is None else decode_number(clock)
         self._state.version = self.ceiling
@@ -147,40 +202,6 @@ class NumberedDatabases:
         self._state.store.commit(batch)
         self.databases[0].keyspace_id, self._next_keyspace_id = new_id, new_id + 1
         self._read_counts()
-
-    # --- function libraries ---
-
-    def _restore_libraries(self) -> None:
-        self.libraries = self._stored_libraries
-
-    def set_libraries(self, libraries: Mapping[str, bytes]) -> None:
-        """Replaces the libraries as part of this tick."""
-        if libraries != self.libraries:
-            entries, record = self.batch.entries, self._libraries_record(libraries)
-            if self._restore_libraries in self._undo:  # a tick needs only its last record
-                entries[[key for key, _ in entries].index(LIBRARIES_KEY)] = LIBRARIES_KEY, record
-            else:
-                self._stored_libraries = self.libraries
-                self._undo.append(self._restore_libraries)
-                entries.append((LIBRARIES_KEY, record))
-            self.libraries = libraries
-
-    def commit_libraries(self, libraries: Mapping[str, bytes]) -> None:
-        """Replaces the libraries, and appends the change to the log at once.
-
-        Cluster nodes use this instead of `set_libraries`, because they never commit `self.batch`.
-
-        Raises:
-            StorageError: the log could not be written, and nothing has changed.
-        """
-        batch = WriteBatch()
-        batch.put(LIBRARIES_KEY, self._libraries_record(libraries))
-        self._state.store.commit(batch)
-        self.libraries = libraries
-
-    def _libraries_record(self, libraries: Mapping[str, bytes]) -> bytes:
-        self._state.version += 1
-        return encode_libraries(self._state.version, libraries)
 
     # --- the position of a replica ---
 
@@ -274,6 +295,8 @@ class NumberedDatabases:
             database = by_id.get(keyspace_id)
             if database is not None:
                 database.forget(key)
+                if self._state.on_undone is not None:
+                    self._state.on_undone(database, key)
                 if key in database.awaited:
                     self._state.ready[database, key] = None
         self._restore_counts()

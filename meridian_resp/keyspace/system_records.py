@@ -32,6 +32,7 @@ KEYSPACES_KEY: Final = system_key("keyspaces")
 CLOCK_KEY: Final = system_key("clock")
 LIBRARIES_KEY: Final = system_key("libraries")
 POSITION_KEY: Final = system_key("position")
+INDEXES_KEY: Final = system_key("indexes")
 
 _count = struct.Struct(">IQQ")
 _number = struct.Struct(">Q")
@@ -112,17 +113,20 @@ def decode_number(record: bytes) -> int:
     return number
 
 
-def encode_libraries(version: int, libraries: Mapping[str, bytes]) -> bytes:
-    """Encodes the code of function libraries by name, as a MessagePack map."""
-    return encode_record(Record(version, msgspec.msgpack.encode(libraries), Kind.SYSTEM))
+def encode_named(version: int, entries: Mapping[str, bytes]) -> bytes:
+    """Encodes function libraries or the definitions of indexes, as a MessagePack map."""
+    return encode_record(Record(version, msgspec.msgpack.encode(entries), Kind.SYSTEM))
 
 
-def decode_libraries(record: bytes) -> dict[str, bytes]:
-    """Decodes a record of `encode_libraries`. Raises CorruptionError."""
+def decode_named(record: bytes | None) -> dict[str, bytes]:
+    """Decodes a record of `encode_named`, if there is one. Raises CorruptionError."""
+    if record is None:
+        return {}
     try:
         return msgspec.msgpack.decode(_payload(record, 1), type=dict[str, bytes])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CorruptionError("", None, f"the record of libraries is malformed: {error}") from None
+        problem = f"the record of libraries or indexes is malformed: {error}"
+        raise CorruptionError("", None, problem) from None
 
 
 def encode_position(version: int, position: Position | None) -> bytes:

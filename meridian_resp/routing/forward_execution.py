@@ -55,6 +55,8 @@ _HARMLESS: Final = frozenset(
 )
 #: Commands that each leader executes for its partition.
 FOR_PARTITIONS: Final = frozenset({"flushall", "flushdb", "keys", "randomkey", "scan"})
+#: The same, but their handlers ask the partitions (search/operations.py).
+FOR_INDEXES: Final = frozenset({"ft.aggregate", "ft.dropindex", "ft.info", "ft.search"})
 WAS_SPLIT: Final = "TRYAGAIN The partition is being split"
 NOT_READY: Final = "NOQUORUM the leader is still waiting for a majority; nothing was done"
 MALFORMED: Final = "ERR The forwarded request is malformed"
@@ -323,7 +325,7 @@ class ForwardExecution:
             self._proxy.queue, self._proxy.consistency = None, ""
             self._context.server.change_state(self._proxy)
         elif kind is Kind.PARTITION and has_one:
-            self._find(commands[0], lambda spec: spec.full_name in FOR_PARTITIONS)
+            self._find(commands[0], lambda spec: spec.full_name in FOR_PARTITIONS | FOR_INDEXES)
             if request.count != len(partition.slots):
                 raise CommandError(WAS_SPLIT)
             self._execute(proxy, commands[0])

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
@@ -18,6 +18,7 @@ from meridian_resp.errors import CommandError, wrong_arguments
 from meridian_resp.protocol.replies import OK, Parts, Reply, array, bulk, bulks, error, integer
 from meridian_resp.routing.forward_execution import WAS_SPLIT
 from meridian_resp.routing.messages import Kind
+from meridian_resp.routing.replicas import ONE
 from meridian_resp.routing.routing import NOT_SERVED
 from meridian_resp.session.outcomes import Later
 from meridian_resp.session.registry import WRITING
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 
     #: Runs a command in partitions, and returns their replies. Raises CommandError.
     Ask = Callable[[list[MapPartition], list[bytes]], Awaitable[list[bytes]]]
+
+T = TypeVar("T")
 
 #: Commands whose keys may have several slots.
 SPLIT_COMMANDS: Final = frozenset(
@@ -135,28 +138,49 @@ class Gathering:
         partitions: list[MapPartition],
     ) -> Later:
         """Runs KEYS, SCAN, RANDOMKEY, FLUSHALL or FLUSHDB for the slots of these partitions."""
-        ask = partial(self._ask, session, level, bool(spec.flags & WRITING))
         by_name = {"keys": self._keys, "scan": self._scan, "randomkey": self._random_key}
         gather = by_name.get(spec.name, self._flush)
+        return Later(partial(self._gather, gather, session, spec, arguments, level, partitions))
 
-        async def work() -> Reply:
-            """Retries after a split: a read in all partitions, a write where it has not run."""
-            current = partitions
-            for _ in range(_ATTEMPTS_MAX):
-                try:
-                    return await gather(ask, current, arguments)
-                except _WasSplit as split:
-                    current = split.partitions if spec.flags & WRITING else current
-                except CommandError as failure:
-                    if spec.flags & WRITING and current is not partitions:
-                        raise CommandError(_PARTLY_FLUSHED) from failure
-                    raise
-                await trio.sleep(_RETRY_S)
-                slots = SlotSet.union([one.slots for one in current])
-                current = [one for one in self._partitions.values() if one.slots & slots]
-            raise CommandError(_PARTLY_FLUSHED if spec.flags & WRITING else WAS_SPLIT)
+    def ask_all(
+        self, session: Session, spec: CommandSpec, arguments: list[bytes]
+    ) -> Callable[[], Awaitable[list[bytes]]]:
+        """Returns work that runs a command in all partitions, which reply with arrays of strings.
 
-        return Later(work)
+        The work returns all these strings. Raises CommandError, and so does the work.
+        """
+        level = self._replicas.level_of(session, bool(spec.flags & WRITING))
+        level = "QUORUM" if level in ONE else level  # only leaders have indexes
+        partitions = list(self._partitions.values())
+        if sum([len(one.slots) for one in partitions]) != SLOT_COUNT:
+            raise CommandError(NOT_SERVED)
+        return partial(self._gather, _contents, session, spec, arguments, level, partitions)
+
+    async def _gather(
+        self,
+        gather: Callable[[Ask, list[MapPartition], list[bytes]], Awaitable[T]],
+        session: Session,
+        spec: CommandSpec,
+        arguments: list[bytes],
+        level: str,
+        partitions: list[MapPartition],
+    ) -> T:
+        """Retries after a split: a read in all partitions, a write where it has not run."""
+        ask = partial(self._ask, session, level, bool(spec.flags & WRITING))
+        current = partitions
+        for _ in range(_ATTEMPTS_MAX):
+            try:
+                return await gather(ask, current, arguments)
+            except _WasSplit as split:
+                current = split.partitions if spec.flags & WRITING else current
+            except CommandError as failure:
+                if spec.flags & WRITING and current is not partitions:
+                    raise CommandError(_PARTLY_FLUSHED) from failure
+                raise
+            await trio.sleep(_RETRY_S)
+            slots = SlotSet.union([one.slots for one in current])
+            current = [one for one in self._partitions.values() if one.slots & slots]
+        raise CommandError(_PARTLY_FLUSHED if spec.flags & WRITING else WAS_SPLIT)
 
     async def _ask(
         self,
@@ -300,6 +324,15 @@ class Gathering:
             if number in self._partitions and 2 * copies > len(self._partitions[number].voters):
                 written[number] = _NO_TERM if term == _NO_TERM else 0
         return copies
+
+
+async def _contents(ask: Ask, partitions: list[MapPartition], command: list[bytes]) -> list[bytes]:
+    found = []
+    for reply in await ask(partitions, command):
+        for item in _strings(reply):
+            found.append(item.partition(b"\r\n")[2][:-2])
+            await trio.lowlevel.checkpoint()
+    return found
 
 
 def _call_when_settled(pending: list[Request], function: Callable[[], None]) -> None:

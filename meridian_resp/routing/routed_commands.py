@@ -153,6 +153,8 @@ class RoutedCommands:
                 runnable.handler = partial(self._watch, command)
             elif name in FOR_PARTITIONS:
                 runnable.handler = partial(self._route_all_keys, command)
+            elif runnable.spec.group is Group.SEARCH:
+                runnable.handler = partial(self._route_search, command)
             elif name in BACKUP_COMMANDS:
                 runnable.handler = partial(self._route_backup, command)
             elif name in ("script|load", "script|flush"):
@@ -375,6 +377,10 @@ class RoutedCommands:
         if not _must_run_here(context):
             self._forwarding.require_idle(context.session)
         return command.handler(context, arguments)
+
+    def _route_search(self, command: _Command, context: Context, given: list[bytes]) -> Outcome:
+        is_part = isinstance(context.session, ProxySession)
+        return (self._route_all_keys if is_part else self._run_in_order)(command, context, given)
 
     def _route_all_keys(
         self, command: _Command, context: Context, arguments: list[bytes]

@@ -23,7 +23,7 @@ from meridian_resp.protocol.replies import (
     text,
 )
 from meridian_resp.scripting.catalog import Catalog, Function, Sources, library_name
-from meridian_resp.scripting.library_store import LibraryStore
+from meridian_resp.scripting.library_store import FUNCTIONS, LibraryStore
 from meridian_resp.scripting.scripts import FLAGS, NEGATIVE_KEYS, TOO_MANY_KEYS, Scripts
 
 if TYPE_CHECKING:
@@ -44,7 +44,8 @@ class FunctionLibraries:
         self._scripts = scripts
         self._is_shared = context.server.cluster is not None
         self.catalog = Catalog(scripts)
-        self.store = LibraryStore(context, self.catalog, sync)
+        own = context.keyspace.numbered.libraries
+        self.store = LibraryStore(context, FUNCTIONS, own, self.catalog.checked, sync)
 
     def call(self, command: list[bytes], *, is_read_only: bool) -> bytes:
         function = self.catalog.functions(self.store.sources()).get(command[1].lower())

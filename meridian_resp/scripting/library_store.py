@@ -1,4 +1,4 @@
-"""Stores the code of function libraries.
+"""Stores the code of function libraries, or in the same way the definitions of indexes.
 
 Without a cluster, the code is in a system record, which is committed with the tick. In a cluster
 it is in the cluster map. A change there is a compare-and-set, and its reply waits until all live
@@ -12,6 +12,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
+import attrs
 import trio
 
 from cluster.metadata import libraries
@@ -25,7 +26,8 @@ from storage.wakeup import Wakeup
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
-    from meridian_resp.scripting.catalog import Catalog, Sources
+    from meridian_resp.keyspace.numbered import NamedRecord
+    from meridian_resp.scripting.catalog import Sources
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context
 
@@ -37,18 +39,62 @@ logger = logging.getLogger(__name__)
 _ATTEMPTS_MAX: Final = 50
 _RETRY_S: Final = 1.0
 _NO_MAP: Final = "CLUSTERDOWN This node does not have the current cluster map yet"
-_OLD_NODES: Final = "ERR Functions are available when all nodes of the cluster are upgraded"
+
+
+@attrs.frozen
+class Subject:
+    """What a store contains.
+
+    Attributes:
+        prefix: of its names in the map; empty, or a word and a space.
+        protocol: the first version whose map may have such entries.
+        refusal: the error in a cluster with an older version.
+    """
+
+    noun: str
+    prefix: str
+    protocol: int
+    refusal: str
+
+    def select(self, entries: Sources) -> dict[str, bytes]:
+        """Returns its own entries of the map, without the prefix."""
+        return {
+            name.removeprefix(self.prefix): code
+            for name, code in entries.items()
+            if name[: name.find(" ") + 1] == self.prefix
+        }
+
+
+FUNCTIONS: Final = Subject(
+    "library", "", libraries.PROTOCOL,
+    "ERR Functions are available when all nodes of the cluster are upgraded",
+)  # fmt: skip
+INDEXES: Final = Subject(
+    "index", libraries.INDEX_PREFIX, libraries.INDEXES_PROTOCOL,
+    "ERR Indexes are available when all nodes of the cluster are upgraded",
+)  # fmt: skip
 
 
 class LibraryStore:
-    """The libraries of this node or its cluster. `sync` fsyncs the log."""
+    """The libraries of this node or its cluster.
+
+    Args:
+        checked: returns its argument if the entries fit together. Raises CommandError.
+        sync: fsyncs the log.
+    """
 
     def __init__(
-        self, context: Context, catalog: Catalog, sync: Callable[[], Awaitable[object]]
+        self,
+        context: Context,
+        subject: Subject,
+        own: NamedRecord,
+        checked: Edit,
+        sync: Callable[[], Awaitable[object]],
     ) -> None:
         self._server = context.server
-        self._own = context.keyspace.numbered
-        self._catalog = catalog
+        self._own = own
+        self._subject = subject
+        self._checked = checked
         self._sync = sync
         self._sharing = trio.Lock()
         #: Own libraries that the map has got. Adding them again could undo a FUNCTION DELETE.
@@ -64,16 +110,17 @@ class LibraryStore:
         if current is None:
             if port is not None and port.is_starting:
                 raise CommandError(_NO_MAP)
-            return self._own.libraries
+            return self._own.entries
         if current.settings is not self._settings:
-            self._settings, self._shared = current.settings, libraries.libraries_of(current)
+            self._settings = current.settings
+            self._shared = self._subject.select(libraries.libraries_of(current))
         return self._shared
 
     def change(self, edit: Edit, reply: bytes) -> bytes | Later:
         """Changes the libraries and returns the reply. `edit` may be called several times."""
         port = self._server.cluster
         if port is None:
-            self._own.set_libraries(edit(self.sources()))
+            self._own.set(edit(self.sources()))
             return reply
         if self._server.is_in_transaction:
             raise CommandError(NOT_IN_MULTI)
@@ -109,13 +156,16 @@ class LibraryStore:
             if current is None:
                 raise CommandError(_NO_MAP)
             after = edit(before)
-            if current.protocol < libraries.PROTOCOL:
+            if current.protocol < self._subject.protocol:
                 if after:
-                    raise CommandError(_OLD_NODES)
+                    raise CommandError(self._subject.refusal)
                 return current.epoch
+            entries, prefix = libraries.libraries_of(current), self._subject.prefix
+            changed = entries | {prefix + name: b"" for name in before}
+            changed |= {prefix + name: code for name, code in after.items()}
             try:
                 # Proposed even if nothing changes, because this node's map may be outdated.
-                return (await port.request(libraries.command_for(before, after))).epoch
+                return (await port.request(libraries.command_for(entries, changed))).epoch
             except ClusterRequestRefused as refusal:
                 if not refusal.text.endswith(libraries.OUTDATED):
                     raise
@@ -123,7 +173,7 @@ class LibraryStore:
 
     async def _share_own(self, port: ClusterPort) -> None:
         async with self._sharing:
-            own = self._own.libraries
+            own = self._own.entries
             if own and port.map() is not None:
                 if own is not self._added:
                     await self._commit(port, self._with_own)
@@ -131,18 +181,21 @@ class LibraryStore:
                 await self._save_own({})
 
     def _with_own(self, shared: Sources) -> Sources:
-        for name, code in self._own.libraries.items():
+        noun = self._subject.noun
+        for name, code in self._own.entries.items():
             try:
                 if shared.get(name, code) != code:
-                    raise CommandError("the cluster has another library with this name")
-                shared = self._catalog.checked({**shared, name: code})
+                    raise CommandError(f"the cluster has another {noun} with this name")
+                shared = self._checked({**shared, name: code})
             except CommandError as failure:
-                logger.warning("This node drops its library %s (%s): %r", name, failure.text, code)
+                logger.warning(
+                    "This node drops its %s %s (%s): %r", noun, name, failure.text, code
+                )
         return shared
 
     async def _save_own(self, sources: Sources) -> None:
         try:
-            self._own.commit_libraries(sources)
+            self._own.commit(sources)
         except StorageError as failure:
             raise CommandError(append_failed(failure)) from None
         try:

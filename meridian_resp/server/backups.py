@@ -15,9 +15,10 @@ import msgspec
 
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.system_records import (
+    INDEXES_KEY,
     KEYSPACES_KEY,
     LIBRARIES_KEY,
-    decode_libraries,
+    decode_named,
     keyspace_ids,
 )
 from meridian_resp.protocol.replies import Reply, array, bulk, integer
@@ -62,7 +63,14 @@ class _Backup:
 class Backups:
     """Implements `BackupPort`."""
 
-    def __init__(self, source: BackupSource, context: Context, libraries: LibraryStore) -> None:
+    def __init__(
+        self,
+        source: BackupSource,
+        context: Context,
+        libraries: LibraryStore,
+        indexes: LibraryStore,
+    ) -> None:
+        self._indexes = indexes
         self._source = source
         self._context = context
         self._libraries = libraries
@@ -113,19 +121,19 @@ class Backups:
         return bulk(msgspec.json.encode(opened))
 
     def describe(self, tables: PinnedTables) -> Opened:
-        """Returns the databases and libraries of pinned tables. Raises CommandError."""
+        """Returns the databases, libraries and indexes of pinned tables. Raises CommandError."""
         context, records = self._context, tables.system_records
         port = context.server.cluster
         cluster_map = None if port is None else port.map()
         if tables.keyspace is None:
             ids, _ = keyspace_ids(records.get(KEYSPACES_KEY), context.settings.databases)
-            libraries = (
-                decode_libraries(records[LIBRARIES_KEY]) if LIBRARIES_KEY in records else {}
-            )
+            libraries = decode_named(records.get(LIBRARIES_KEY))
+            indexes = decode_named(records.get(INDEXES_KEY))
         elif cluster_map is None:
             raise CommandError("CLUSTERDOWN This node has left its cluster")
         else:
             ids, libraries = [tables.keyspace], dict(self._libraries.sources())
+            indexes = dict(self._indexes.sources())
         return Opened(
             identifier=context.random.getrandbits(63),
             cluster="" if cluster_map is None else str(cluster_map.cluster),
@@ -133,6 +141,7 @@ class Backups:
             slots=tables.slots,
             keyspaces=ids,
             libraries=libraries,
+            indexes=indexes,
         )
 
     def read(self, identifier: int, number: int) -> Steps[Reply]:

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.keyspace import Keyspace
     from meridian_resp.scripting.function_libraries import FunctionLibraries
     from meridian_resp.scripting.scripts import Scripts
+    from meridian_resp.search.service import Search
     from meridian_resp.server.accounting import Accounting
     from meridian_resp.server.cluster_serving import ClusterServing
     from meridian_resp.server.conditions import Conditions
@@ -64,6 +65,7 @@ class StatisticsSources:
     tracking: Tracking
     scripts: Scripts
     functions: FunctionLibraries
+    search: Search
     saving: Saving
     slow_log: SlowLog
     serving: ClusterServing | None
@@ -73,6 +75,9 @@ def collect_statistics(
     node: StatisticsSources, status: ReplicationStatus | None
 ) -> ServerStatistics:
     statistics = _with_functions(_with_tracking(_counters(node), node.tracking), node.functions)
+    statistics = evolve(
+        statistics, indexes=node.search.count(), index_bytes=node.search.size_bytes
+    )
     return _with_replication(_with_disk(statistics, node.settings.dir), node, status)
 
 

@@ -75,7 +75,7 @@ class CommandStream:
         self._tick = Tick()
         #: The database that the replicas have selected; None if that is unknown.
         self._selected: int | None = None
-        self._libraries = self._keyspace.numbered.libraries
+        self._libraries = self._keyspace.numbered.libraries.entries
         #: The encoded commands of the running command or transaction, with their databases.
         self._unit: list[tuple[int, bytes]] = []
         #: False while the unit has only deletions that no command has asked for.
@@ -114,7 +114,7 @@ class CommandStream:
     def drop_tick(self) -> None:
         """Must be called when the tick was undone."""
         self._tick, self._unit, self._positions, self._is_atomic = Tick(), [], {}, False
-        self._libraries = self._keyspace.numbered.libraries
+        self._libraries = self._keyspace.numbered.libraries.entries
         self.select_again()
 
     def select_again(self) -> None:
@@ -155,7 +155,7 @@ class CommandStream:
         return outcome
 
     def _follow_libraries(self, index: int) -> None:
-        before, after = self._libraries, self._keyspace.numbered.libraries
+        before, after = self._libraries, self._keyspace.numbered.libraries.entries
         if after is not before:
             self._libraries = after
             self._describe(index, library_commands, before, after)

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Iterable, Iterator
 from importlib import import_module
 
-from meridian_resp import commands, scripting, transfer, types
+from meridian_resp import commands, scripting, search, transfer, types
 from meridian_resp.config.redis_values import CommandRename
 from meridian_resp.session.handlers import Command
 from meridian_resp.session.permissions import ABSENT_COMMANDS
@@ -29,6 +29,8 @@ def command_modules() -> Iterator[str]:
             yield f"{package.__name__}.{module}"
     for name in scripting.MODULES:
         yield f"{scripting.__name__}.{name}"
+    for name in search.MODULES:
+        yield f"{search.__name__}.{name}"
     for name in transfer.MODULES:
         yield f"{transfer.__name__}.{name}"
 

@@ -26,6 +26,7 @@ from meridian_resp.routing.publications import PUBLICATION_BYTES_MAX
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.scripting.function_libraries import FunctionLibraries
 from meridian_resp.scripting.scripts import Scripts
+from meridian_resp.search.service import Search
 from meridian_resp.server.accounting import Accounting
 from meridian_resp.server.backups import Backups
 from meridian_resp.server.beats import REST_S, Beats, next_beat
@@ -155,7 +156,7 @@ class Node:
         )  # fmt: skip
         self.long_commands = LongCommands(self.context, self.output)
         self._sync_wanted = Wakeup()
-        self._map_changed = Wakeup()
+        self._map_changed = Wakeup(), Wakeup()
         self._build_turns(cluster)
         self._build_reactor()
         self._build_scripts(rng)
@@ -219,7 +220,9 @@ class Node:
         self.dispatcher.restart_orphans()
         if self.serving is not None:  # not while the node is being built
             self.redis_replicas.follow_partitions()
-        self._map_changed.ring()
+            self.search.follow()
+        for wakeup in self._map_changed:
+            wakeup.ring()
         if self.keyspace.memory_limit.bytes_max:
             self.value_loading.wake()
 
@@ -279,7 +282,10 @@ class Node:
             self.context, self.settings, calls, self.io.monotonic, rng, keep_alive
         )
         self.functions = FunctionLibraries(self.context, self.scripts, self.engine.sync)
-        self.backups = Backups(self.engine.backups, self.context, self.functions.store)
+        ask = None if self.serving is None else self.serving.gathering.ask_all
+        self.search: Search = Search(self.context, self.engine.sync, self.turns.run_soon, ask)
+        stores = self.functions.store, self.search.store
+        self.backups = Backups(self.engine.backups, self.context, *stores)
         self.redis_replicas: RedisReplicas = RedisReplicas(
             self.context, self.runnables, self.conditions, self.engine, self.reactor, self.output,
             self.backups, self.run_id,
@@ -376,7 +382,8 @@ class Node:
             if self.serving is not None:
                 nursery.start_soon(self.serving.run)
                 nursery.start_soon(self.serving.replicas.run)
-                nursery.start_soon(self.functions.store.run, self._map_changed)
+                nursery.start_soon(self.functions.store.run, self._map_changed[0])
+                nursery.start_soon(self.search.store.run, self._map_changed[1])
             task_status.started()
             await self.reactor.run()
 
@@ -609,6 +616,7 @@ class Node:
             tracking=self.tracking,
             scripts=self.scripts,
             functions=self.functions,
+            search=self.search,
             saving=self.saving,
             slow_log=self.slow_log,
             serving=self.serving,

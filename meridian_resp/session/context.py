@@ -8,7 +8,7 @@ through the narrow `ServerPort`, so handlers do not import the server.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from cluster.overview import Event
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.access_log import AccessLog
     from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus, SlotMarks
     from meridian_resp.session.latency import LatencyMonitor
+    from meridian_resp.session.outcomes import Outcome
     from meridian_resp.session.primary_port import PrimaryPort
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.registry import CommandSpec, CommandTable
@@ -34,6 +35,11 @@ if TYPE_CHECKING:
     from meridian_resp.session.tracking import Tracking
     from storage import StorageStatistics
     from storage.group_log import GroupLog
+
+    #: Runs a command in all partitions of a cluster; see `Gathering.ask_all`.
+    AskPartitions = Callable[
+        [Session, CommandSpec, list[bytes]], Callable[[], Awaitable[list[bytes]]]
+    ]
 
 T = TypeVar("T")
 
@@ -53,6 +59,13 @@ class BackupPort(Protocol):
 
     def read(self, identifier: int, number: int) -> Steps[Reply]:
         """Returns the reply of BACKUP-READ."""
+
+
+class SearchPort(Protocol):
+    """The search indexes of this node or its cluster."""
+
+    def execute(self, name: str, arguments: list[bytes]) -> Outcome:
+        """Runs the FT command with this name in lower case. Raises CommandError."""
 
 
 class ReplicaPort(Protocol):
@@ -99,6 +112,10 @@ class ServerPort(Protocol):
     @property
     def backups(self) -> BackupPort:
         """The open backups."""
+
+    @property
+    def search(self) -> SearchPort:
+        """The search indexes."""
 
     @property
     def redis_replicas(self) -> ReplicaPort:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 import functools
+import re
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -37,6 +38,8 @@ _CHANNELS: Final = {
     "publish": slice(1, 2), "spublish": slice(1, 2),
     "subscribe": slice(1, None), "ssubscribe": slice(1, None), "psubscribe": slice(1, None),
 }  # fmt: skip
+#: Finds at least the patterns whose last star is escaped, or is in an unclosed class.
+_LITERAL_STAR: Final = re.compile(r"\\\*\Z|\[")
 _CACHED_USERS_MAX: Final = 1024
 
 
@@ -71,6 +74,12 @@ class _Selector:
             one.pattern == "*" and one.access & READ for one in keys
         )
         self._keys = [(one.access, matcher(to_bytes(one.pattern))) for one in keys or ()]
+        #: The patterns that end with a star. If one matches a text, it matches all that begin so.
+        self._open_ended = [
+            entry
+            for one, entry in zip(keys or (), self._keys, strict=True)
+            if one.pattern.endswith("*") and _LITERAL_STAR.search(one.pattern) is None
+        ]
         self._channels = {to_bytes(one): matcher(to_bytes(one)) for one in channels or ()}
 
     def allowed(self, spec: CommandSpec) -> bool | frozenset[bytes]:
@@ -94,6 +103,14 @@ class _Selector:
 
     def matchers(self, needed: int) -> list[Matcher]:
         return [matches for access, matches in self._keys if access & needed == needed]
+
+    def covers(self, prefix: bytes, needed: int) -> bool:
+        """Returns whether one pattern allows all keys that have a prefix."""
+        if self.has_all_keys or (needed == READ and self.reads_all_keys):
+            return True
+        return any(
+            access & needed == needed and matches(prefix) for access, matches in self._open_ended
+        )
 
     def allows_channel(self, channel: bytes, *, is_pattern: bool) -> bool:
         if self.has_all_channels or is_pattern:
@@ -154,6 +171,16 @@ class Permissions:
         """Returns whether a selector allows a call, and also allows reading any other key."""
         return any(
             one.reads_all_keys and one.find_denial(spec, arguments, keys) is None
+            for one in self._selectors
+        )
+
+    def covers(
+        self, spec: CommandSpec, arguments: list[bytes], prefixes: Sequence[bytes], needed: int
+    ) -> bool:
+        """Returns whether a selector allows a call, and access to all keys with these prefixes."""
+        return any(
+            one.find_denial(spec, arguments, ()) is None
+            and all(one.covers(prefix, needed) for prefix in prefixes)
             for one in self._selectors
         )
 

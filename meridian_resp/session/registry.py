@@ -79,6 +79,7 @@ class Group(enum.Enum):
     HYPERLOGLOG = "hyperloglog"
     GEO = "geo"
     JSON = "json"
+    SEARCH = "search"
     PUBSUB = "pubsub"
     TRANSACTIONS = "transactions"
     CONNECTION = "connection"
@@ -193,6 +194,7 @@ CATEGORY_ORDER: Final = (
     "@keyspace", "@read", "@write", "@set", "@sortedset", "@list", "@hash", "@string",
     "@bitmap", "@hyperloglog", "@geo", "@stream", "@pubsub", "@admin", "@fast", "@slow",
     "@blocking", "@dangerous", "@connection", "@transaction", "@scripting", "@json",
+    "@search",
 )  # fmt: skip
 
 

@@ -105,6 +105,7 @@ class ServerStatistics:
             subscribers.
         tracking_keys, tracking_items: keys in the tracking table, and their clients.
         scripts, lua_bytes: number of stored scripts, and memory of Lua.
+        indexes, index_bytes: number of search indexes, and their estimated memory.
         libraries, functions, function_bytes: number of function libraries, number of their
             functions, and their memory.
         changes, changes_since_save: number of applied effects, in total and since the last
@@ -147,6 +148,8 @@ class ServerStatistics:
     ticks: int = 0
     scripts: int = 0
     lua_bytes: int = 0
+    indexes: int = 0
+    index_bytes: int = 0
     libraries: int = 0
     functions: int = 0
     function_bytes: int = 0

@@ -93,6 +93,7 @@ class Opened(msgspec.Struct, frozen=True, kw_only=True):
         cluster: its id; empty for a single server.
         keyspaces: the keyspace id of each database.
         libraries: the code of the function libraries, by name.
+        indexes: the definitions of the search indexes, by name.
     """
 
     identifier: int
@@ -101,6 +102,7 @@ class Opened(msgspec.Struct, frozen=True, kw_only=True):
     slots: Slots
     keyspaces: list[int]
     libraries: dict[str, bytes]
+    indexes: dict[str, bytes] = {}
 
 
 def checked_slot(context: Context, arguments: list[bytes]) -> int:

@@ -67,6 +67,7 @@ CORES = (
     "cluster/transport/dialling.py",
     "cluster/transport/link.py",
     "cluster/transport/link_core.py",
+    "meridian_resp/search/",
     "cluster/transport/link_timers.py",
     "cluster/transport/statistics.py",
     "cluster/transport/frames.py",

@@ -195,6 +195,8 @@ def _memory(state: InfoState) -> Fields:
         ("number_of_functions", server.functions),
         ("number_of_libraries", server.libraries),
         ("used_memory_vm_functions", server.function_bytes),
+        ("search_number_of_indexes", server.indexes),
+        ("used_memory_search_indexes", server.index_bytes),
         ("maxmemory", limit),
         ("maxmemory_human", human(limit)),
         ("maxmemory_policy", state.settings.maxmemory_policy.value),

@@ -24,7 +24,7 @@ from meridian_resp.types.json.paths import (
 )
 from meridian_resp.types.json.texts import Json, is_number
 from meridian_resp.types.json.value import Document
-from meridian_resp.types.json.work import BYTES_PER_STEP, TOO_MUCH_WORK, Work
+from meridian_resp.types.json.work import BYTES_PER_STEP, TOO_MUCH_WORK, Meter
 
 #: Values that one segment may select. Each takes about 80 bytes.
 MATCHES_MAX = 1_000_000
@@ -60,7 +60,7 @@ def root_of(document: Document) -> Node:
 
 
 def select(
-    work: Work, segments: Sequence[Segment], root: Node, start: Node | None = None
+    work: Meter, segments: Sequence[Segment], root: Node, start: Node | None = None
 ) -> Steps[list[Node]]:
     """Applies segments to `start`, or to the root. A value may be selected several times."""
     nodes = [root if start is None else start]
@@ -83,7 +83,7 @@ def select(
     return nodes
 
 
-def outermost(work: Work, nodes: list[Node]) -> Steps[list[Node]]:
+def outermost(work: Meter, nodes: list[Node]) -> Steps[list[Node]]:
     """Leaves out repeated nodes, and those inside of another one."""
     if len(nodes) < 2:
         return nodes
@@ -104,7 +104,7 @@ def outermost(work: Work, nodes: list[Node]) -> Steps[list[Node]]:
     return kept
 
 
-def are_equal(work: Work, left: Json, right: Json, *, is_strict: bool) -> Steps[bool]:
+def are_equal(work: Meter, left: Json, right: Json, *, is_strict: bool) -> Steps[bool]:
     """Compares two values. If `is_strict`, 1 differs from 1.0."""
     pending: list[Iterator[tuple[Any, Any]]] = [iter([(left, right)])]
     while pending:
@@ -172,7 +172,7 @@ def _descendants(node: Node) -> Iterator[Node]:
 # --- filters ---
 
 
-def _holds(work: Work, condition: Condition, root: Node, node: Node) -> Steps[bool]:
+def _holds(work: Meter, condition: Condition, root: Node, node: Node) -> Steps[bool]:
     for parts in condition.alternatives:
         for part in parts:
             if work.spend(2):
@@ -188,7 +188,7 @@ def _holds(work: Work, condition: Condition, root: Node, node: Node) -> Steps[bo
     return False
 
 
-def _compare(work: Work, comparison: Comparison, root: Node, node: Node) -> Steps[bool]:
+def _compare(work: Meter, comparison: Comparison, root: Node, node: Node) -> Steps[bool]:
     """A comparison is true if it is for any pair of values. `!=` is the opposite of `==`."""
     lefts, sign = (yield from _values(work, comparison.left, root, node)), comparison.operator
     if not sign:
@@ -209,7 +209,7 @@ def _compare(work: Work, comparison: Comparison, root: Node, node: Node) -> Step
     return sign == "!="
 
 
-def _values(work: Work, term: Term, root: Node, node: Node) -> Steps[list[Any]]:
+def _values(work: Meter, term: Term, root: Node, node: Node) -> Steps[list[Any]]:
     if not isinstance(term, Query):
         return [term]
     nodes = yield from select(work, term.segments, root, None if term.is_absolute else node)
@@ -223,7 +223,7 @@ def _is_ordered(sign: str, left: Json, right: Json) -> bool:
     return (is_comparable or (is_number(left) and is_number(right))) and _ORDERS[sign](left, right)
 
 
-def _matches(work: Work, string: Json, pattern: Json) -> Steps[bool]:
+def _matches(work: Meter, string: Json, pattern: Json) -> Steps[bool]:
     if type(string) is not str or type(pattern) is not str:
         if work.spend():
             yield

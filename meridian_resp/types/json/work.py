@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from meridian_resp.commands.long_work import compute
 from meridian_resp.commands.reading import read
@@ -66,6 +66,13 @@ json_command: Final = partial(
     command, group=Group.JSON, since="8.0.0", categories=["@json"],
     complexity="O(N) where N is the size of the document",
 )  # fmt: skip
+
+
+class Meter(Protocol):
+    """What selection.py needs of `Work`. Search indexes have their own limits."""
+
+    def spend(self, steps: int = 1) -> bool:
+        """Counts steps; returns whether the caller must yield. Raises CommandError."""
 
 
 class Work:

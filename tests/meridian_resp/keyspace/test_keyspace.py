@@ -533,10 +533,11 @@ def test_a_failed_commit_is_undone_although_reads_fail_too(
     keyspace.commit()
     put(keyspace, database, b"k", b"undone")
     put(keyspace, database, b"new", b"undone")
-    keyspace.numbered.set_libraries({"a": b"undone"})
+    keyspace.numbered.libraries.set({"a": b"undone"})
     store.is_full = True
     with monkeypatch.context() as patch, pytest.raises(StorageError):
         patch.setattr(store, "get", fail)
         keyspace.commit()
-    assert (database.get(b"k"), database.count, keyspace.numbered.libraries) == (b"old", 1, {})
+    assert (database.get(b"k"), database.count) == (b"old", 1)
+    assert not keyspace.numbered.libraries.entries
     assert keyspace.commit() is None

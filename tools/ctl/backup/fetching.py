@@ -73,7 +73,12 @@ class Fetching:
             self._disconnect()
         first = self._first
         assert first is not None
-        return Manifest(cluster=first.cluster, libraries=first.libraries, parts=self._parts)
+        return Manifest(
+            cluster=first.cluster,
+            libraries=first.libraries,
+            indexes=first.indexes,
+            parts=self._parts,
+        )
 
     def _connected(self) -> Connection:
         if self._connection is None:

@@ -90,12 +90,13 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return part_name(self.slots[0][0])
 
 
-class Manifest(msgspec.Struct, frozen=True, kw_only=True):
+class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """`cluster` is empty for a single server."""
 
     cluster: str
     libraries: dict[str, bytes]
     parts: list[Part]
+    indexes: dict[str, bytes] = {}
 
     @property
     def keys(self) -> int:

@@ -11,10 +11,11 @@ from typing import Final
 
 import attrs
 
+from meridian_resp.search.definitions import decode_stored
 from storage.errors import CorruptionError
 from storage.keys import element_prefix, keyspace_id_of, user_key_of
 from storage.records import HEADER_BYTES, generation_of
-from tools.connection import ErrorReply, Request
+from tools.connection import ErrorReply, Request, as_list
 from tools.ctl.backup.files import (
     Contents,
     DamagedKey,
@@ -122,18 +123,30 @@ class Restoring:
         self._flush()
         for code in manifest.libraries.values():
             server.call("FUNCTION", "LOAD", "REPLACE", code)
+        self._restore_indexes()
         if (evicted := server.evicted_keys() - evicted) > 0:
             raise Failure(f"the server has evicted {plural(evicted, 'key')}; raise maxmemory")
         if self._keys + self._expired + len(self._damaged) != manifest.keys:
             raise Failure("the backup has changed since it was checked")
         text = f"restored {self._keys} of {plural(manifest.keys, 'key')}"
         text += f"; function libraries: {len(manifest.libraries)}" if manifest.libraries else ""
+        text += f"; indexes: {len(manifest.indexes)}" if manifest.indexes else ""
         text += f"; {self._expired} had expired" if self._expired else ""
         data: dict[str, Value] = {
             "event": "restored", "keys": self._keys, "expired": self._expired,
             "libraries": len(manifest.libraries), "damaged": len(self._damaged),
         }  # fmt: skip
         yield Line(text, data)
+
+    def _restore_indexes(self) -> None:
+        """Replaces indexes that have the same names, as with libraries."""
+        for text, source in self._manifest.indexes.items():
+            name, stored = text.encode("latin-1"), decode_stored(source)
+            if name in as_list(self._server.call("FT._LIST")):
+                self._server.call("FT.DROPINDEX", name)
+            self._server.call("FT.CREATE", name, *stored.arguments)
+            for alias in stored.aliases:
+                self._server.call("FT.ALIASUPDATE", alias, name)
 
     def _restore(self, part: Part) -> Iterator[Line]:
         databases = {keyspace: number for number, keyspace in enumerate(part.keyspaces)}

@@ -147,6 +147,8 @@ def _target(options: argparse.Namespace, manifest: Manifest) -> Iterator[Server]
                 raise Failure("the server already has keys; --replace allows that")
             if as_list(server.call("FUNCTION", "LIST")):
                 raise Failure("the server already has functions; --replace allows that")
+            if manifest.indexes and as_list(server.call("FT._LIST")):
+                raise Failure("the server already has indexes; --replace allows that")
         if server.is_cluster and server.may_evict:
             raise Failure(
                 "other nodes may evict keys unnoticed. Set maxmemory-policy to noeviction on all"

@@ -1,0 +1,19 @@
+"""Secondary indexes over hashes and JSON documents, with the FT commands; see docs/search.md.
+
+A server without indexes imports only `commands`, `service` and `definitions`.
+
+| module | content |
+| --- | --- |
+| `schema`, `records`, `table` | a definition; the indexed values of a key; all records by term |
+| `index` | keeps a table equal to the keys of a database |
+| `syntax`, `query`, `vectors` | parse a query, and find the records that match |
+| `requests`, `execution`, `aggregation` | FT.SEARCH and FT.AGGREGATE |
+| `indexes`, `operations` | all indexes of a node; what each command does with them |
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+#: Modules of this package that declare commands.
+MODULES: Final = ("commands",)

@@ -1,0 +1,188 @@
+"""The stages of FT.AGGREGATE. Each takes all rows and returns new ones."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Sequence
+from typing import Final, Union
+
+import attrs
+
+from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.search.arguments import Arguments, Budget, shown, unsupported
+from meridian_resp.search.expressions import Expression, number_in
+from meridian_resp.search.records import Value
+from meridian_resp.search.rows import ROW_BYTES, Ranking, Row, position, value_bytes
+
+_OF_NUMBERS: Final = frozenset({"SUM", "AVG", "MIN", "MAX", "STDDEV", "QUANTILE"})
+_OF_DISTINCT: Final = frozenset({"COUNT_DISTINCT", "COUNT_DISTINCTISH", "TOLIST"})
+_SORTED_AT_ONCE: Final = 200
+#: What SORTBY keeps without MAX and LIMIT, as in RediSearch.
+_SORTED_BY_DEFAULT: Final = 10
+
+
+def property_name(given: bytes) -> bytes:
+    return given.removeprefix(b"@")
+
+
+@attrs.frozen
+class Apply:
+    expression: Expression
+    #: None for FILTER.
+    name: bytes | None
+
+    def run(self, rows: list[Row], budget: Budget) -> Steps[list[Row]]:
+        kept, expression = [], self.expression
+        for row in rows:
+            size = sum([value_bytes(row.values.get(name)) for name in expression.names])
+            value = expression.evaluate(row.values)
+            if self.name is not None:
+                budget.hold(value_bytes(value))
+                row.values[self.name] = value
+            if self.name is not None or value:
+                kept.append(row)
+            if budget.spend(2 * expression.tokens + size // 256):
+                yield
+        return kept
+
+
+@attrs.define
+class Arrange:
+    """SORTBY and LIMIT. `order` has properties, each with whether it is descending."""
+
+    order: list[tuple[bytes, bool]] = attrs.Factory(list)
+    offset: int = 0
+    limit: int = _SORTED_BY_DEFAULT
+
+    def run(self, rows: list[Row], budget: Budget) -> Steps[list[Row]]:
+        end = self.offset + self.limit
+        if not self.order:
+            return rows[self.offset : end]
+        ranking, step = Ranking(end), max(_SORTED_AT_ONCE // len(self.order), 1)
+        for start in range(0, len(rows), step):
+            ranking.add(
+                ([position(row.values.get(name), down) for name, down in self.order], at, row)
+                for at, row in enumerate(rows[start : start + step], start)
+            )
+            if budget.spend(4 * _SORTED_AT_ONCE):
+                yield
+        ordered = []
+        for _, (_, _, row) in zip(range(end), ranking.drain(), strict=False):
+            ordered.append(row)
+            if budget.spend(3):
+                yield
+        return ordered[self.offset :]
+
+
+@attrs.frozen
+class Reducer:
+    """`by` and `is_descending` are for FIRST_VALUE, `share` is for QUANTILE."""
+
+    function: str
+    name: bytes
+    source: bytes = b""
+    by: bytes = b""
+    is_descending: bool = False
+    share: float = 0.0
+
+    def reduce(self, rows: list[Row], budget: Budget) -> Steps[Value]:
+        if self.function == "COUNT":
+            return float(len(rows))
+        if self.function == "FIRST_VALUE":
+            order = [(self.by, self.is_descending)] if self.by else []
+            (first,) = yield from Arrange(order, 0, 1).run(rows, budget)
+            return first.values.get(self.source)
+        distinct: dict[Hashable, Value] = {}
+        numbers: list[float] = []
+        for row in rows:
+            value = row.values.get(self.source)
+            if self.function in _OF_DISTINCT:
+                values = value if isinstance(value, list) else [value]
+                distinct.update({one: one for one in values if one is not None})
+            elif (number := number_in(value)) is not None:
+                numbers.append(number)
+            if budget.spend(2 + (len(value) if isinstance(value, list) else 0)):
+                yield
+        if self.function in _OF_NUMBERS:
+            return self._of_numbers(numbers)
+        return list(distinct.values()) if self.function == "TOLIST" else float(len(distinct))
+
+    def _of_numbers(self, numbers: list[float]) -> float:
+        if self.function == "MIN":
+            return min(numbers, default=math.inf)
+        if self.function == "MAX":
+            return max(numbers, default=-math.inf)
+        if not numbers:
+            return 0.0 if self.function == "STDDEV" else math.nan
+        if self.function == "QUANTILE":
+            return sorted(numbers)[max(math.ceil(self.share * len(numbers)) - 1, 0)]
+        total = sum(numbers)
+        if self.function != "STDDEV":
+            return total if self.function == "SUM" else total / len(numbers)
+        spread = math.dist(numbers, [total / len(numbers)] * len(numbers))
+        return spread / math.sqrt(max(len(numbers) - 1, 1))
+
+
+def parse_reducer(arguments: Arguments) -> Reducer:
+    """Parses what follows REDUCE. Raises CommandError."""
+    function = arguments.word("REDUCE")
+    if function not in {*_OF_NUMBERS, *_OF_DISTINCT, "COUNT", "FIRST_VALUE"}:
+        raise unsupported(f"The reducer {function}")
+    given = arguments.counted(function)
+    name = b"__generated_alias" + function.encode() + b",".join(map(property_name, given))
+    name = arguments.take("AS") if arguments.accept(b"AS") else name.lower()
+    own, by, is_descending, share = Arguments(given), b"", False, 0.0
+    source = b"" if function == "COUNT" else property_name(own.take(function))
+    if function == "QUANTILE" and not 0 <= (share := own.number(function)) <= 1:
+        raise CommandError("Percentage must be between 0.0 and 1.0")
+    if function == "FIRST_VALUE" and own.accept(b"BY"):
+        by = property_name(own.take("BY"))
+        is_descending = not own.accept(b"ASC") and own.accept(b"DESC")
+    if own:
+        raise CommandError(f"Bad arguments for {function}: Unknown argument {shown(own.peek())}")
+    return Reducer(function, name, source, by, is_descending, share)
+
+
+@attrs.frozen
+class Group:
+    names: list[bytes]
+    reducers: list[Reducer]
+
+    def run(self, rows: list[Row], budget: Budget) -> Steps[list[Row]]:
+        groups: dict[tuple[bytes | float | None, ...], list[Row]] = {}
+        for row in rows:
+            for identity in self._identities(row, budget):
+                if identity not in groups:
+                    budget.hold(ROW_BYTES + 100 * (len(self.names) + len(self.reducers)))
+                groups.setdefault(identity, []).append(row)
+                if budget.spend(3 + len(self.names)):
+                    yield
+        results = []
+        for identity, members in groups.items():
+            values: dict[bytes, Value] = dict(zip(self.names, identity, strict=True))
+            for reducer in self.reducers:
+                value = values[reducer.name] = yield from reducer.reduce(members, budget)
+                budget.hold(value_bytes(value))
+                if budget.spend(4):
+                    yield
+            results.append(Row(b"", 0.0, values))
+            if budget.spend(3):
+                yield
+        return results
+
+    def _identities(self, row: Row, budget: Budget) -> Sequence[tuple[bytes | float | None, ...]]:
+        """A row belongs to one group for each element of a list."""
+        found: list[tuple[bytes | float | None, ...]] = [()]
+        for name in self.names:
+            value = row.values.get(name)
+            choices = value or [None] if isinstance(value, list) else [value]
+            if len(choices) > 1:
+                if len(found) * len(choices) > 100_000:
+                    raise CommandError("ERR A row belongs to too many groups")
+                budget.hold(8 * len(found) * len(choices))
+            found = [(*start, one) for start in found for one in choices]
+        return found
+
+
+Stage = Union[Apply, Arrange, Group]

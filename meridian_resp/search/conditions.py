@@ -1,0 +1,103 @@
+"""Builds the leaves of a query: tags, ranges, circles and patterns."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.glob import matcher
+from meridian_resp.search.query import Check, Node, Not, Pattern
+from meridian_resp.search.records import LATITUDE_MAX, Cell
+from meridian_resp.search.schema import Field
+
+_METERS: Final = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
+_EARTH_RADIUS_M: Final = 6372797.560856
+_FUZZY_BYTES_MAX: Final = 64
+_BRACKET: Final = re.compile(rb"(\\.)|\[", re.DOTALL)
+
+
+def tagged(field: Field, tags: set[bytes]) -> Node:
+    return Check(
+        field,
+        lambda cell: not tags.isdisjoint(cell.terms),
+        lambda plan: [plan.exactly(field, tag) for tag in tags],
+    )
+
+
+def between(field: Field, start: tuple[float, bool], end: tuple[float, bool]) -> Node:
+    """Each bound is a number, and whether it is excluded."""
+    low, high = start[0], end[0]
+    excluded = [number for number, is_excluded in (start, end) if is_excluded]
+
+    def passes(cell: Cell) -> bool:
+        for number in cell.terms:  # noqa: SIM110 # a generator would double the time
+            if low <= number <= high and number not in excluded:
+                return True
+        return False
+
+    return Check(field, passes, lambda plan: plan.between(field, low, high))
+
+
+def compared(field: Field, operator: bytes, number: float) -> Node:
+    bound = number, not operator.endswith(b"=")
+    start = (-math.inf, False) if operator.startswith(b"<") else bound
+    end = (math.inf, False) if operator.startswith(b">") else bound
+    node = between(field, start, end)
+    return Not(node) if operator == b"!=" else node
+
+
+def around(field: Field, longitude: float, latitude: float, radius: float, unit: bytes) -> Node:
+    if unit.lower() not in _METERS:
+        raise CommandError("Invalid GeoFilter unit")
+    if abs(longitude) > 180 or abs(latitude) > LATITUDE_MAX or radius <= 0:
+        raise CommandError("Invalid GeoFilter lat/lon or radius")
+    center, meters = (longitude, latitude), radius * _METERS[unit.lower()]
+    return Check(field, lambda cell: any(_meters(center, one) <= meters for one in cell.terms))
+
+
+def _meters(first: tuple[float, float], second: tuple[float, float]) -> float:
+    """The haversine formula."""
+    x1, y1, x2, y2 = map(math.radians, (*first, *second))
+    share = (
+        math.sin((y2 - y1) / 2) ** 2 + math.cos(y1) * math.cos(y2) * math.sin((x2 - x1) / 2) ** 2
+    )
+    return 2 * _EARTH_RADIUS_M * math.asin(min(math.sqrt(share), 1))
+
+
+def affixed(fields: Sequence[Field], text: bytes, is_suffix: bool, is_prefix: bool) -> Pattern:
+    if is_suffix and is_prefix:
+        return Pattern(fields, lambda term: text in term)
+    if is_suffix:
+        return Pattern(fields, lambda term: term.endswith(text))
+    return Pattern(fields, lambda term: term.startswith(text), prefix=text)
+
+
+def wildcard(fields: Sequence[Field], pattern: bytes) -> Pattern:
+    """`*` is any text, and `?` any byte."""
+    escaped = _BRACKET.sub(lambda found: found[1] or b"\\[", pattern)
+    return Pattern(fields, matcher(escaped), cost=2 + len(pattern) // 8)
+
+
+def similar(fields: Sequence[Field], word: bytes, edits: int) -> Pattern:
+    """Matches words within a Levenshtein distance."""
+    if len(word) > _FUZZY_BYTES_MAX:
+        raise CommandError(f"ERR A fuzzy word may have at most {_FUZZY_BYTES_MAX} bytes")
+    wanted = word.decode("utf-8", "surrogateescape")
+
+    def passes(term: bytes) -> bool:
+        letters = term.decode("utf-8", "surrogateescape")
+        if abs(len(letters) - len(wanted)) > edits:
+            return False
+        row = list(range(len(wanted) + 1))
+        for letter in letters:
+            above, row = row, [row[0] + 1]
+            for at, other in enumerate(wanted):
+                row.append(min(row[at] + 1, above[at + 1] + 1, above[at] + (letter != other)))
+            if min(row) > edits:
+                return False
+        return row[-1] <= edits
+
+    return Pattern(fields, passes, cost=4 * len(wanted) + 1)

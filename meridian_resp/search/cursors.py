@@ -1,0 +1,64 @@
+"""The cursors of FT.AGGREGATE. A cursor has the remaining rows of a finished result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import attrs
+
+from meridian_resp.errors import CommandError
+from meridian_resp.search import arguments
+from meridian_resp.search.rows import Row
+from meridian_resp.search.schema import Schema
+
+_CURSORS_MAX: Final = 128
+
+
+@attrs.define(eq=False)
+class Cursor:
+    """`rows` are in reverse order. `count` is the default for the next read."""
+
+    schema: Schema
+    rows: list[Row]
+    total: int
+    count: int
+    idle_ms: int
+    size_bytes: int
+    identifier: int = 0
+    used_at_ms: int = 0
+
+
+class Cursors:
+    def __init__(self, draw_bits: Callable[[int], int]) -> None:
+        self._draw_bits = draw_bits
+        self._open: dict[int, Cursor] = {}
+
+    def expire(self, now_ms: int) -> None:
+        for cursor in list(self._open.values()):
+            if now_ms - cursor.used_at_ms > cursor.idle_ms:
+                self.close(cursor)
+
+    def find(self, identifier: int) -> Cursor | None:
+        return self._open.get(identifier)
+
+    def close(self, cursor: Cursor) -> None:
+        self._open.pop(cursor.identifier, None)
+        cursor.identifier = 0
+
+    def take(self, cursor: Cursor, now_ms: int) -> list[Row]:
+        """Returns the next rows. Afterwards the cursor is open if and only if it has more."""
+        rows = cursor.rows[: -cursor.count - 1 : -1]
+        del cursor.rows[-cursor.count :]
+        cursor.used_at_ms = now_ms
+        if not cursor.rows:
+            self.close(cursor)
+        elif not cursor.identifier:
+            size = cursor.size_bytes + sum([one.size_bytes for one in self._open.values()])
+            if len(self._open) >= _CURSORS_MAX or size > arguments.RESULT_BYTES_MAX:
+                raise CommandError("Too many cursors are open, or their results are too large")
+            # JavaScript has exact integers of up to 53 bits.
+            while not cursor.identifier or cursor.identifier in self._open:
+                cursor.identifier = self._draw_bits(52)
+            self._open[cursor.identifier] = cursor
+        return rows

@@ -1,0 +1,43 @@
+"""The stored form of a definition; see docs/formats/keys-and-records.md, "System records"."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from meridian_resp.errors import CommandError
+
+INDEXES_MAX: Final = 256
+#: Of all definitions together. They are rewritten with each change.
+_BYTES_MAX: Final = 512 << 10
+
+
+class Stored(msgspec.Struct, frozen=True, array_like=True):
+    """`arguments` are those of FT.CREATE after the name, followed by the fields of FT.ALTER."""
+
+    arguments: tuple[bytes, ...]
+    aliases: tuple[bytes, ...] = ()
+
+    def encode(self) -> bytes:
+        return msgspec.msgpack.encode(self)
+
+
+def decode_stored(data: bytes) -> Stored:
+    """Raises CommandError."""
+    try:
+        return msgspec.msgpack.decode(data, type=Stored)
+    except msgspec.DecodeError as failure:
+        raise CommandError(f"ERR The definition of an index is malformed: {failure}") from None
+
+
+def check_sizes(sources: Mapping[str, bytes]) -> Mapping[str, bytes]:
+    """Returns the stored definitions, by name in Latin-1, if they are within the limits."""
+    size = sum(map(len, sources)) + sum(map(len, sources.values()))
+    if len(sources) > INDEXES_MAX or size > _BYTES_MAX:
+        raise CommandError(
+            f"ERR There may be at most {INDEXES_MAX} indexes, whose definitions together have at "
+            f"most {_BYTES_MAX >> 10} KB"
+        )
+    return sources

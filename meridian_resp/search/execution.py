@@ -1,0 +1,212 @@
+"""Runs a request: `collect` for each database or partition, then `combine` for all of them.
+
+The matches and their order come from a snapshot of the index. Fields that the index lacks are read
+from the keys afterwards. If a key has changed by then, it is checked against the query again, so a
+result never has content that does not match.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.search.aggregation import Arrange
+from meridian_resp.search.arguments import Budget
+from meridian_resp.search.index import Index, read
+from meridian_resp.search.query import Run, Snapshot
+from meridian_resp.search.records import Content, Record, Value, as_text, extract
+from meridian_resp.search.requests import KEY, SCORE, Request
+from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position
+from meridian_resp.search.words import lower
+from meridian_resp.types.json.texts import is_number
+
+#: Matches after a page that can replace those which change while the page is read.
+_SPARE_ROWS: Final = 100
+_ALL_ROWS: Final = 1 << 40
+#: Limits of a part.
+_PART_ROWS: Final = 200
+_PART_BYTES: Final = 1 << 20
+
+
+class Part(msgspec.Struct, array_like=True, gc=False):
+    """Some rows of a result.
+
+    Attributes:
+        matches: the sum over all parts is the number of matching documents.
+        skipped: rows before the page that were left out.
+    """
+
+    rows: list[Row]
+    matches: int = 0
+    skipped: int = 0
+
+
+def collect(request: Request, index: Index, budget: Budget, is_whole: bool) -> Steps[list[Part]]:
+    """Returns the rows that may be in the result. `is_whole`: there are no other partitions."""
+    query, page = request.query, request.page
+    wanted, skipped = _ALL_ROWS if query.nearest is None else query.count, 0
+    if request.is_search and (query.nearest is None or _is_by_distance(request)):
+        wanted = min(wanted, page.offset + page.limit) if page.limit else 0
+        skipped = page.offset if is_whole and query.nearest is None else 0
+    snapshot, ranking = Snapshot(query, index.table, request.keys), Ranking(wanted + _SPARE_ROWS)
+    parts, size = [Part([], 0, skipped)], 0
+    for run, records in snapshot.chunks(budget):
+        found = yield from _matches(request, run, records)
+        parts[0].matches += len(found)
+        if wanted and found:
+            scores = yield from snapshot.scores(run, found, request.scorer)
+            entries = [_entry(request, run, one, scores.get(one.key, 0.0)) for one in found]
+            budget.hold(ranking.add(entries) * (ROW_BYTES + 60 * len(request.indexed)))
+        if budget.spend(
+            len(records) // 4 + (len(found) * (3 + len(request.indexed)) if wanted else 0)
+        ):
+            yield
+    count = 0
+    for _, _, row, record in ranking.drain():
+        if count >= wanted:
+            break
+        if count >= skipped:
+            row = yield from _complete(request, index, row, record, budget)
+            if row is None:
+                parts[0].matches -= 1
+                continue
+            if len(parts[-1].rows) >= _PART_ROWS or size >= _PART_BYTES:
+                parts.append(Part([]))
+                size = 0
+            parts[-1].rows.append(row)
+            size += (row_bytes := row.size_bytes)
+            budget.hold(row_bytes - ROW_BYTES)
+        count += 1
+        if budget.spend(3 if count <= skipped else 8 + len(row.values)):
+            yield
+    return parts
+
+
+def combine(
+    request: Request, parts: Sequence[Part], budget: Budget
+) -> Steps[tuple[list[Row], int]]:
+    """Returns the rows of the reply, and their number without LIMIT."""
+    query, page = request.query, request.page
+    total = sum([part.matches for part in parts])
+    rows = [row for part in parts for row in part.rows]
+    if query.nearest is not None:
+        total = min(total, query.count)
+    rows = yield from _sorted(request, rows, budget, is_first_order=True)
+    rows = rows[:total]
+    if request.is_search:
+        if query.nearest is not None and page.order:
+            rows = yield from _sorted(request, rows, budget, is_first_order=False)
+        start = page.offset - sum([part.skipped for part in parts])
+        return rows[start : start + page.limit], total
+    for stage in request.stages:
+        rows = yield from stage.run(rows, budget)
+        total = total if isinstance(stage, Arrange) else len(rows)
+    return rows, total
+
+
+def _is_by_distance(request: Request) -> bool:
+    nearest = request.query.nearest
+    return nearest is not None and request.page.order in ([], [(nearest.name, False)])
+
+
+def _order(request: Request, row: Row, is_first_order: bool) -> tuple[int, float | bytes]:
+    """With KNN, the first order selects the nearest rows, and SORTBY then sorts these."""
+    if is_first_order and request.query.nearest is not None:
+        return position(row.values.get(request.query.nearest.name), False)
+    if not request.page.order:
+        return 0, -row.score
+    name, is_descending = request.page.order[0]
+    return position(row.values.get(name), is_descending)
+
+
+def _sorted(
+    request: Request, rows: list[Row], budget: Budget, *, is_first_order: bool
+) -> Steps[list[Row]]:
+    ranking, numbered = Ranking(_ALL_ROWS), enumerate(rows)
+    while some := list(islice(numbered, _PART_ROWS)):
+        ranking.add([(_order(request, r, is_first_order), r.key, at, r) for at, r in some])
+        if budget.spend(3 * len(some)):
+            yield
+    ordered = []
+    for entry in ranking.drain():
+        ordered.append(entry[-1])
+        if budget.spend(2):
+            yield
+    return ordered
+
+
+def _matches(request: Request, run: Run, records: list[Record]) -> Steps[list[Record]]:
+    query = request.query
+    found = yield from query.root.filter(run, records)
+    return found if query.nearest is None else (yield from query.nearest.filter(run, found))
+
+
+def _entry(request: Request, run: Run, record: Record, score: float) -> Entry:
+    key, score = record.key, score * request.schema.score
+    values: dict[bytes, Value] = {}
+    for name, distances in run.distances.items():
+        if key in distances:
+            values[name] = distances[key]
+    if request.has_scores and not request.is_search:
+        values[SCORE] = score
+    if request.loads_key:
+        values[KEY] = key
+    for name, field in request.indexed.items():
+        if (cell := record.cells[field.place]) is not None:
+            value = cell.value
+            if request.is_search and field.sorts_in_lower_case and isinstance(value, bytes):
+                value = lower(value[:4096])
+            values[name] = value
+    row = Row(key, score, values)
+    return _order(request, row, True), key, row, record
+
+
+def _complete(
+    request: Request, index: Index, row: Row, record: Record, budget: Budget
+) -> Steps[Row | None]:
+    """Adds the content of the key to a row; returns None if the key no longer matches."""
+    content = None
+    if request.loads or request.loads_all:
+        names = None if request.loads_all else [one.identifier for one in request.loads]
+        content = yield from read(
+            index.database, row.key, index.schema, names and [*names, *index.identifiers]
+        )
+        if content is None:
+            return None
+        if index.is_stale(record):
+            run = Run(budget, 1 + content.size_bytes // 256)
+            record = yield from extract(index.schema, row.key, content, budget)
+            if record.problem or not (yield from _matches(request, run, [record])):
+                return None
+            score, row = row.score, _entry(request, run, record, row.score)[2]
+            row.score = score
+    if not request.has_content:
+        return row
+    target = row.values
+    if request.is_search:
+        target = row.content = {n: target[n] for n in request.shown_distances if n in target}
+    if content is not None:
+        yield from _load(request, content, target, budget)
+    return row
+
+
+def _load(
+    request: Request, content: Content, target: dict[bytes, Value], budget: Budget
+) -> Steps[None]:
+    for load in request.loads:
+        if found := (yield from content.find(load.identifier, load.path, budget)):
+            is_computed = not request.is_search and is_number(found[0])
+            value = target[load.name] = float(found[0]) if is_computed else as_text(found[0])
+            size = len(value) if isinstance(value, bytes) else 0
+            budget.hold(size)
+            if budget.spend(3 + size // 256):
+                yield
+    if request.loads_all:
+        whole = {b"$": content.text} if request.schema.is_json else content.fields
+        target.update({name: value for name, value in whole.items() if name not in target})
+    if budget.spend(20 + len(content.fields)):
+        yield

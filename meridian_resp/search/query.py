@@ -1,0 +1,337 @@
+"""The tree of a query, and its evaluation.
+
+Each node has two methods. `candidates` uses the table to name keys that may match, or returns
+None if any key may. `filter` decides, and needs only the records. So a query takes its candidates
+in one slice, and is not affected by later changes of the table.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import chain
+from typing import Final, TypeAlias, Union
+
+import attrs
+
+from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.search import vectors
+from meridian_resp.search.arguments import Budget
+from meridian_resp.search.records import GAP, Cell, Record
+from meridian_resp.search.schema import Field
+from meridian_resp.search.table import Table
+from meridian_resp.search.words import with_stem
+
+#: Terms that the ranges and prefixes of a query may look up. The others check all records.
+_EXPANSIONS_MAX: Final = 2000
+#: Limits of the records that are filtered together.
+_CHUNK_RECORDS: Final = 200
+_CHUNK_BYTES: Final = 256 << 10
+#: Checking a record takes a step for this much of its memory.
+_BYTES_PER_STEP: Final = 1024
+_REMEMBERED_MAX: Final = 1000
+#: The parameters of BM25.
+_K1: Final = 1.2
+_B: Final = 0.75
+
+Candidates: TypeAlias = list[Collection[bytes]] | None
+
+
+class Plan:
+    """Looks up candidates, with a limit on the work."""
+
+    def __init__(self, table: Table) -> None:
+        self.table = table
+        self._expansions_left = _EXPANSIONS_MAX
+
+    def exactly(self, field: Field, term: object) -> Collection[bytes]:
+        return self.table.postings[field.place].find(term)
+
+    def between(self, field: Field, low: float | bytes, high: float | bytes) -> Candidates:
+        postings = self.table.postings[field.place]
+        start, end = postings.order.bisect_left(low), postings.order.bisect_right(high)
+        if end - start > self._expansions_left:
+            return None
+        self._expansions_left -= max(end - start, 0)
+        return [postings.find(term) for term in postings.order.islice(start, end)]
+
+
+@attrs.define(eq=False)
+class Run:
+    """The evaluation of a chunk of records.
+
+    Attributes:
+        steps: the cost of checking all of them once.
+        distances: what ranges of vectors have found, by the name for the result and by key.
+    """
+
+    budget: Budget
+    steps: int
+    distances: dict[bytes, dict[bytes, float]] = attrs.Factory(dict)
+
+
+@attrs.frozen(eq=False)
+class Check:
+    """Matches if the cell of an attribute passes a quick test: tags, ranges and so on."""
+
+    field: Field
+    passes: Callable[[Cell], bool]
+    candidates: Callable[[Plan], Candidates] = lambda plan: None
+
+    def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
+        place, passes = self.field.place, self.passes
+        if run.budget.spend(run.steps):
+            yield
+        return [one for one in records if (cell := one.cells[place]) is not None and passes(cell)]
+
+
+@attrs.define(eq=False)
+class Words:
+    """Matches a word or a phrase in any of some attributes.
+
+    Attributes:
+        language: a single word also matches others with the same stem; empty for no stemming.
+    """
+
+    fields: Sequence[Field]
+    words: tuple[bytes, ...]
+    language: str
+
+    def candidates(self, plan: Plan) -> Candidates:
+        return [
+            min([plan.exactly(field, term) for term in self._terms(field)], key=len)
+            for field in self.fields
+        ]
+
+    def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
+        counts = yield from self.count(run, records)
+        return [record for record in records if record.key in counts]
+
+    def count(self, run: Run, records: list[Record]) -> Steps[dict[bytes, float]]:
+        """Returns by key the number of occurrences, times the weights of their attributes."""
+        counts: dict[bytes, float] = {}
+        for field in self.fields:
+            terms, is_stemmed = self._terms(field), bool(self.language and field.language)
+            for record in records:
+                cell = record.cells[field.place]
+                if cell is None:
+                    continue
+                count = (cell.stems if is_stemmed else cell.terms).count(terms[0])
+                if count and len(terms) > 1:
+                    count = yield from _count_phrase(cell.terms, terms, count, run.budget)
+                if count:
+                    counts[record.key] = counts.get(record.key, 0) + count * field.weight
+            if run.budget.spend(run.steps * 2):
+                yield
+        return counts
+
+    def _terms(self, field: Field) -> tuple[bytes, ...]:
+        if self.language and field.language:
+            return (with_stem(self.words[0], self.language)[1],)
+        return self.words
+
+
+def _count_phrase(
+    words: tuple[bytes, ...], phrase: tuple[bytes, ...], starts: int, budget: Budget
+) -> Steps[int]:
+    count, at = 0, -1
+    for _ in range(starts):
+        at = words.index(phrase[0], at + 1)
+        count += words[at : at + len(phrase)] == phrase
+        if budget.spend(1 + len(phrase) // 32):
+            yield
+    return count
+
+
+@attrs.define(eq=False)
+class Pattern:
+    """Matches the words or tags that pass a test.
+
+    Attributes:
+        prefix: all of them begin with it.
+        cost: steps of a test, for every 16 bytes of a term.
+    """
+
+    fields: Sequence[Field]
+    passes: Callable[[bytes], object]
+    prefix: bytes = b""
+    cost: int = 1
+    _results: dict[bytes, bool] = attrs.Factory(dict)
+
+    def candidates(self, plan: Plan) -> Candidates:
+        stem = self.prefix.rstrip(b"\xff")
+        if not stem:
+            return None
+        end = stem[:-1] + bytes([stem[-1] + 1])
+        return _union([plan.between(field, self.prefix, end) for field in self.fields])
+
+    def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
+        counts = yield from self.count(run, records)
+        return [record for record in records if record.key in counts]
+
+    def count(self, run: Run, records: list[Record]) -> Steps[dict[bytes, float]]:
+        """See `Words.count`."""
+        counts: dict[bytes, float] = {}
+        results, spend = self._results, run.budget.spend
+        for field in self.fields:
+            for record in records:
+                cell = record.cells[field.place]
+                for term in () if cell is None else cell.terms:
+                    steps, result = 1, results.get(term)
+                    if result is None:
+                        is_gap = term is GAP and cell is not None and bool(cell.stems)
+                        result = not is_gap and bool(self.passes(term))
+                        steps = self.cost * (1 + len(term) // 16)
+                        if len(results) < _REMEMBERED_MAX:
+                            results[term] = result
+                    if result:
+                        counts[record.key] = counts.get(record.key, 0) + field.weight
+                    if spend(steps):
+                        yield
+            if spend(run.steps):
+                yield
+        return counts
+
+
+@attrs.define(eq=False)
+class Near:
+    """Matches vectors within a radius. `name` is that of the distance in results, if any."""
+
+    field: Field
+    vector: bytes
+    radius: float = math.inf
+    name: bytes = b""
+
+    def candidates(self, plan: Plan) -> Candidates:
+        return None
+
+    def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
+        found = vectors.distances(self.field, self.vector, records) if records else {}
+        found = {key: distance for key, distance in found.items() if distance <= self.radius}
+        if self.name:
+            run.distances.setdefault(self.name, {}).update(found)
+        if run.budget.spend(50 + 2 * run.steps):
+            yield
+        return [record for record in records if record.key in found]
+
+
+@attrs.frozen(eq=False)
+class All:
+    """Matches if all parts do. Without parts, it matches every record."""
+
+    parts: Sequence[Node]
+
+    def candidates(self, plan: Plan) -> Candidates:
+        known = [one for part in self.parts if (one := part.candidates(plan)) is not None]
+        return min(known, key=_size, default=None)
+
+    def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
+        for part in self.parts:
+            if records:
+                records = yield from part.filter(run, records)
+        return records
+
+
+@attrs.frozen(eq=False)
+class Either:
+    """Matches if any part does. Without parts, it matches nothing."""
+
+    parts: Sequence[Node]
+
+    def candidates(self, plan: Plan) -> Candidates:
+        return _union([part.candidates(plan) for part in self.parts])
+
+    def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
+        keys: set[bytes] = set()
+        for part in self.parts:
+            keys.update([record.key for record in (yield from part.filter(run, records))])
+        return [record for record in records if record.key in keys]
+
+
+@attrs.frozen(eq=False)
+class Not:
+    part: Node
+
+    def candidates(self, plan: Plan) -> Candidates:
+        return None
+
+    def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
+        keys = {record.key for record in (yield from self.part.filter(run, records))}
+        return [record for record in records if record.key not in keys]
+
+
+Node = Union[Check, Words, Pattern, Near, All, Either, Not]
+EVERYTHING: Final = All(())
+NOTHING: Final = Either(())
+
+
+def _size(candidates: list[Collection[bytes]]) -> int:
+    return sum(map(len, candidates))
+
+
+def _union(parts: list[Candidates]) -> Candidates:
+    return None if None in parts else [keys for part in parts for keys in part or ()]
+
+
+@attrs.define(eq=False)
+class Query:
+    """A parsed query.
+
+    Attributes:
+        scored: the words that count for the score, with their weights.
+        nearest: with KNN, only the `count` nearest matches are results.
+        distance_names: of all distances that results have.
+    """
+
+    root: Node = EVERYTHING
+    scored: dict[Words | Pattern, float] = attrs.Factory(dict)
+    nearest: Near | None = None
+    count: int = 0
+    distance_names: list[bytes] = attrs.Factory(list)
+
+
+class Snapshot:
+    """The candidates of a query and the statistics for its scores, at one point in time."""
+
+    def __init__(self, query: Query, table: Table, keys: Collection[bytes] | None) -> None:
+        plan, records = Plan(table), table.records
+        found = query.root.candidates(plan) if keys is None else [keys]
+        if found is None or (keys is None and _size(found) >= len(records)):
+            self._records = list(records.values())
+        else:
+            distinct = found[0] if len(found) == 1 else set(chain.from_iterable(found))
+            self._records = list(filter(None, map(records.get, distinct)))
+        self._query = query
+        self._total = max(len(records), 1)
+        self._length = max(table.length, 1) / self._total
+        #: For each scored word, about how many records have it.
+        self._spread = {
+            words: min(max(_size(words.candidates(plan) or []), 1), self._total)
+            for words in query.scored
+        }
+
+    def chunks(self, budget: Budget) -> Iterator[tuple[Run, list[Record]]]:
+        chunk: list[Record] = []
+        size = 0
+        while self._records:
+            chunk.append(self._records.pop())
+            size += chunk[-1].size_bytes
+            if len(chunk) >= _CHUNK_RECORDS or size >= _CHUNK_BYTES or not self._records:
+                yield Run(budget, len(chunk) // 2 + size // _BYTES_PER_STEP + 1), chunk
+                chunk, size = [], 0
+
+    def scores(self, run: Run, records: list[Record], scorer: str) -> Steps[dict[bytes, float]]:
+        """Returns by key the scores that are not 0."""
+        scores: dict[bytes, float] = {}
+        lengths = {record.key: record.length for record in records} if self._spread else {}
+        for words, spread in self._spread.items() if records else ():
+            weight = self._query.scored[words]
+            for key, count in (yield from words.count(run, records)).items():
+                if scorer == "BM25STD":
+                    rarity = math.log(1 + (self._total - spread + 0.5) / (spread + 0.5))
+                    damping = _K1 * (1 - _B + _B * lengths[key] / self._length)
+                    score = rarity * count * (_K1 + 1) / (count + damping)
+                else:
+                    score = math.log2(1 + self._total / spread) * count / max(lengths[key], 1)
+                scores[key] = scores.get(key, 0) + weight * score
+        return scores

@@ -1,0 +1,247 @@
+"""Extracts the indexed values of a hash or JSON document."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.protocol.numbers import parse_double
+from meridian_resp.search.arguments import Budget, shown
+from meridian_resp.search.schema import VECTOR_CODES, Field, Schema, Type, VectorOptions
+from meridian_resp.search.words import with_stem, words_of
+from meridian_resp.types.json.paths import Path
+from meridian_resp.types.json.selection import Node, root_of, select
+from meridian_resp.types.json.texts import Json, encode, is_number
+from meridian_resp.types.json.value import Document
+from meridian_resp.types.json.work import BYTES_PER_STEP
+
+#: A value in a row of a result.
+Value: TypeAlias = bytes | float | list[Any] | None
+
+#: Separates the words of two elements of an array, so that no phrase contains both.
+GAP: Final = b" "
+LATITUDE_MAX: Final = 85.05112878
+_POINT: Final = re.compile(rb"\s*([^\s,]{1,64})[\s,]+([^\s,]{1,64})\s*")
+_RECORD_BYTES_MAX: Final = 256 << 20
+#: Estimated memory besides the contents, measured with CPython 3.11.
+_RECORD_BYTES: Final = 250
+_CELL_BYTES: Final = 170
+_TERM_BYTES: Final = 48
+_WORD_BYTES: Final = 24
+
+
+class Cell(msgspec.Struct, frozen=True, gc=False):
+    """The values of one attribute.
+
+    Attributes:
+        value: the first one, for sorting and aggregation. None for vectors.
+        terms: words in their order, tags, numbers, (longitude, latitude) or packed vectors.
+        stems: of the words, in the same order.
+    """
+
+    value: Value
+    terms: tuple[Any, ...]
+    stems: tuple[bytes, ...] = ()
+
+
+class Record(msgspec.Struct, frozen=True, gc=False):
+    """A key as an index has it. Records never change, so a list of them is a snapshot.
+
+    Attributes:
+        cells: one for each attribute; None if it is missing.
+        due_ms: when the key or one of its fields expires; 0 for never.
+        length: number of words.
+        problem: if not empty, why the key is not indexed.
+    """
+
+    key: bytes
+    cells: tuple[Cell | None, ...]
+    due_ms: int
+    size_bytes: int
+    length: int = 0
+    problem: str = ""
+
+
+class Content:
+    """A copy of some fields of a hash, or of a JSON document. Later writes do not change it."""
+
+    def __init__(self, fields: Mapping[bytes, bytes], text: bytes, due_ms: int) -> None:
+        self.fields = fields
+        self.text = text
+        self.due_ms = due_ms
+        self._root: Node | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.text) + sum(map(len, self.fields.values()))
+
+    def find(self, identifier: bytes, path: Path | None, budget: Budget) -> Steps[list[Json]]:
+        """Returns the value of a field of a hash, or the values at a path."""
+        if path is None:
+            return [self.fields[identifier]] if identifier in self.fields else []
+        if self._root is None:
+            self._root = root_of(Document(self.text))
+            if budget.spend(len(self.text) // BYTES_PER_STEP):
+                yield
+        return [node.value for node in (yield from select(budget, path.segments, self._root))]
+
+
+def as_text(value: Json) -> bytes | None:
+    """Returns a value of `Content.find` as replies have it."""
+    if value is None or isinstance(value, bytes):
+        return value
+    if isinstance(value, bool):
+        return b"%d" % value
+    if isinstance(value, float):
+        return repr(value).removesuffix(".0").encode()
+    return value.encode() if isinstance(value, str) else encode(value)
+
+
+def extract(
+    schema: Schema, key: bytes, content: Content, budget: Budget, steps_max: int = 0
+) -> Steps[Record]:
+    """As in RediSearch, one value of a wrong type keeps the whole key out of the index.
+
+    If `steps_max` is given, it replaces the limit of the budget for each attribute.
+    """
+    cells: list[Cell | None] = []
+    size, length = _RECORD_BYTES + len(key) + 8 * len(schema.fields), 0
+    for field in schema.fields.values():
+        if steps_max:
+            budget.renew(steps_max)
+        found = yield from content.find(field.identifier, field.path, budget)
+        try:
+            cell = (yield from _cell(schema, field, found, budget)) if found else None
+        except (ValueError, OverflowError, struct.error):
+            problem = f"Invalid {field.type.name.lower()} value for field `{shown(field.name)}`"
+            return Record(key, (), content.due_ms, size + len(problem), problem=problem)
+        cells.append(cell)
+        if cell is not None:
+            size += _cell_bytes(field, cell)
+            length += len(cell.terms) if field.type is Type.TEXT else 0
+        if size > _RECORD_BYTES_MAX:
+            raise CommandError(f"ERR The key {shown(key)} needs over {_RECORD_BYTES_MAX >> 20} MB")
+        if budget.spend(6):
+            yield
+    return Record(key, tuple(cells), content.due_ms, size, length)
+
+
+def _cell_bytes(field: Field, cell: Cell) -> int:
+    size = _CELL_BYTES + (len(cell.value) if isinstance(cell.value, bytes) else 0)
+    if field.type is Type.TEXT:
+        return size + _WORD_BYTES * len(cell.terms)
+    if field.type in (Type.TAG, Type.VECTOR):
+        size += sum(map(len, cell.terms))
+    return size + _TERM_BYTES * len(cell.terms) * (3 if field.type is Type.GEO else 1)
+
+
+def _cell(schema: Schema, field: Field, found: list[Json], budget: Budget) -> Steps[Cell]:
+    terms: list[Any] = []
+    stems: list[bytes] = []
+    if len(found) == 1 and isinstance(found[0], list) and field.vector is None:
+        found = found[0]
+    for value in found:
+        if budget.spend(2):
+            yield
+        if value is None:
+            continue
+        if field.type is Type.TEXT:
+            yield from _add_words(schema, field, _string(value), terms, stems, budget)
+        elif field.type is Type.TAG:
+            for tag in _tags(field, value):
+                if tag or b"INDEXEMPTY" in field.flags:
+                    terms.append(field.fold(tag))
+                if budget.spend(1 + len(tag) // BYTES_PER_STEP):
+                    yield
+        elif field.vector is not None:
+            terms.append(_vector(field.vector, value))
+            if budget.spend(field.vector.dimensions // 16):
+                yield
+        else:
+            terms.append(_number(value) if field.type is Type.NUMERIC else point(_string(value)))
+    if field.type is Type.NUMERIC:
+        return Cell(terms[0] if terms else None, tuple(terms))
+    first = as_text(found[0]) if found and field.vector is None else None
+    return Cell(first, tuple(terms), tuple(stems))
+
+
+def _add_words(
+    schema: Schema,
+    field: Field,
+    text: bytes,
+    words: list[bytes],
+    stems: list[bytes],
+    budget: Budget,
+) -> Steps[None]:
+    if words:
+        words.append(GAP)
+        stems.append(GAP)
+    for found in words_of(text) if text or b"INDEXEMPTY" not in field.flags else [b""]:
+        if found not in schema.stop_words:
+            word, stem = with_stem(found, field.language)
+            words.append(word)
+            stems.append(stem)
+        if budget.spend(2):
+            yield
+
+
+def _string(value: Json) -> bytes:
+    if not isinstance(value, (bytes, str)):
+        raise ValueError
+    return value if isinstance(value, bytes) else value.encode()
+
+
+def _tags(field: Field, value: Json) -> Iterator[bytes]:
+    text = encode(value) if isinstance(value, bool) else _string(value)
+    if not field.separator:
+        yield text
+        return
+    start = 0
+    while (end := text.find(field.separator, start)) >= 0:
+        yield text[start:end].strip()
+        start = end + 1
+    yield text[start:].strip()
+
+
+def _number(value: Json) -> float:
+    number = parse_double(value) if isinstance(value, bytes) else value
+    if number is None or not is_number(number):
+        raise ValueError
+    return float(number)
+
+
+def point(text: bytes) -> tuple[float, float]:
+    """Parses "longitude,latitude". Raises ValueError."""
+    found = _POINT.fullmatch(text)
+    if found is None:
+        raise ValueError
+    longitude, latitude = _number(found[1]), _number(found[2])
+    if abs(longitude) > 180 or abs(latitude) > LATITUDE_MAX:
+        raise ValueError
+    return longitude, latitude
+
+
+def _vector(options: VectorOptions, value: Json) -> bytes:
+    layout = f"<{options.dimensions}{VECTOR_CODES[options.type]}"
+    if isinstance(value, list):
+        return struct.pack(layout, *value)
+    if not isinstance(value, bytes) or len(value) != struct.calcsize(layout):
+        raise ValueError
+    return value
+
+
+def check_vector(options: VectorOptions, given: bytes) -> bytes:
+    """Returns the vector of a query. Raises CommandError."""
+    size = options.dimensions * struct.calcsize(VECTOR_CODES[options.type])
+    if len(given) != size:
+        raise CommandError(
+            f"Error parsing vector similarity query: query vector blob size ({len(given)}) does "
+            f"not match index's expected size ({size})."
+        )
+    return given

@@ -1,0 +1,350 @@
+"""Parses the arguments of FT.SEARCH and FT.AGGREGATE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import attrs
+
+from meridian_resp.errors import CommandError
+from meridian_resp.search import conditions
+from meridian_resp.search.aggregation import (
+    Apply,
+    Arrange,
+    Group,
+    Stage,
+    parse_reducer,
+    property_name,
+)
+from meridian_resp.search.arguments import Arguments, shown, unsupported
+from meridian_resp.search.expressions import parse_expression
+from meridian_resp.search.query import All, Node, Query
+from meridian_resp.search.schema import FIELDS_MAX, Field, Schema, Type
+from meridian_resp.search.syntax import parse_query
+from meridian_resp.types.json.paths import Path, parse_path
+
+KEY: Final = b"__key"
+SCORE: Final = b"__score"
+_RESULTS_MAX: Final = 1_000_000
+_STAGES_MAX: Final = 64
+_PATH_BYTES_MAX: Final = 32 << 10
+_EXPRESSION_BYTES_MAX: Final = 64 << 10
+_CURSOR_ROWS: Final = 1000
+_CURSOR_IDLE_MS_MAX: Final = 300_000
+_MISSING_OPTIONS: Final = frozenset({
+    "EXPANDER", "EXPLAINSCORE", "FORMAT", "HIGHLIGHT", "INORDER", "NOSTOPWORDS", "PAYLOAD", "SLOP",
+    "SUMMARIZE", "WITHPAYLOADS", "WITHSORTKEYS",
+})  # fmt: skip
+
+
+@attrs.frozen
+class Load:
+    """A value that is read from the key, and its name in the result."""
+
+    name: bytes
+    identifier: bytes
+    path: Path | None
+
+
+@attrs.define(eq=False)
+class Request:
+    """A parsed FT.SEARCH or FT.AGGREGATE.
+
+    Attributes:
+        indexed: by their names in rows, the attributes whose values come from the record.
+        loads_all: the result has all fields of a hash, or the whole document.
+        shown_distances: the distances that FT.SEARCH returns.
+        page: of FT.SEARCH, with at most one property to sort by.
+        keys: if not None, only these keys are searched.
+        cursor_rows: 0 without a cursor.
+    """
+
+    schema: Schema
+    is_search: bool
+    query: Query = attrs.Factory(Query)
+    indexed: dict[bytes, Field] = attrs.Factory(dict)
+    loads: list[Load] = attrs.Factory(list)
+    loads_all: bool = False
+    loads_key: bool = False
+    has_content: bool = True
+    has_scores: bool = False
+    shown_distances: list[bytes] = attrs.Factory(list)
+    scorer: str = "BM25STD"
+    page: Arrange = attrs.Factory(Arrange)
+    stages: list[Stage] = attrs.Factory(list)
+    keys: set[bytes] | None = None
+    timeout_ms: int = 0
+    cursor_rows: int = 0
+    cursor_idle_ms: int = _CURSOR_IDLE_MS_MAX
+
+
+def parse_request(schema: Schema, given: Sequence[bytes], *, is_search: bool) -> Request:
+    """`given` begins with the query. Raises CommandError."""
+    return _Parser(Request(schema, is_search), Arguments(given)).parse()
+
+
+class _Parser:
+    def __init__(self, request: Request, arguments: Arguments) -> None:
+        self._request = request
+        self._schema = request.schema
+        self._arguments = arguments
+        self._parameters: dict[bytes, bytes] = {}
+        self._dialect = 1
+        self._language = request.schema.language
+        self._fields = [
+            field
+            for field in request.schema.fields.values()
+            if field.type is Type.TEXT and b"NOINDEX" not in field.flags
+        ]
+        self._filters: list[Node] = []
+        #: Of RETURN or LOAD: by the name in the result, what was asked for.
+        self._wanted: dict[bytes, bytes] | None = None
+        self._expression_bytes = 0
+
+    def parse(self) -> Request:
+        request, arguments = self._request, self._arguments
+        text = arguments.take("the query")
+        own_option = self._search_option if request.is_search else self._aggregate_option
+        while arguments:
+            option = arguments.word()
+            if option in _MISSING_OPTIONS:
+                raise unsupported(f"The option {option}")
+            if not (self._common_option(option) or own_option(option)):
+                raise CommandError(f"Unknown argument `{option}`")
+            if len(request.stages) + len(self._filters) > _STAGES_MAX:
+                raise CommandError(f"ERR A request may have at most {_STAGES_MAX} steps")
+        query = request.query = parse_query(
+            text, self._schema, self._parameters, self._dialect, self._language, self._fields
+        )
+        if self._filters:
+            query.root = All([query.root, *self._filters])
+        if request.is_search:
+            self._resolve_search()
+        else:
+            self._resolve_aggregate()
+        return request
+
+    def _common_option(self, option: str) -> bool:
+        request, arguments = self._request, self._arguments
+        if option == "PARAMS":
+            items = arguments.counted(option)
+            self._parameters = dict(zip(items[::2], items[1::2], strict=False))
+            if len(items) != 2 * len(self._parameters):
+                raise CommandError("Parameters must be specified in distinct PARAM VALUE pairs")
+        elif option == "DIALECT":
+            self._dialect = arguments.integer(option, 1, 4)
+            if self._dialect > 2:
+                raise unsupported(f"DIALECT {self._dialect}")
+        elif option == "VERBATIM":
+            self._language = ""
+        elif option == "LANGUAGE":
+            if arguments.word(option).lower() != self._schema.language:
+                raise unsupported("A LANGUAGE other than that of the index")
+        elif option == "SCORER":
+            request.scorer = arguments.word(option)
+            if request.scorer not in ("BM25STD", "TFIDF", "TFIDF.DOCNORM"):
+                raise unsupported(f"The scorer {request.scorer}")
+        elif option == "TIMEOUT":
+            request.timeout_ms = arguments.integer(option)
+        else:
+            return option == "WITHCOUNT"  # the count is always exact
+        return True
+
+    def _parse_wanted(self, option: str) -> None:
+        given = Arguments(self._arguments.counted(option))
+        wanted = self._wanted = self._wanted or {}
+        while given:
+            source = given.take(option)
+            source = source if self._request.is_search else property_name(source)
+            wanted[given.take("AS") if given.accept(b"AS") else source] = source
+        if len(wanted) > FIELDS_MAX or sum(map(len, wanted.values())) > _PATH_BYTES_MAX:
+            raise CommandError(f"ERR {option} has too many or too long fields")
+
+    def _add_load(self, name: bytes, source: bytes) -> None:
+        """As in RediSearch, a name that is neither an attribute nor a JSONPath finds nothing."""
+        if field := self._schema.fields.get(source):
+            self._request.loads.append(Load(name, field.identifier, field.path))
+        elif not self._schema.is_json:
+            self._request.loads.append(Load(name, source, None))
+        elif source.startswith(b"$"):
+            self._request.loads.append(Load(name, source, parse_path(source)))
+
+    def _parse_limit(self, arrange: Arrange) -> None:
+        arrange.offset = self._arguments.integer("LIMIT", 0, _RESULTS_MAX)
+        arrange.limit = self._arguments.integer("LIMIT", 0, (1 << 31) - 1)
+
+    # --- FT.SEARCH ---
+
+    def _search_option(self, option: str) -> bool:
+        request, arguments = self._request, self._arguments
+        if option == "NOCONTENT":
+            request.has_content = False
+        elif option == "WITHSCORES":
+            request.has_scores = True
+        elif option == "RETURN":
+            self._parse_wanted(option)
+        elif option == "LIMIT":
+            self._parse_limit(request.page)
+        elif option == "SORTBY":
+            name = property_name(arguments.take(option))
+            is_descending = not arguments.accept(b"ASC") and arguments.accept(b"DESC")
+            request.page.order = [(name, is_descending)]
+        elif option == "INKEYS":
+            request.keys = set(arguments.counted(option))
+        elif option == "INFIELDS":
+            names = dict.fromkeys(arguments.counted(option))
+            self._fields = [self._field(name, Type.TEXT) for name in names] or self._fields
+        elif option == "FILTER":
+            field = self._field(arguments.take(option), Type.NUMERIC)
+            self._filters.append(conditions.between(field, self._bound(), self._bound()))
+        elif option == "GEOFILTER":
+            field = self._field(arguments.take(option), Type.GEO)
+            x, y, radius = [arguments.number(option) for _ in range(3)]
+            self._filters.append(conditions.around(field, x, y, radius, arguments.take(option)))
+        else:
+            return False
+        return True
+
+    def _field(self, name: bytes, kind: Type) -> Field:
+        field = self._schema.fields.get(name)
+        if field is None or field.type is not kind or b"NOINDEX" in field.flags:
+            raise CommandError(f"Unknown field `{shown(name)}`, or it is not {kind.name}")
+        return field
+
+    def _bound(self) -> tuple[float, bool]:
+        given = self._arguments.take("FILTER")
+        return Arguments([given.removeprefix(b"(")]).number("FILTER"), given.startswith(b"(")
+
+    def _resolve_search(self) -> None:
+        request, wanted = self._request, self._wanted
+        distances = request.query.distance_names
+        request.has_content &= wanted != {}
+        for name, _ in request.page.order:
+            if name not in distances:
+                self._use_indexed(name)
+        if not request.has_content:
+            return
+        if wanted is None:
+            request.loads_all = True
+            wanted = {name: name for name in (*distances, *request.indexed)}
+        for name, source in wanted.items():
+            if source not in distances:
+                self._add_load(name, source)
+            elif name == source:
+                request.shown_distances.append(name)
+            else:
+                raise unsupported("AS for a distance in RETURN")
+
+    def _use_indexed(self, name: bytes) -> None:
+        field = self._schema.fields.get(name)
+        if field is None or field.type is Type.VECTOR:
+            raise CommandError(f"Property `{shown(name)}` not loaded nor in schema")
+        self._request.indexed[name] = field
+
+    # --- FT.AGGREGATE ---
+
+    def _aggregate_option(self, option: str) -> bool:
+        request, arguments = self._request, self._arguments
+        if option == "LOAD":
+            if any(isinstance(stage, Group) for stage in request.stages):
+                raise CommandError("LOAD cannot be applied after projectors or reducers")
+            if arguments.accept(b"*"):
+                request.loads_all = True
+            else:
+                self._parse_wanted(option)
+        elif option in ("APPLY", "FILTER"):
+            request.stages.append(self._parse_apply(option))
+        elif option == "GROUPBY":
+            group = Group(list(map(property_name, arguments.counted(option))), [])
+            while arguments.accept(b"REDUCE"):
+                group.reducers.append(parse_reducer(arguments))
+            if len(group.names) > _STAGES_MAX:
+                raise CommandError(f"ERR GROUPBY may have at most {_STAGES_MAX} properties")
+            request.stages.append(group)
+        elif option == "SORTBY":
+            self._parse_order(self._arrangement())
+        elif option == "LIMIT":
+            self._parse_limit(self._arrangement())
+        elif option == "ADDSCORES":
+            request.has_scores = True
+        elif option == "WITHCURSOR":
+            self._parse_cursor()
+        else:
+            return False
+        return True
+
+    def _parse_apply(self, option: str) -> Apply:
+        text = self._arguments.take(option)
+        self._expression_bytes += len(text)
+        if self._expression_bytes > _EXPRESSION_BYTES_MAX:
+            raise CommandError("ERR The expressions are too long")
+        name = None
+        if option == "APPLY":
+            name = self._arguments.take("AS") if self._arguments.accept(b"AS") else text
+        return Apply(parse_expression(text), name)
+
+    def _parse_cursor(self) -> None:
+        request, arguments = self._request, self._arguments
+        request.cursor_rows = _CURSOR_ROWS
+        while arguments.peek() in (b"COUNT", b"MAXIDLE"):
+            if arguments.word() == "COUNT":
+                request.cursor_rows = arguments.integer("COUNT", 1)
+            else:
+                request.cursor_idle_ms = min(arguments.integer("MAXIDLE", 1), _CURSOR_IDLE_MS_MAX)
+
+    def _arrangement(self) -> Arrange:
+        """As in RediSearch, SORTBY and LIMIT between two GROUPBYs are one stage."""
+        stages = self._request.stages
+        last = next((one for one in reversed(stages) if not isinstance(one, Apply)), None)
+        if not isinstance(last, Arrange):
+            stages.append(last := Arrange())
+        return last
+
+    def _parse_order(self, arrange: Arrange) -> None:
+        if arrange.order:
+            raise CommandError("Multiple SORTBY steps are not allowed. Sort multiple fields in a "
+                               "single step")  # fmt: skip
+        given = Arguments(self._arguments.counted("SORTBY"))
+        while given or not arrange.order:
+            name = property_name(given.take("SORTBY"))
+            arrange.order.append((name, not given.accept(b"ASC") and given.accept(b"DESC")))
+        if len(arrange.order) > _STAGES_MAX:
+            raise CommandError(f"ERR SORTBY may have at most {_STAGES_MAX} properties")
+        if self._arguments.accept(b"MAX"):
+            arrange.limit = self._arguments.integer("MAX", 0, (1 << 31) - 1) or arrange.limit
+
+    def _resolve_aggregate(self) -> None:
+        """Checks that each stage has its properties, and adds attributes that are not loaded."""
+        request, wanted = self._request, self._wanted or {}
+        known = {*request.query.distance_names, *([SCORE] if request.has_scores else [])}
+        for name, source in wanted.items():
+            field = self._schema.fields.get(source)
+            if name == source == KEY:
+                request.loads_key = True
+            elif field is not None and field.type is not Type.VECTOR:
+                request.indexed[name] = field
+            elif source == KEY or (source in known and name != source):
+                raise unsupported(f"AS for {shown(source)} in LOAD")
+            elif source not in known:
+                self._add_load(name, source)
+        known.update(wanted)
+        is_grouped = False
+        for stage in request.stages:
+            for name in _inputs(stage):
+                if name not in known and is_grouped:
+                    raise CommandError(f"Property `{shown(name)}` not loaded nor in pipeline")
+                if name not in known and (name in self._schema.fields or not request.loads_all):
+                    self._use_indexed(name)
+            if isinstance(stage, Group):
+                is_grouped, known = True, {*stage.names, *[one.name for one in stage.reducers]}
+            elif isinstance(stage, Apply) and stage.name is not None:
+                known.add(stage.name)
+
+
+def _inputs(stage: Stage) -> Iterable[bytes]:
+    if isinstance(stage, Apply):
+        return stage.expression.names
+    if isinstance(stage, Arrange):
+        return [name for name, _ in stage.order]
+    return [*stage.names, *[name for r in stage.reducers for name in (r.source, r.by) if name]]

@@ -1,0 +1,144 @@
+"""The rows of a result: their order, and their encoding in replies."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.protocol import replies
+from meridian_resp.protocol.replies import EMPTY_ARRAY, Array, Double, Map, Parts, Reply, bulk
+from meridian_resp.search.arguments import Budget
+from meridian_resp.search.expressions import text_of
+from meridian_resp.search.records import Value
+
+#: Estimated memory of a row, and of one of its values, besides the contents.
+ROW_BYTES: Final = 400
+_VALUE_BYTES: Final = 60
+#: A ranking that keeps more entries does not drop the others.
+_PRUNED_MAX: Final = 2500
+_RUN_ENTRIES: Final = 1000
+_PIECE_BYTES: Final = 256 << 10
+#: Longer texts are sorted by this many bytes.
+_SORTED_BYTES_MAX: Final = 4096
+_INVERTED: Final = bytes(range(255, -1, -1))
+
+#: A tuple that begins with its position in the order, followed by something unique.
+Entry = tuple[Any, ...]
+
+
+class Row(msgspec.Struct, array_like=True, gc=False):
+    """Partitions send rows to the node of the client; see docs/protocols/forwarding.md.
+
+    Attributes:
+        values: the properties in FT.AGGREGATE. In FT.SEARCH, the values for sorting.
+        content: the fields that FT.SEARCH returns.
+    """
+
+    key: bytes
+    score: float
+    values: dict[bytes, Value]
+    content: dict[bytes, Value] | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        values = [*self.values.values(), *(self.content or {}).values()]
+        return ROW_BYTES + len(self.key) + sum(map(value_bytes, values))
+
+
+def value_bytes(value: Value) -> int:
+    if isinstance(value, list):
+        return _VALUE_BYTES + sum(map(value_bytes, value))
+    return _VALUE_BYTES + (len(value) if isinstance(value, bytes) else 0)
+
+
+def position(value: Value, is_descending: bool) -> tuple[int, float | bytes]:
+    """Returns a key for sorting. Missing values are last in both directions."""
+    if isinstance(value, float) and value == value:
+        return 0, -value if is_descending else value
+    if not isinstance(value, bytes):
+        return 2, 0
+    text = value[:_SORTED_BYTES_MAX]
+    if is_descending:  # the end must sort before every byte, also before a zero
+        text = (text.replace(b"\0", b"\0\1") + b"\0\0").translate(_INVERTED)
+    return 1, text
+
+
+class Ranking:
+    """Sorts entries a few at a time. Only the first `kept` ones are certain to stay."""
+
+    def __init__(self, kept: int) -> None:
+        self._kept = kept
+        self._runs: list[list[Entry]] = [[]]
+
+    def add(self, entries: Iterable[Entry]) -> int:
+        """Takes at most some hundred entries; returns the growth."""
+        if self._kept > _PRUNED_MAX and len(self._runs[-1]) >= _RUN_ENTRIES:
+            self._runs.append([])
+        run = self._runs[-1]
+        before = len(run)
+        run += entries
+        run.sort()
+        del run[self._kept :]
+        return len(run) - before
+
+    def drain(self) -> Iterator[Entry]:
+        """Yields the entries in order, and forgets them."""
+        return heapq.merge(*map(_drain, self._runs))
+
+
+def _drain(run: list[Entry]) -> Iterator[Entry]:
+    run.reverse()
+    while run:
+        yield run.pop()
+
+
+def _value_reply(value: Value) -> Reply:
+    if isinstance(value, list):
+        return Array([_value_reply(one) for one in value])
+    return None if value is None else bulk(text_of(value))
+
+
+def _values_reply(values: Mapping[bytes, Value]) -> Reply:
+    return Map([(bulk(name), _value_reply(value)) for name, value in values.items()])
+
+
+def encode_rows(
+    rows: Sequence[Row],
+    total: int,
+    protocol: int,
+    budget: Budget,
+    *,
+    has_keys: bool = False,
+    has_scores: bool = False,
+) -> Steps[Parts]:
+    """Returns the reply of FT.SEARCH, or without `has_keys` that of FT.AGGREGATE."""
+    pieces, piece, count = [b""], bytearray(), 0
+    for row in rows:
+        items: list[tuple[Reply, Reply]] = [(b"+id\r\n", bulk(row.key))] if has_keys else []
+        if has_scores:
+            items.append((b"+score\r\n", Double(row.score)))
+        if (values := row.content if has_keys else row.values) is not None:
+            items.append((b"+extra_attributes\r\n", _values_reply(values)))
+        if protocol >= 3:
+            encoded = replies.encode(Map([*items, (b"+values\r\n", EMPTY_ARRAY)]), 3)
+        else:
+            encoded = b"".join([replies.encode(item, 2) for _, item in items])
+        piece += encoded
+        count += len(items)
+        if len(piece) >= _PIECE_BYTES:
+            pieces.append(bytes(piece))
+            piece.clear()
+        if budget.spend(8 + 3 * len(values or ()) + len(encoded) // 1024):
+            yield
+    if protocol >= 3:
+        pieces[0] = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n" % len(
+            rows
+        )
+        piece += b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n" % total
+    else:
+        pieces[0] = b"*%d\r\n:%d\r\n" % (count + 1, total)
+    return Parts([*pieces, bytes(piece)])

@@ -1,0 +1,80 @@
+"""Connects indexes with a node. It does and imports nothing until there is an index."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+from meridian_resp.errors import CommandError
+from meridian_resp.scripting.library_store import INDEXES, LibraryStore
+from meridian_resp.search.definitions import check_sizes
+
+if TYPE_CHECKING:
+    from meridian_resp.search.indexes import Indexes
+    from meridian_resp.search.operations import Operations
+    from meridian_resp.session.context import AskPartitions, Context
+    from meridian_resp.session.outcomes import Outcome
+
+
+class Search:
+    """Implements `SearchPort`.
+
+    Args:
+        sync: fsyncs the log.
+        run_soon: calls a function within this tick or the next one.
+        ask: None without a cluster.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        sync: Callable[[], Awaitable[object]],
+        run_soon: Callable[[Callable[[], None]], None],
+        ask: AskPartitions | None,
+    ) -> None:
+        own = context.keyspace.numbered.indexes
+        self.store = LibraryStore(context, INDEXES, own, check_sizes, sync)
+        self._context = context
+        self._run_soon = run_soon
+        self._ask = ask
+        self._parts: tuple[Indexes, Operations] | None = None
+        self._is_scheduled = False
+        self.follow()
+
+    @property
+    def size_bytes(self) -> int:
+        """Estimated memory of all indexes."""
+        return 0 if self._parts is None else self._parts[0].size_bytes
+
+    def count(self) -> int:
+        """Returns the number of definitions."""
+        try:
+            return len(self.store.sources())
+        except CommandError:  # the node has no cluster map yet
+            return 0
+
+    def execute(self, name: str, arguments: list[bytes]) -> Outcome:
+        return self._load()[1].execute(name, arguments)
+
+    def follow(self) -> None:
+        """Must be called when the cluster map or the partitions change."""
+        if self._parts is not None or self.count():
+            self._load()[0].follow()
+
+    def _load(self) -> tuple[Indexes, Operations]:
+        if self._parts is None:
+            from meridian_resp.search.indexes import Indexes
+            from meridian_resp.search.operations import Operations
+
+            indexes = Indexes(self._context, self.store.sources, self._schedule)
+            self._parts = indexes, Operations(self._context, self.store, indexes, self._ask)
+        return self._parts
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._run_soon(self._work)
+
+    def _work(self) -> None:
+        self._is_scheduled = False
+        self._load()[0].work()

@@ -1,0 +1,44 @@
+"""Exact distances between vectors. NumPy is imported with the first query that needs it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+from meridian_resp.search.records import Record
+from meridian_resp.search.schema import VECTOR_CODES, Field
+
+
+def distances(field: Field, target: bytes, records: Sequence[Record]) -> dict[bytes, float]:
+    """Returns by key the distance of the nearest vector of each record that has one."""
+    import numpy
+
+    options = field.vector
+    assert options is not None
+    pairs = [
+        (record.key, vector)
+        for record in records
+        if (cell := record.cells[field.place]) is not None
+        for vector in cell.terms
+    ]
+    layout = "<" + VECTOR_CODES[options.type]
+    precision = numpy.float64 if options.type == "FLOAT64" else numpy.float32
+    with numpy.errstate(all="ignore"):
+        wanted = numpy.frombuffer(target, layout).astype(numpy.float64)
+        rows = numpy.frombuffer(b"".join([vector for _, vector in pairs]), layout)
+        rows = rows.reshape(len(pairs), options.dimensions).astype(numpy.float64)
+        # Unlike the operator @, einsum starts no threads.
+        if options.metric == "L2":
+            rows -= wanted
+            results = numpy.einsum("ij,ij->i", rows, rows).astype(precision)
+        else:
+            products = numpy.einsum("ij,j->i", rows, wanted)
+            if options.metric == "COSINE":
+                norms = numpy.sqrt(numpy.einsum("ij,ij->i", rows, rows) * (wanted**2).sum())
+                products = numpy.where(norms == 0, 0, products / norms).clip(-1, 1)
+            results = 1 - products.astype(precision)
+    found: dict[bytes, float] = {}
+    for (key, _), distance in zip(pairs, results.tolist(), strict=True):
+        if distance <= found.get(key, math.inf):  # false for NaN
+            found[key] = distance
+    return found

@@ -1,0 +1,126 @@
+"""Search indexes through any node, across a change of the leader, and without a partition."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import AsyncIterator
+from random import Random
+
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.abc import Clock
+
+from cluster.metadata.commands import ChangeLibraries
+from cluster.metadata.libraries import change_libraries
+from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.searching import Searcher, pairs, vector
+from tests.harness.simulated_server import request
+
+A, B, C = KEYS.values()
+CREATE = "FT.CREATE i SCHEMA n NUMERIC g TAG v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
+ALL = "FT.SEARCH i * NOCONTENT SORTBY n"
+
+
+@pytest.fixture
+async def indexed(servers: JoinedServers) -> AsyncIterator[JoinedServers]:
+    """The servers with an index, and with a metadata log that commits at once."""
+
+    def commit(asked: object) -> None:
+        if isinstance(asked, ChangeLibraries):
+            assert servers.map is not None
+            changed = change_libraries(servers.map, asked)
+            servers.set_map(replace(changed, epoch=changed.epoch + 1))
+
+    for server in servers.running.values():
+        server.cluster.on_request = commit
+    assert await servers.ask(4, f"HSET {A} n 1", CREATE) == "OK"
+    yield servers
+
+
+async def test_results_are_those_of_a_single_server(
+    indexed: JoinedServers, autojump_clock: Clock
+) -> None:
+    single, random = Searcher(), Random(1)
+    writes = [
+        ["HSET", f"d{n}", "n", random.randrange(50), "g", n % 7, "v", vector(random.random())]
+        for n in range(700)
+    ]
+    single.ask(CREATE, f"HSET {A} n 1", *writes)
+    await indexed.ask(4, *[request(*one) for one in writes])
+    for number, query in enumerate([
+        "FT.SEARCH i '@n:[5 30] -@g:{3}' SORTBY n DESC LIMIT 20 15 RETURN 1 g",
+        "FT.SEARCH i * LIMIT 0 0", "FT.SEARCH i * NOCONTENT LIMIT 5 1000",
+        "FT.SEARCH i '@g:{1}=>[KNN 9 @v $v AS d]' RETURN 1 d LIMIT 2 4",
+        "FT.SEARCH i '*=>[KNN 9 @v $v]' SORTBY n NOCONTENT LIMIT 1 4",
+        "FT.AGGREGATE i * GROUPBY 1 @g REDUCE AVG 1 n AS a REDUCE TOLIST 1 n SORTBY 2 @a DESC",
+        "FT.AGGREGATE i '*=>[KNN 5 @v $v AS d]' LOAD 1 __key APPLY @d*2 AS e",
+    ]):  # fmt: skip
+        command = [*shlex.split(query), "PARAMS", 2, "v", vector(0.5), "DIALECT", 2]
+        expected = single.ask(command)
+        assert expected[0] in range(1, 702)
+        assert await indexed.ask(number % 4 + 1, request(*command)) == expected, query
+    assert pairs(await indexed.ask(2, "FT.INFO i"))["num_docs"] == 701
+    assert await indexed.ask(3, "SET kept 1", "FT.DROPINDEX i DD") == "OK"
+    assert await indexed.connect(4).pipeline("KEYS *", "FT._LIST") == [["kept"], []]
+
+
+async def test_a_client_reads_its_writes_across_a_change_of_the_leader(
+    indexed: JoinedServers, autojump_clock: Clock
+) -> None:
+    assert await indexed.ask(4, f"HSET {B} n 2", f"HSET {C} n 3", ALL) == [3, A, B, C]
+    indexed.kill(1)
+    assert await indexed.ask(4, f"CONSISTENCY ONE {ALL}") == [3, A, B, C]
+    assert await indexed.ask(4, f"HSET {A} n 4", ALL) == [3, B, C, A]
+    await indexed.start(1)
+    await indexed.settle()
+    assert await indexed.ask(2, f"DEL {B}", f"HSET {A} n 0", ALL) == [2, A, C]
+    assert await indexed.ask(4, "FLUSHALL", f"HSET {B} n 1", ALL) == [1, B]
+
+
+async def test_a_deposed_leader_neither_answers_nor_keeps_its_index(
+    indexed: JoinedServers, autojump_clock: Clock
+) -> None:
+    indexed.isolate(1)
+    lost = indexed.connect(1)
+    lost.send(f"HSET {{{A}}}lost n 7", ALL)
+    await trio.sleep(5)
+    assert await indexed.ask(4, f"DEL {A}", f"HSET {B} n 2", ALL) == [1, B]
+    assert not any(isinstance(reply, (int, list)) for reply in await lost.replies(2))
+    indexed.heal()
+    await indexed.settle()
+    assert await indexed.ask(1, ALL) == [1, B]
+
+
+async def test_there_is_no_partial_result(indexed: JoinedServers, autojump_clock: Clock) -> None:
+    indexed[2].settings.search_memory_mb = 0
+    assert (await indexed.ask(4, f"HSET {B} n 2", ALL)).startswith("OOM")
+    indexed[2].settings.search_memory_mb = 1
+    assert await indexed.ask(4, ALL) == [2, A, B]
+    indexed.kill(2)
+    indexed.kill(3)
+    assert (await indexed.ask(1, ALL)).startswith(("NOQUORUM", "CLUSTERDOWN"))
+
+
+async def test_a_joining_node_shares_its_indexes(
+    indexed: JoinedServers, autojump_clock: Clock
+) -> None:
+    indexed[4].cluster.set_map(None)
+    assert await indexed.ask(4, "FT.CREATE own SCHEMA n TAG") == "OK"
+    indexed[4].cluster.set_map(indexed.map)
+    await trio.sleep(3)
+    assert await indexed.ask(1, "FT.SEARCH own @n:{1} NOCONTENT") == [1, A]
+
+
+async def test_refusals(indexed: JoinedServers, autojump_clock: Clock) -> None:
+    (in_transaction,) = await indexed.ask(1, "MULTI", ALL, "EXEC")
+    assert "cannot reach the keys of other nodes" in in_transaction
+    script = request("EVAL", "return redis.call('FT.DROPINDEX', 'i', 'DD')", 1, A)
+    for node in (1, 4):
+        assert "cannot reach the keys of other nodes" in await indexed.ask(node, script)
+    restricted = await indexed.ask(4, "ACL SETUSER u on nopass +@all ~x*", "AUTH u any", ALL)
+    assert restricted.startswith("NOPERM")
+    assert await indexed.ask(1, "FUNCTION FLUSH", "FUNCTION LIST") == []
+    assert await indexed.ask(1, ALL) == [1, A]
+    indexed.set_map(replace(indexed.map, protocol=6))
+    assert "upgraded" in await indexed.ask(1, "FT.CREATE j SCHEMA t TEXT")

@@ -1,0 +1,189 @@
+"""Definitions, permissions and limits of indexes, and queries that run beside other commands."""
+
+from __future__ import annotations
+
+import errno
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+
+from meridian_resp.search import arguments, operations
+from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
+from tests.harness.failing_files import FailWhile, crash_at
+from tests.harness.searching import Searcher, pairs
+from tests.harness.simulated_server import SimulatedServer
+
+CREATE = "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC"
+
+
+def filled(count: int) -> Searcher:
+    client = Searcher()
+    client.ask(*[["HSET", f"d:{number}", "n", number] for number in range(count)])
+    return client
+
+
+def test_definitions_and_aliases() -> None:
+    client = filled(2)
+    client.ask("HSET d:1 t word", "HSET other n 1", "SET d:string 1")
+    for command, reply in [
+        (CREATE, "OK"), (CREATE, "Index already exists"), ("FT.ALIASADD a i", "OK"),
+        ("FT.ALIASADD a i", "Alias already exists"), ("FT.ALIASADD i i", "Alias already exists"),
+        ("FT.CREATE a SCHEMA t TEXT", "Index already exists"),
+        ("FT.SEARCH a word NOCONTENT", [0]), ("FT.ALTER a SCHEMA ADD t TEXT", "OK"),
+        ("FT.SEARCH a word NOCONTENT", [1, "d:1"]),
+        ("FT.ALTER i SCHEMA ADD t TAG", "Duplicate field in schema - t"),
+        ("FT.CREATE j PREFIX 1 o SCHEMA n NUMERIC", "OK"), ("FT.ALIASUPDATE a j", "OK"),
+        ("FT.SEARCH a * NOCONTENT", [1, "other"]), ("FT._LIST", ["i", "j"]),
+        ("FT.DROPINDEX j", "OK"), ("FT.ALIASDEL a", "Alias does not exist"),
+        ("FT.INFO j", "Unknown index name"), ("FT.SEARCH j *", "No such index j"),
+        ("FT.DROPINDEX i DD", "OK"), ("EXISTS d:0 d:1", 0), ("EXISTS other d:string", 2),
+        (CREATE, "OK"), ("SELECT 1", "OK"), (CREATE, "Cannot create index on db != 0"),
+        ("FLUSHDB", "OK"), ("FT._LIST", ["i"]), ("FLUSHALL", "OK"), ("FT._LIST", []),
+    ]:  # fmt: skip
+        assert client.ask(command) == reply, command
+    assert client.server.node.keyspace.state.observers is None
+    assert "used_memory_search_indexes:0\r" in client.ask("INFO memory")
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "FILTER @n>1 SCHEMA n NUMERIC", "SKIPINITIALSCAN SCHEMA n NUMERIC", "SCHEMA s GEOSHAPE",
+        "LANGUAGE chinese SCHEMA t TEXT", "SCHEMA t TEXT PHONETIC dm:en",
+        "SCHEMA v VECTOR FLAT 6 TYPE BFLOAT16 DIM 2 DISTANCE_METRIC L2",
+    ],
+)  # fmt: skip
+def test_options_that_would_change_results_are_refused(rest: str) -> None:
+    client = Searcher()
+    assert client.ask(f"FT.CREATE i {rest}").endswith("is not supported by Meridian")
+    assert client.ask("FT._LIST") == []
+
+
+def test_a_crash_keeps_the_acknowledged_definitions() -> None:
+    ticks = ("HSET d:1 n 1", CREATE, "FT.ALIASADD a i", "FT.DROPINDEX a")
+    states = [[False, False], [False, False], [True, False], [True, True], [False, False]]
+    calls = acknowledged = 0
+    while acknowledged < len(ticks):
+        files, acknowledged = CrashableFileSystem(), 0
+        files.on_call = crash_at(calls)
+        with suppress(SimulatedCrash):
+            client = Searcher(SimulatedServer(files=files).open())
+            for tick in ticks:
+                client.ask(tick)
+                acknowledged += 1
+        again = Searcher(SimulatedServer(files=files.process_clone()).open())
+        found = [again.ask(f"FT.SEARCH {name} * NOCONTENT") == [1, "d:1"] for name in "ia"]
+        assert found in states[acknowledged : acknowledged + 2]
+        calls += 1
+
+
+def test_changes_that_cannot_be_logged_are_undone() -> None:
+    client = filled(2)
+    client.ask(CREATE)
+    client.server.files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: True)
+    replies = client.pipeline("HSET d:9 n 9", "FLUSHALL", "FT.CREATE j SCHEMA t TEXT")
+    assert all(reply.startswith("UNKNOWN") for reply in replies)
+    assert (client.ask("FT._LIST"), client.keys("*")) == (["i"], "d:0 d:1")
+
+
+@pytest.mark.parametrize(
+    ("rules", "may_read", "may_delete"),
+    [
+        ("~d:*", True, True), ("~d*", True, True), ("%R~*", True, False), ("%W~*", False, False),
+        ("~d:1*", False, False), ("~d:", False, False), ("~*:", False, False),
+        (r"~d\\*", False, False), ("~d[:*", False, False), ("~x (~d:* +get)", False, False),
+    ],
+)  # fmt: skip
+def test_a_user_needs_all_keys_of_an_index(rules: str, may_read: bool, may_delete: bool) -> None:
+    client = filled(2)
+    client.ask(CREATE, "FT.ALIASADD a i", f"ACL SETUSER u on nopass +@all {rules}")
+    cursor = client.ask("FT.AGGREGATE i * WITHCURSOR COUNT 1")[1]
+    client.ask("AUTH u any")
+    for command in [
+        "FT.SEARCH a *", "FT.AGGREGATE i *", "FT.INFO i", f"FT.CURSOR READ other {cursor}",
+        "FT.ALIASDEL a", "FT.CREATE j PREFIX 1 d: SCHEMA t TEXT",
+        """EVAL 'return redis.call("FT.SEARCH", "i", "*")' 0""",
+    ]:  # fmt: skip
+        assert ("NOPERM" not in client.ask(command)) == may_read, command
+    assert client.ask("FT.CREATE k PREFIX 2 d: e: SCHEMA t TEXT") != "OK" or rules == "%R~*"
+    assert (client.ask("FT.DROPINDEX i DD") == "OK") == may_delete
+
+
+def test_a_query_waits_for_the_build_while_others_are_served(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(operations, "ATOMIC_STEPS_MAX", 3000)
+    client = filled(1500)
+    other, server = Searcher(client.server), client.server
+    client.send(CREATE, "FT.SEARCH i * LIMIT 0 0")
+    server.tick()
+    other.send("MULTI", "FT.SEARCH i *", "EXEC", "DEL d:1 d:1499")
+    server.tick()
+    *_, (refusal,), deleted = other.take()
+    assert "still being built" in refusal and deleted == 2 and client.take() == ["OK"]
+    monkeypatch.setattr(operations, "_INFO_SLICES", 1)
+    assert pairs(other.ask("FT.INFO i"))["indexing"] == 1
+    assert client.take() == [[1498]]
+
+
+def test_results_match_although_keys_change_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = filled(40)
+    other, server = Searcher(client.server), client.server
+    client.ask(CREATE)
+    monkeypatch.setattr(arguments, "SLICE_STEPS", 1)
+    client.send("FT.SEARCH i '@n:[0 50]' SORTBY n LIMIT 0 30")
+    for _ in range(10):
+        server.tick()
+    other.ask("HSET d:20 n 99", "DEL d:21", "SET d:22 x", "HSET d:23 n 24.5", "HSET d:24 x y")
+    total, *rows = client.take()[0]
+    found = dict(zip(rows[::2], rows[1::2], strict=True))
+    assert [*found] == [f"d:{n}" for n in (*range(20), 24, 23, *range(25, 33))]
+    assert (total, found["d:23"], found["d:24"]) == (37, ["n", "24.5"], ["n", "24", "x", "y"])
+
+
+def test_memory_is_limited() -> None:
+    client = filled(3000)
+    client.ask(
+        "CONFIG SET search-memory-mb 1", "FT.CREATE small PREFIX 1 d:299 SCHEMA n TAG", CREATE
+    )
+    assert client.keys("*").startswith("OOM The index i can't be used")
+    assert client.ask("FT.SEARCH small * LIMIT 0 0") == [11]
+    status = pairs(pairs(client.ask("FT.INFO i"))["Index Errors"])["background indexing status"]
+    assert "search-memory-mb" in status
+    assert client.ask("CONFIG SET search-memory-mb 9", "FT.SEARCH i * LIMIT 0 0") == [3000]
+    assert client.ask("FT.SEARCH i * NOCONTENT SORTBY n LIMIT 2998 5") == [
+        3000,
+        "d:2998",
+        "d:2999",
+    ]
+    client.ask("CONFIG SET search-memory-mb 1", "HSET d:0 n 1")
+    client.ask(["DEL", *[f"d:{number}" for number in range(2999)]])
+    assert client.keys("*").startswith("OOM")
+    client.server.pass_s(11)
+    assert client.keys("*") == "d:2999"
+
+
+def test_work_and_results_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = filled(500)
+    client.ask(CREATE)
+    client.send("FT.SEARCH i * LIMIT 0 500 TIMEOUT 5")
+    client.server.tick()
+    client.server.pass_s(1)
+    assert client.pipeline() == ["Timeout limit was reached"]
+    monkeypatch.setattr(arguments, "RESULT_BYTES_MAX", 100_000)
+    assert "result needs more" in client.ask("FT.AGGREGATE i * LOAD *")
+    monkeypatch.setattr(operations, "STEPS_MAX", 5000)
+    assert client.keys("-@n:[0 0] " * 100) == "ERR The query needs too much work"
+
+
+@pytest.mark.process
+def test_a_server_without_indexes_imports_little() -> None:
+    program = (
+        "import sys, meridian_resp.app, meridian_resp.server.command_table as table;"
+        "table.build_table();"
+        "print(*[m for m in sorted(sys.modules) if '.search.' in m or m in ('numpy', 'Stemmer')])"
+    )
+    imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert [name.split(".")[-1] for name in imported] == ["commands", "definitions", "service"]

@@ -1,0 +1,237 @@
+"""The query language, the options of FT.SEARCH and FT.AGGREGATE, and their replies.
+
+The expected results follow the documentation and the source of RediSearch 2.10.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from typing import Any
+
+import pytest
+
+from tests.harness.searching import Error, Searcher, pairs, vector
+
+SCHEMA = (
+    "FT.CREATE i SCHEMA title TEXT WEIGHT 5 SORTABLE body TEXT INDEXEMPTY tags TAG code TAG "
+    "CASESENSITIVE INDEXEMPTY INDEXMISSING price NUMERIC place GEO hidden TAG NOINDEX "
+    "v VECTOR HNSW 8 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 M 4"
+)
+DOCUMENTS: dict[str, dict[str, Any]] = {
+    "a": {
+        "title": "Running shoes", "body": "The red shoe of the year", "tags": "Sport, New York",
+        "code": "X-1", "price": 10, "place": "13.4,52.5", "v": vector(0, 0), "hidden": "x",
+    },
+    "b": {
+        "title": "boots", "body": r"He runs in red user\.name boots", "tags": "sport,winter",
+        "code": "x-1", "price": 20.5, "place": "2.35,48.85", "v": vector(1, 0),
+    },
+    "c": {"title": "ÄPFEL", "body": "", "code": "", "price": -3, "v": vector(0, 3)},
+    "d": {"other": "field"},
+    "rejected": {"title": "boots", "price": "cheap"},
+}  # fmt: skip
+PARAMETERS = "PARAMS", 8, "n", 10, "tag", "new york", "word", "boots", "v", vector(1, 0)
+
+
+@pytest.fixture(scope="module")
+def shop() -> Searcher:
+    client = Searcher()
+    writes = [["HSET", key, *sum(fields.items(), ())] for key, fields in DOCUMENTS.items()]
+    assert client.ask(*writes[:2], SCHEMA, *writes[2:]) == 2
+    return client
+
+
+@pytest.mark.parametrize(
+    ("query", "keys"),
+    [
+        ("*", "a b c d"), ("", ""), ("the", ""), ("the boots", "b"), ("run", "a b"),
+        ('"run"', ""), ("äpfel", "c"), ("@title:run", "a"), ("@title|body:(run red)", "a b"),
+        ("@title:running red", "a"), ('"red shoe"', "a"), ('"shoe red"', ""),
+        ('"shoe of the year"', "a"), ("red -boots", "a"), ("-red", "c d"),
+        ("red boots | äpfel", "b c"), ("red (boots | äpfel)", "b"), ("red ~boots", "a b"),
+        ("bo*", "b"), ("*ning", "a"), ("*oo*", "b"), ("w'r?n*'", "a b"), ("%bouts%", "b"),
+        ("%baats%", ""), ("%%baats%%", "b"), (r"user\.name", "b"), (r"@body:user\.*", "b"),
+        ("user", ""), ("$word", "b"), ("red, boots!", "b"), ('@body:""', "c"),
+        ("@tags:{SPORT}", "a b"), ("@tags:{ new york | winter }", "a b"), ("@tags:{new}", ""),
+        (r"@tags:{new\ y*}", "a"), ("@tags:{*ter}", "b"), ("@tags:{$tag}", "a"),
+        (r"@code:{X\-1}", "a"), ('@code:{"x-1"}', "b"), ('@code:{""}', "c"),
+        ("ismissing(@code)", "d"), ("-ismissing(@code)", "a b c"), ("@hidden:{x}", ""),
+        ("@price:[10 20.5]", "a b"), ("@price:[(10 +inf]", "b"), ("@price:[-inf ($n]", "c"),
+        ("@price:[-3]", "c"), ("@price:[-$n 1e1]", "a c"), ("@price:[5 1]", ""),
+        ("@price>=10", "a b"), ("@price < 10", "c"), ("@price==$n", "a"), ("@price!=10", "b c d"),
+        ("@place:[13 52 100 km]", "a"), ("@place:[13 52 600 mi]", "a b"),
+        ("@v:[VECTOR_RANGE 1 $v]", "a b"), ("*=>[KNN 1 @v $v]", "b"), ("*=>[KNN 0 @v $v]", ""),
+        ("(-boots)=>[KNN $n @v $v EF_RUNTIME 5 AS d]", "a c"),
+    ],
+)  # fmt: skip
+def test_dialect_2(shop: Searcher, query: str, keys: str) -> None:
+    assert sorted(shop.keys(query, *PARAMETERS).split()) == keys.split()
+
+
+@pytest.mark.parametrize(
+    ("query", "keys"),
+    [
+        ("@title:running red", ""), ("-red boots", "a c d"), ("(-red) äpfel", "c"),
+        ("@tags:{sport} @price:[0 10] | @price:[-5 0]", "a"), ("red boots | äpfel", "b c"),
+        ("(-(@tags:{winter})) ((@price:[0 99])| (@price:[-5 0]))", "a c"),
+    ],
+)  # fmt: skip
+def test_dialect_1_has_other_precedences(shop: Searcher, query: str, keys: str) -> None:
+    assert sorted(shop.keys(query, dialect=1).split()) == keys.split()
+
+
+@pytest.mark.parametrize(
+    ("query", "options", "error"),
+    [
+        ("(red", "", "Syntax error at offset 4"), ("red)", "", "Syntax error"),
+        ("@tags:{a|}", "", "Syntax error"),
+        ("@tags:{}", "", "Syntax error"), ("@tags:{a", "", "Syntax error"),
+        ("a |", "", "Syntax error"), ("@nope:x", "", "Unknown field"),
+        ("@price:{1}", "", "Expected a TAG field"), ("@price:[a b]", "", "Expecting a number"),
+        ("$missing", "", "No such parameter"), ("ismissing(@price)", "", "INDEXMISSING"),
+        ('@tags:{""}', "", "INDEXEMPTY"), ("*=>[KNN 1 @v $n]", "", "blob size (2)"),
+        ("*=>[KNN 1 @v $v AS price]", "", "already exists"),
+        ("(a b)=>{$slop: 1}", "", "not supported"), ("*", "SLOP 1", "not supported"),
+        ("*", "HIGHLIGHT", "not supported"), ("*", "DIALECT 3", "not supported"),
+        ("*", "SCORER DISMAX", "not supported"), ("*", "LANGUAGE german", "not supported"),
+        ("*", "WHAT", "Unknown argument"), ("*", "SORTBY other", "not loaded nor in schema"),
+        ("*", "LIMIT 0 -1", "Bad arguments"), ("*", "RETURN 5 a", "Bad arguments"),
+        pytest.param("(" * 5000, "", "levels", id="nested"),
+        pytest.param("-" * 5000, "", "levels", id="negated"),
+        pytest.param("x " * 5000, "", "too long", id="words"),
+        pytest.param("x" * 300_000, "", "too long", id="bytes"),
+        pytest.param("$p " * 500, "PARAMS 2 p " + "x" * 3000, "too long", id="parameters"),
+    ],
+)  # fmt: skip
+def test_errors(shop: Searcher, query: str, options: str, error: str) -> None:
+    reply = shop.keys(query, *PARAMETERS, *options.split())
+    assert isinstance(reply, Error) and error in reply
+
+
+def test_a_long_list_of_ids(shop: Searcher) -> None:
+    ids = [rf"1f0d\-{number:032}" for number in range(10_000)]
+    assert shop.keys("@code:{" + "|".join([*ids, r"X\-1"]) + "}") == "a"
+
+
+def test_order_and_options(shop: Searcher) -> None:
+    assert shop.keys("boots | shoe | red") == "a b"
+    assert shop.keys("(boots)=>{$weight: 9} | shoe | red") == "b a"
+    assert shop.keys("run") == "a b" and shop.keys("run", "VERBATIM") == ""
+    assert shop.keys("*", "SORTBY", "title") == "b a c d"
+    assert shop.keys("*", "SORTBY", "title", "DESC") == "c a b d"
+    assert shop.keys("*", "SORTBY", "price", "LIMIT", 1, 2) == "a b"
+    assert shop.keys("*", "INKEYS", 3, "d", "b", "none") == "b d"
+    assert shop.keys("run", "INFIELDS", 1, "body") == "b"
+    assert shop.keys("*", "FILTER", "price", "(10", "+inf") == "b"
+    assert shop.keys("*", "GEOFILTER", "place", 2, 49, 50, "km") == "b"
+    assert shop.ask("FT.SEARCH i red LIMIT 0 0") == [2]
+
+
+def test_replies_in_both_protocols(shop: Searcher) -> None:
+    search = "FT.SEARCH i boots WITHSCORES RETURN 5 price title AS name none"
+    total, key, score, fields = shop.ask(search)
+    assert (total, key, fields) == (1, "b", ["price", "20.5", "name", "boots"])
+    assert shop.ask("FT.SEARCH i * INKEYS 1 d") == [1, "d", ["other", "field"]]
+    nearest = ["FT.SEARCH", "i", "*=>[KNN 2 @v $v]", "RETURN", 1, "__v_score", *PARAMETERS]
+    assert shop.ask(nearest) == [2, "b", ["__v_score", "0"], "a", ["__v_score", "1"]]
+    result = {"id": "b", "score": float(score), "extra_attributes": pairs(fields), "values": []}
+    assert Searcher(shop.server).ask("HELLO 3", search) == {
+        "attributes": [], "format": "STRING", "results": [result], "total_results": 1,
+        "warning": [],
+    }  # fmt: skip
+
+
+def test_information(shop: Searcher) -> None:
+    facts = pairs(shop.ask("FT.INFO i"))
+    assert (facts["num_docs"], facts["indexing"], facts["percent_indexed"]) == (4, 0, "1")
+    assert facts["attributes"][0][4:] == ["type", "TEXT", "WEIGHT", "5", "SORTABLE"]
+    assert pairs(facts["Index Errors"])["last indexing error key"] == "rejected"
+    assert "search_number_of_indexes:1\r" in shop.ask("INFO memory")
+
+
+def test_json_values() -> None:
+    client = Searcher()
+    client.ask(
+        "FT.CREATE i ON JSON SCHEMA $.tags AS tags TAG $.ok AS ok TAG $.parts[*].n AS n NUMERIC "
+        "$.lines[*] AS lines TEXT",
+        ["JSON.SET", "a", "$", json.dumps({
+            "tags": ["x,y", "z"], "ok": True, "parts": [{"n": 1}, {"n": 2**63 - 1}], "none": None,
+            "lines": ["one two", "three"], "f": 0.1234567890123456,
+        })],
+        """JSON.SET b $ '{"tags": null, "parts": [{"n": 5}]}'""",
+        """JSON.SET wrong $ '{"tags": 1}'""",
+        "HSET hash tags z",
+    )  # fmt: skip
+    queries = "*", r"@tags:{x\,y}", "@tags:{x}", "@ok:{true}", "@n:[2 9]", '"two three"', "three"
+    assert [client.keys(query) for query in queries] == ["a b", "a", "", "a", "b", "", "a"]
+    found = client.ask("FT.SEARCH i one RETURN 7 tags ok $.parts[1].n $.f $.none $.no f")
+    assert pairs(found[2]) == {
+        "tags": '["x,y","z"]', "ok": "1", "$.parts[1].n": str(2**63 - 1),
+        "$.f": "0.1234567890123456", "$.none": None,
+    }  # fmt: skip
+    assert client.ask("FT.SEARCH i '@n:[5 5]'")[2] == ["$", '{"tags":null,"parts":[{"n":5}]}']
+
+
+@pytest.mark.parametrize(("kind", "code"), [("FLOAT64", "d"), ("FLOAT16", "e"), ("INT8", "b")])
+@pytest.mark.parametrize(("metric", "distance"), [("L2", 13), ("IP", -5), ("COSINE", 0.4)])
+def test_distances(kind: str, code: str, metric: str, distance: float) -> None:
+    client, options = Searcher(), f"TYPE {kind} DIM 2 DISTANCE_METRIC {metric}"
+    client.ask(f"FT.CREATE i ON JSON SCHEMA $[*] AS v VECTOR FLAT 6 {options}")
+    client.ask("JSON.SET a $ [[-9,-9],[2,0]]", "JSON.SET short $ [[1]]")
+    target = struct.pack(f"<2{code}", 3, 4)
+    total, _, fields = client.ask(["FT.SEARCH", "i", "*=>[KNN 5 @v $v]", "PARAMS", 2, "v", target])
+    assert (total, float(fields[1])) == (1, pytest.approx(distance + 4 * (metric == "L2")))
+
+
+@pytest.mark.parametrize(
+    ("stages", "rows"),
+    [
+        ("LOAD 5 @__key @price AS p other LIMIT 2 5", ["__key c p -3", "__key d other field"]),
+        ("SORTBY 2 @price DESC MAX 2", ["price 20.5", "price 10"]),
+        ("FILTER 'exists(@price) && @price > 0' APPLY '-@price * 2 + 2 ^ 3' AS x",
+         ["price 10 x -12", "price 20.5 x -33"]),
+        ("GROUPBY 0 REDUCE COUNT 0 AS n REDUCE SUM 1 price AS s REDUCE AVG 1 @price AS a "
+         "REDUCE MIN 1 price REDUCE QUANTILE 2 price 0.5 AS q REDUCE STDDEV 1 price AS d",
+         ["n 4 s 27.5 a 9.16666666667 __generated_aliasminprice -3 q 10 d 11.7721422576"]),
+        ("FILTER exists(@tags) APPLY split(lower(@tags)) AS tag GROUPBY 1 @tag "
+         "REDUCE COUNT_DISTINCT 1 title AS n REDUCE FIRST_VALUE 4 title BY price DESC AS top "
+         "SORTBY 4 @n DESC @tag DESC LIMIT 0 2",
+         ["tag sport n 2 top boots", "tag winter n 1 top boots"]),
+        ("GROUPBY 0 REDUCE TOLIST 1 price AS all", ["all ['10', '20.5', '-3']"]),
+        ("LIMIT 0 1 APPLY \"format('%s:%s', upper(substr(@title, 0, 3)), 1/0)\" AS x",
+         ["title Running shoes x RUN:nan"]),
+    ],
+)  # fmt: skip
+def test_aggregation(shop: Searcher, stages: str, rows: list[str]) -> None:
+    _, *found = shop.ask(f"FT.AGGREGATE i * {stages}")
+    assert [" ".join(map(str, row)) for row in found] == rows
+
+
+@pytest.mark.parametrize(
+    ("stages", "error"),
+    [
+        ("APPLY @price AS x", "consider using EXISTS"), ("APPLY '1 +' AS x", "Syntax error"),
+        ("FILTER @other", "not loaded"), ("GROUPBY 0 SORTBY 1 @price", "not loaded"),
+        ("APPLY day(1) AS x", "not supported"), ("GROUPBY 0 REDUCE HLL 0", "not supported"),
+        pytest.param("FILTER " + "(" * 500, "levels", id="nested"),
+        pytest.param(
+            "APPLY 1 AS x" + " APPLY \"format('%s%s', @x, @x)\" AS x" * 40, "at most", id="doubled"
+        ),
+    ],
+)  # fmt: skip
+def test_errors_of_aggregation(shop: Searcher, stages: str, error: str) -> None:
+    assert error in shop.ask(f"FT.AGGREGATE i * {stages}")
+
+
+def test_cursors(shop: Searcher) -> None:
+    start = "FT.AGGREGATE i * LOAD 1 __key WITHCURSOR COUNT 1 MAXIDLE 1000"
+    first, cursor = shop.ask(start)
+    assert first == [4, ["__key", "a"]]
+    assert shop.ask(f"FT.CURSOR READ i {cursor} COUNT 2")[0][1:] == [["__key", k] for k in "bc"]
+    assert shop.ask(f"FT.CURSOR READ i {cursor}") == [[4, ["__key", "d"]], 0]
+    assert shop.ask(f"FT.CURSOR READ i {cursor}") == "Cursor not found"
+    assert shop.ask(f"FT.CURSOR DEL i {shop.ask(start)[1]}") == "OK"
+    assert shop.pipeline(*[start] * 129)[-1].startswith("Too many cursors")
+    shop.server.pass_s(2)
+    assert shop.ask(start)[0] == first
