@@ -101,11 +101,13 @@ def test_langgraph(url: str, failover: Callable[[], None]) -> None:
     builder = StateGraph(State)
     builder.add_sequence([(name, lambda _, name=name: {"steps": [name]}) for name in "ab"])
     builder.set_entry_point("a")
-    thread: Any = {"configurable": {"thread_id": "user-1"}}
+    # The hash tags are for a cluster, because the library uses transactions.
+    prefixes = {"store_prefix": "{app}store", "vector_prefix": "{app}vectors"}
+    thread: Any = {"configurable": {"thread_id": "{app}user-1"}}
     index: Any = {"dims": 3, "embed": lambda texts: [*map(embed, texts)], "fields": ["text"]}
     with (
         RedisSaver.from_conn_string(url) as saver,
-        RedisStore.from_conn_string(url, index=index) as store,
+        RedisStore.from_conn_string(url, index=index, **prefixes) as store,
     ):
         saver.setup()
         store.setup()
@@ -119,5 +121,5 @@ def test_langgraph(url: str, failover: Callable[[], None]) -> None:
         assert [one.key for one in store.search(("memories",), query="cat", limit=1)] == ["pet"]
         assert store.get(("memories", "ada"), "drink").value == {"text": "likes tea"}
         assert store.list_namespaces() == [("memories", "ada")]
-        saver.delete_thread("user-1")
+        saver.delete_thread("{app}user-1")
         assert list(saver.list(thread)) == []

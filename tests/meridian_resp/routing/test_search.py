@@ -16,6 +16,7 @@ from cluster.metadata.libraries import change_libraries
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.searching import Searcher, pairs, vector
 from tests.harness.simulated_server import request
+from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
 CREATE = "FT.CREATE i SCHEMA n NUMERIC g TAG v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
@@ -100,6 +101,25 @@ async def test_there_is_no_partial_result(indexed: JoinedServers, autojump_clock
     indexed.kill(2)
     indexed.kill(3)
     assert (await indexed.ask(1, ALL)).startswith(("NOQUORUM", "CLUSTERDOWN"))
+
+
+@pytest.mark.parametrize("first", [1, 4])
+async def test_each_document_counts_once_during_a_split(
+    indexed: JoinedServers, autojump_clock: Clock, first: int
+) -> None:
+    """The leader or the client's node gets the new map first."""
+    count = "FT.SEARCH i * LIMIT 0 0"
+    assert await indexed.ask(4, *[f"HSET d{n} n {n}" for n in range(99)], count) == [100]
+    maps = Maps.starting_with(indexed.map)
+    maps.split(1)
+    indexed[first].cluster.set_map(maps.newest)
+    await trio.sleep(0.3)
+    client = indexed.connect(4)
+    client.send(count)
+    await trio.sleep(0.3)
+    indexed.set_map(maps.newest)
+    assert await client.replies(1) == [[100]]
+    assert await client.ask(*[f"DEL d{n}" for n in range(50)], count) == [50]
 
 
 async def test_a_joining_node_shares_its_indexes(
