@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from meridian_resp.search import arguments, query
+from tests.harness.effort import effort
 from tests.harness.on_disk import keep_on_disk
 from tests.harness.searching import Error, Searcher, pairs, vector
 from tests.harness.simulated_server import SimulatedServer
@@ -123,15 +124,23 @@ def check(client: Searcher, random: Random) -> int:
     return total
 
 
-@pytest.mark.parametrize("seed", range(4))
+def run_in_turns(client: Searcher, commands: list[Any]) -> None:
+    """Does not wait for the background, so each command may meet a half-finished update."""
+    for command in commands:
+        client.send(command)
+        while not client.take():
+            client.server.tick()
+
+
+@pytest.mark.parametrize("seed", range(effort(4, 40)))
 def test_queries_follow_all_changes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)
     if seed % 2:
-        monkeypatch.setattr(arguments, "SLICE_STEPS", 20)
+        monkeypatch.setattr(arguments, "SLICE_STEPS", 3)
         monkeypatch.setattr(query, "_EXPANSIONS_MAX", 3)
-    if seed > 1:
+    if seed % 4 > 1:
         keep_on_disk(monkeypatch)
-    client, found, undone = Searcher(), 0, 0
+    client, found, undone, evicted = Searcher(), 0, 0, 0
     for _ in range(200):
         server, fault = client.server, random.random()
         writes = [one for _ in range(random.randint(1, 3)) for one in draw_write(random, client)]
@@ -148,9 +157,10 @@ def test_queries_follow_all_changes(seed: int, monkeypatch: pytest.MonkeyPatch) 
         elif fault < 0.22:
             client.ask("CONFIG SET maxmemory-policy allkeys-lru maxmemory 4000", "SET full 1")
             client.ask("CONFIG SET maxmemory 0")
+            evicted += server.node.keyspace.counters.deleted_keys
         else:
-            client.pipeline(*writes)
-        client.pipeline(*CREATE)
+            run_in_turns(client, writes)
+        run_in_turns(client, CREATE)
         client.server.pass_s(random.choice([0, 0.05]))
         found += check(client, random)
-    assert found > 100 and undone > 10
+    assert found > 50 and undone > 10 and evicted
