@@ -143,6 +143,19 @@ def test_results_match_although_keys_change_meanwhile(monkeypatch: pytest.Monkey
     assert (total, found["d:23"], found["d:24"]) == (37, ["n", "24.5"], ["n", "24", "x", "y"])
 
 
+def test_a_key_may_be_deleted_at_any_point_of_its_indexing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(arguments, "SLICE_STEPS", 1)
+    client = Searcher()
+    client.ask(CREATE)
+    for ticks in range(1, 8):
+        client.send("HSET d:1 n 1")
+        for _ in range(ticks):
+            client.server.tick()
+        assert client.ask("DEL d:1", "FT.SEARCH i * NOCONTENT") == [0]
+
+
 def test_memory_is_limited() -> None:
     client = filled(3000)
     client.ask(
