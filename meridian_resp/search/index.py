@@ -72,6 +72,11 @@ class Index:
         return self.table.size_bytes + self._marked_bytes
 
     @property
+    def is_open(self) -> bool:
+        """Whether the table still follows the keys of the database."""
+        return not self.is_closed and self.keyspace_id == self.database.keyspace_id
+
+    @property
     def has_work(self) -> bool:
         return not self.is_current(self._marks, self.database.state.now_ms)
 
@@ -99,18 +104,20 @@ class Index:
         """Returns whether the key may have changed since the record was made."""
         key, state = record.key, self.database.state
         return (
-            self.is_closed
-            or self.keyspace_id != self.database.keyspace_id
+            not self.is_open
             or key in self._marked
             or self._is_reading(key)
             or self.table.records.get(key) is not record
             or 0 < record.due_ms <= state.now_ms
         )
 
-    def has_type(self, key: bytes) -> bool:
-        """Returns whether a key exists, and has the type of the documents."""
-        live = self.database.get(key)
-        return isinstance(live, Entry) and live.kind == self._kind
+    def accepts(self, key: bytes, budget: Budget) -> Steps[bool]:
+        """Returns whether a key is a valid document now; False if it changes during the check."""
+        first = yield from read(self.database, key, self.schema, self.identifiers)
+        if first is None or (yield from extract(self.schema, key, first, budget)).problem:
+            return False
+        last = yield from read(self.database, key, self.schema, self.identifiers)
+        return last is not None and (last.fields, last.text) == (first.fields, first.text)
 
     def note_change(self, key: bytes) -> bool:
         """Must follow each change of a key with a prefix; returns whether it is marked."""

@@ -126,7 +126,7 @@ class Indexes:
                 raise CommandError(failure.text)
             del self._failures[digest]
         index = self._open.get(database, {}).get(digest)
-        if index is not None and index.keyspace_id == database.keyspace_id:
+        if index is not None and index.is_open:
             return index
         if index is not None:  # a flush or a swap was undone
             self._close(index)

@@ -217,14 +217,18 @@ class Operations:
             if budget.spend(20):
                 yield
             record = records.pop()
-            # A key that has changed meanwhile may have another type now.
-            if index.is_stale(record) and not index.has_type(record.key):
-                continue
+            belongs = not index.is_stale(record) or (yield from index.accepts(record.key, budget))
+            if not index.is_open:
+                raise CommandError(
+                    "UNKNOWN Some documents may be left, because the index or the database has "
+                    "changed"
+                )
             if state.is_paused or not state.may_log:
                 raise CommandError(
                     "UNKNOWN Some documents may be left, because writes have stopped"
                 )
-            self._context.effects.delete(database, record.key)
+            if belongs:
+                self._context.effects.delete(database, record.key)
         return [0]
 
     # --- contents ---
