@@ -20,7 +20,8 @@ Values = Mapping[bytes, Value]
 _Function = Callable[[Values], Value]
 
 _BYTES_MAX: Final = 64 << 10
-_TOKENS_MAX: Final = 4096
+_TOKENS_MAX: Final = 1024
+_PARTS_MAX: Final = 4096
 _NESTING_MAX: Final = 64
 _TEXT_BYTES_MAX: Final = 1 << 20
 _TOKEN: Final = re.compile(
@@ -87,7 +88,7 @@ def _substring(text: Value, start: Value, count: Value) -> bytes:
 
 
 def _format(layout: Value, *values: Value) -> bytes:
-    pieces = re.split(rb"(%.?)", text_of(layout), maxsplit=_TOKENS_MAX)
+    pieces = re.split(rb"(%.?)", text_of(layout), maxsplit=_PARTS_MAX)
     left = list(reversed(values))
     for at in range(1, len(pieces), 2):
         if pieces[at] == b"%%":
@@ -104,8 +105,8 @@ def _format(layout: Value, *values: Value) -> bytes:
 def _split(text: Value, separators: Value = b",", strip: Value = b" ") -> list[Value]:
     marks = text_of(separators)[:256] or b","
     pieces = text_of(text).translate(bytes.maketrans(marks, marks[:1] * len(marks)))
-    if pieces.count(marks[:1]) >= _TOKENS_MAX:
-        raise CommandError(f"ERR split() may return at most {_TOKENS_MAX} parts")
+    if pieces.count(marks[:1]) >= _PARTS_MAX:
+        raise CommandError(f"ERR split() may return at most {_PARTS_MAX} parts")
     return [one for piece in pieces.split(marks[:1]) if (one := piece.strip(text_of(strip)[:256]))]
 
 
@@ -129,11 +130,18 @@ _FUNCTIONS: Final[Mapping[bytes, tuple[int, int, Callable[..., Value]]]] = {
 
 @attrs.frozen
 class Expression:
-    """`evaluate` raises CommandError. `names` are the properties that it reads."""
+    """`evaluate` raises CommandError.
+
+    Attributes:
+        names: the properties that it reads, once for each use.
+        levels: its nesting. Each level may process all bytes of the properties and of its text.
+    """
 
     evaluate: _Function
     names: list[bytes]
     tokens: int
+    size_bytes: int
+    levels: int
 
 
 def parse_expression(text: bytes) -> Expression:
@@ -141,13 +149,14 @@ def parse_expression(text: bytes) -> Expression:
     if tokens is None or len(tokens) > _TOKENS_MAX:
         raise CommandError("ERR The expression is too long")
     names = [unescape(token[1:]) for token in tokens if token.startswith(b"@")]
-    return Expression(_Parser(tokens).parse(), names, len(tokens))
+    parser = _Parser(tokens)
+    return Expression(parser.parse(), names, len(tokens), len(text), parser.levels)
 
 
 class _Parser:
     def __init__(self, tokens: list[bytes]) -> None:
         self._left = [b"", *reversed(tokens)]
-        self._nesting = 0
+        self._nesting = self.levels = 0
 
     def parse(self) -> _Function:
         function = self._binary(0)
@@ -186,6 +195,7 @@ class _Parser:
 
     def _operand(self) -> _Function:
         self._nesting += 1
+        self.levels = max(self.levels, self._nesting)
         if self._nesting > _NESTING_MAX:
             raise CommandError(f"ERR The expression has more than {_NESTING_MAX} levels")
         if not self._left[-1]:

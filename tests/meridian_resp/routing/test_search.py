@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from random import Random
 
+import msgspec
 import pytest
 import trio
 from msgspec.structs import replace
@@ -13,9 +14,12 @@ from trio.abc import Clock
 
 from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import change_libraries
+from meridian_resp.search import arguments, operations
+from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.searching import Searcher, pairs, vector
 from tests.harness.simulated_server import request
+from tests.meridian_resp.routing.test_disk_space import follow
 from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()

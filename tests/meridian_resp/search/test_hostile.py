@@ -1,0 +1,39 @@
+"""Requests and stored definitions that try to stall the server, or to get a wrong answer."""
+
+from __future__ import annotations
+
+import math
+import tracemalloc
+
+import pytest
+
+from meridian_resp.search.definitions import Stored
+from tests.harness.searching import Error, Searcher, vector
+
+
+@pytest.fixture
+def client() -> Searcher:
+    client = Searcher()
+    client.ask(
+        "FT.CREATE i SCHEMA n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2",
+        ["HSET", "d", "n", 1, "v", vector(1), "t", "x" * 1_000_000, "l", "a,b," * 150],
+    )
+    return client
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        ("strlen(upper(@t))", [1]),
+        ("+".join(["strlen(upper(@t))"] * 100), "too much text"),
+        ("upper(" * 60 + "@t" + ")" * 60, "too much text"),
+        ("||".join(["!split(@l)"] * 600), "too long"),
+    ],
+    ids=["usual", "wide", "deep", "long"],
+)
+def test_the_work_of_an_expression_for_one_row_is_limited(
+    client: Searcher, expression: str, expected: str | list[int]
+) -> None:
+    query = ["FT.AGGREGATE", "i", "*", "LOAD", 2, "t", "l", "FILTER", expression, "LIMIT", 0, 0]
+    reply = client.ask(query)
+    assert reply == expected or (isinstance(reply, Error) and expected in reply)
