@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable
+from itertools import product
 from typing import Final, Union
 
 import attrs
@@ -176,18 +177,14 @@ class Group:
                 yield
         return results
 
-    def _identities(self, row: Row, budget: Budget) -> Sequence[tuple[bytes | float | None, ...]]:
+    def _identities(self, row: Row, budget: Budget) -> Iterable[tuple[bytes | float | None, ...]]:
         """A row belongs to one group for each element of a list."""
-        found: list[tuple[bytes | float | None, ...]] = [()]
-        for name in self.names:
-            value = row.values.get(name)
-            choices = value or [None] if isinstance(value, list) else [value]
-            if len(choices) > 1:
-                if len(found) * len(choices) > 100_000:
-                    raise CommandError("ERR A row belongs to too many groups")
-                budget.hold(8 * len(found) * len(choices))
-            found = [(*start, one) for start in found for one in choices]
-        return found
+        values = [row.values.get(name) for name in self.names]
+        choices = [one or [None] if isinstance(one, list) else [one] for one in values]
+        if (count := math.prod(map(len, choices))) > 100_000:
+            raise CommandError("ERR A row belongs to too many groups")
+        budget.hold(8 * (count - 1))
+        return product(*choices)
 
 
 Stage = Union[Apply, Arrange, Group]

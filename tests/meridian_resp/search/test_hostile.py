@@ -37,3 +37,15 @@ def test_the_work_of_an_expression_for_one_row_is_limited(
     query = ["FT.AGGREGATE", "i", "*", "LOAD", 2, "t", "l", "FILTER", expression, "LIMIT", 0, 0]
     reply = client.ask(query)
     assert reply == expected or (isinstance(reply, Error) and expected in reply)
+
+
+def test_the_groups_of_a_row_are_made_in_slices(client: Searcher) -> None:
+    client.ask("FT.INFO i")
+    client.send("FT.AGGREGATE i * LOAD 1 l APPLY split(@l) AS l GROUPBY 8 l l n n n n n n")
+    tracemalloc.start()
+    try:
+        for _ in range(5):
+            client.server.tick()
+        assert tracemalloc.get_traced_memory()[1] < 1 << 20
+    finally:
+        tracemalloc.stop()
