@@ -16,6 +16,8 @@ from meridian_resp.types.json.paths import Path, parse_path
 FIELDS_MAX: Final = 1024
 #: Each write is compared with all prefixes.
 _PREFIXES_MAX: Final = 128
+#: Of all attributes together. A schema is parsed without a pause.
+_PATH_BYTES_MAX: Final = 64 << 10
 _DIMENSIONS_MAX: Final = 32768
 #: The codes of `struct` and NumPy for the types of vectors.
 VECTOR_CODES: Final = {"FLOAT32": "f", "FLOAT64": "d", "FLOAT16": "e", "INT8": "b", "UINT8": "B"}
@@ -107,8 +109,12 @@ def parse_schema(given: Sequence[bytes]) -> Schema:
         _parse_option(arguments, schema)
     if not arguments:
         raise CommandError("Fields arguments are missing")
+    path_bytes = 0
     while arguments:
         field = _parse_field(arguments, schema)
+        path_bytes += 0 if field.path is None else len(field.identifier)
+        if path_bytes > _PATH_BYTES_MAX:
+            raise CommandError("ERR The paths of the index are too long")
         if field.name in schema.fields:
             raise CommandError(f"Duplicate field in schema - {shown(field.name)}")
         if field.place >= FIELDS_MAX:

@@ -49,3 +49,8 @@ def test_the_groups_of_a_row_are_made_in_slices(client: Searcher) -> None:
         assert tracemalloc.get_traced_memory()[1] < 1 << 20
     finally:
         tracemalloc.stop()
+
+
+def test_the_paths_of_a_schema_are_limited(client: Searcher) -> None:
+    fields = [word for n in range(200) for word in (f"$.a{n}" + "[0]" * 140, "TAG")]
+    assert "too long" in client.ask(["FT.CREATE", "j", "ON", "JSON", "SCHEMA", *fields])
