@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import struct
 from collections.abc import Iterator, Mapping
@@ -244,4 +245,7 @@ def check_vector(options: VectorOptions, given: bytes) -> bytes:
             f"Error parsing vector similarity query: query vector blob size ({len(given)}) does "
             f"not match index's expected size ({size})."
         )
+    numbers = struct.unpack(f"<{options.dimensions}{VECTOR_CODES[options.type]}", given)
+    if not all(map(math.isfinite, numbers)):
+        raise CommandError("ERR The numbers in the vector of a query must be finite")
     return given

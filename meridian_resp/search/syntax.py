@@ -407,6 +407,7 @@ class _Parser:
         field = self._field(name, Type.VECTOR)
         assert field.vector is not None
         given = self._parameter(self._need(_PARAMETER)[0])
+        self._spend(field.vector.dimensions // 256)
         return Near(field, check_vector(field.vector, given), radius)
 
     def _name_distance(self, node: Near, name: bytes) -> None:

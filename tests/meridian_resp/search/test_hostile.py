@@ -54,3 +54,9 @@ def test_the_groups_of_a_row_are_made_in_slices(client: Searcher) -> None:
 def test_the_paths_of_a_schema_are_limited(client: Searcher) -> None:
     fields = [word for n in range(200) for word in (f"$.a{n}" + "[0]" * 140, "TAG")]
     assert "too long" in client.ask(["FT.CREATE", "j", "ON", "JSON", "SCHEMA", *fields])
+
+
+@pytest.mark.parametrize("number", [math.nan, math.inf])
+@pytest.mark.parametrize("query", ["*=>[KNN 1 @v $v]", "@v:[VECTOR_RANGE 9 $v]"])
+def test_the_vector_of_a_query_must_be_finite(client: Searcher, query: str, number: float) -> None:
+    assert "must be finite" in client.keys(query, "PARAMS", 2, "v", vector(number))
