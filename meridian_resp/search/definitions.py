@@ -25,11 +25,11 @@ class Stored(msgspec.Struct, frozen=True, array_like=True):
 
 
 def decode_stored(data: bytes) -> Stored:
-    """Raises CommandError."""
+    """A malformed definition has no arguments. It can be dropped, and affects no other."""
     try:
         return msgspec.msgpack.decode(data, type=Stored)
-    except msgspec.DecodeError as failure:
-        raise CommandError(f"ERR The definition of an index is malformed: {failure}") from None
+    except (msgspec.DecodeError, RecursionError):
+        return Stored(())
 
 
 def check_sizes(sources: Mapping[str, bytes]) -> Mapping[str, bytes]:

@@ -50,7 +50,9 @@ class Definition:
 
     @cached_property
     def schema(self) -> Schema:
-        """Raises CommandError if a newer version has written the definition."""
+        """Raises CommandError if the definition is damaged, or from a newer version."""
+        if not self.stored.arguments:
+            raise CommandError(f"ERR The definition of the index {shown(self.name)} is malformed")
         return parse_schema(self.stored.arguments)
 
 

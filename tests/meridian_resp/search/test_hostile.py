@@ -60,3 +60,20 @@ def test_the_paths_of_a_schema_are_limited(client: Searcher) -> None:
 @pytest.mark.parametrize("query", ["*=>[KNN 1 @v $v]", "@v:[VECTOR_RANGE 9 $v]"])
 def test_the_vector_of_a_query_must_be_finite(client: Searcher, query: str, number: float) -> None:
     assert "must be finite" in client.keys(query, "PARAMS", 2, "v", vector(number))
+
+
+@pytest.mark.parametrize(
+    "source",
+    [b"\xc1", b"\x93\x90\x90" + b"\x91" * 100_000 + b"\0", Stored((b"NEWER",)).encode()],
+    ids=["garbage", "nested", "unknown"],
+)
+def test_a_damaged_definition_affects_no_other_and_can_be_dropped(
+    client: Searcher, source: bytes
+) -> None:
+    record = client.server.node.keyspace.numbered.indexes
+    record.commit({**record.entries, "bad": source})
+    assert client.keys("*") == "d"
+    for command in ("FT.SEARCH bad *", "FT.INFO bad", "FT.DROPINDEX bad DD"):
+        reply = client.ask(command)
+        assert isinstance(reply, Error) and "internal" not in reply
+    assert client.ask("FT.ALIASADD a i", "FT.DROPINDEX bad", "FT._LIST") == ["i"]
