@@ -18,7 +18,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.on_disk import Need
-from meridian_resp.keyspace.scanning import walk_in_slices
+from meridian_resp.keyspace.scanning import SLICE_RECORDS, walk_in_slices
 from meridian_resp.keyspace.values import Entry
 from meridian_resp.search.arguments import Budget
 from meridian_resp.search.records import Content, Record, extract
@@ -172,7 +172,8 @@ class Index:
     def _work(self) -> Steps[None]:
         for _ in walk_in_slices(self.database, self._visit):
             yield
-            yield from self._update_marked()
+            # Waiting for all marks after each slice would take quadratic time under steady writes.
+            yield from self._update_marked(SLICE_RECORDS)
         yield from self._update_marked()
         self.is_built = True
         while True:
@@ -181,11 +182,11 @@ class Index:
             yield from self._update_marked()
             yield
 
-    def _update_marked(self) -> Steps[None]:
-        """Leaves out keys that are marked later, so that it ends under any load."""
-        last = self._marks
-        while self._marked and (first := next(iter(self._marked.items())))[1] <= last:
-            yield from self._update(*first)
+    def _update_marked(self, keys_max: int | None = None) -> Steps[None]:
+        """Updates at most as many keys as are marked now, so that it ends under any load."""
+        for _ in range(keys_max or len(self._marked)):
+            if self._marked:
+                yield from self._update(*next(iter(self._marked.items())))
 
     def _update(self, key: bytes, mark: int) -> Steps[None]:
         content = yield from read(self.database, key, self.schema, self.identifiers)

@@ -200,3 +200,14 @@ def test_a_server_without_indexes_imports_little() -> None:
     )
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert [name.split(".")[-1] for name in imported] == ["commands", "definitions", "service"]
+
+
+def test_steady_writes_do_not_starve_the_first_scan() -> None:
+    client = filled(3000)
+    writer, replies = Searcher(client.server), []
+    client.send(CREATE, "FT.SEARCH i * LIMIT 0 0")
+    for first in range(0, 20_000, 40):
+        writer.send(*[["HSET", f"d:{n % 3000}", "n", n] for n in range(first, first + 40)])
+        client.server.tick()
+        replies += client.take()
+    assert replies == ["OK", [3000]]
