@@ -393,7 +393,11 @@ class Operations:
     def _read_cursor(self, cursor: Cursor, protocol: int, budget: Budget) -> Steps[Reply]:
         rows = self._cursors.take(cursor, self._context.now_ms)
         end = integer(cursor.identifier)
-        reply = yield from encode_rows(rows, cursor.total, protocol, budget)
+        try:
+            reply = yield from encode_rows(rows, cursor.total, protocol, budget)
+        except BaseException:  # the next read would skip these rows
+            self._cursors.close(cursor)
+            raise
         return Parts([b"*2\r\n", *reply.pieces, end])
 
 

@@ -211,3 +211,13 @@ def test_steady_writes_do_not_starve_the_first_scan() -> None:
         client.server.tick()
         replies += client.take()
     assert replies == ["OK", [3000]]
+
+
+def test_a_failed_read_closes_the_cursor(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the next read would continue after the lost rows."""
+    client = filled(300)
+    cursor = client.ask(CREATE, "FT.AGGREGATE i * LOAD 1 n WITHCURSOR COUNT 1")[1]
+    monkeypatch.setattr(operations, "ATOMIC_STEPS_MAX", 100)
+    read = f"FT.CURSOR READ i {cursor} COUNT 200"
+    assert "too much work" in client.ask("MULTI", read, "EXEC")[0]
+    assert client.ask(read) == "Cursor not found"
