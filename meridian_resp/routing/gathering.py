@@ -15,11 +15,22 @@ from cluster.metadata.values import ERA
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.commands.keyspace import check_flush_arguments, scan_cursor, scan_options
 from meridian_resp.errors import CommandError, wrong_arguments
-from meridian_resp.protocol.replies import OK, Parts, Reply, array, bulk, bulks, error, integer
+from meridian_resp.protocol.replies import (
+    EMPTY_ARRAY,
+    OK,
+    Parts,
+    Reply,
+    array,
+    bulk,
+    bulks,
+    error,
+    integer,
+)
 from meridian_resp.routing.forward_execution import WAS_SPLIT
 from meridian_resp.routing.messages import Kind
 from meridian_resp.routing.replicas import ONE
 from meridian_resp.routing.routing import NOT_SERVED
+from meridian_resp.search.arguments import Budget
 from meridian_resp.session.outcomes import Later
 from meridian_resp.session.registry import WRITING
 from meridian_resp.session.replies import PendingReply
@@ -327,8 +338,14 @@ class Gathering:
 
 
 async def _contents(ask: Ask, partitions: list[MapPartition], command: list[bytes]) -> list[bytes]:
-    found = []
-    for reply in await ask(partitions, command):
+    """Asks again, one by one, the partitions whose results were too large for a first request."""
+    found, memory = [], Budget(0, "")
+    again = [command[0], command[1] + b"+", *command[2:]]
+    for partition, first in zip(partitions, await ask(partitions, command), strict=True):
+        (reply,) = await ask([partition], again) if first == EMPTY_ARRAY else [first]
+        if reply == EMPTY_ARRAY:
+            raise CommandError(_MALFORMED)
+        memory.hold(len(reply))
         for item in _strings(reply):
             found.append(item.partition(b"\r\n")[2][:-2])
             await trio.lowlevel.checkpoint()

@@ -1,6 +1,6 @@
 """Secondary indexes over hashes and JSON documents, with the FT commands; see docs/search.md.
 
-A server without indexes imports only `commands`, `service` and `definitions`.
+A server without indexes imports only `arguments`, `commands`, `service` and `definitions`.
 
 | module | content |
 | --- | --- |

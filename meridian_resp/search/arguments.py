@@ -79,6 +79,14 @@ def _bad(option: str, problem: str) -> CommandError:
     return CommandError(f"Bad arguments for {option}: {problem}")
 
 
+class TooLarge(CommandError):
+    def __init__(self) -> None:
+        super().__init__(
+            f"ERR The result needs more than {RESULT_BYTES_MAX >> 20} MB. Ask for fewer documents "
+            "or fields"
+        )
+
+
 class Budget:
     """Counts steps and memory. It tells loops when to yield, and ends work that is too long."""
 
@@ -87,6 +95,7 @@ class Budget:
         self._steps_max = steps_max
         self._refusal = refusal
         self._pause_at = SLICE_STEPS
+        self.bytes_max = RESULT_BYTES_MAX
 
     def renew(self, steps_max: int) -> None:
         """Allows this many steps from now on."""
@@ -103,10 +112,7 @@ class Budget:
         return True
 
     def hold(self, size_bytes: int) -> None:
-        """Counts memory that stays in use until the command ends. Raises CommandError."""
+        """Counts memory that stays in use until the command ends. Raises TooLarge."""
         self._held_bytes += size_bytes
-        if self._held_bytes > RESULT_BYTES_MAX:
-            raise CommandError(
-                f"ERR The result needs more than {RESULT_BYTES_MAX >> 20} MB. Ask for fewer "
-                "documents or fields"
-            )
+        if self._held_bytes > self.bytes_max:
+            raise TooLarge

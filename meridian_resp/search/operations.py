@@ -16,7 +16,7 @@ from meridian_resp.config.users import READ, WRITE
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.replies import OK, Parts, Reply, SetReply, bulk, integer
-from meridian_resp.search.arguments import Arguments, Budget, shown, unsupported
+from meridian_resp.search.arguments import Arguments, Budget, TooLarge, shown, unsupported
 from meridian_resp.search.cursors import Cursor, Cursors
 from meridian_resp.search.definitions import Stored, check_sizes, decode_stored
 from meridian_resp.search.execution import Part, collect, combine
@@ -44,6 +44,8 @@ _TOO_LONG_ATOMIC: Final = (
     "ERR The command needs too much work for a transaction or script, or the index is still being "
     "built. Send it on its own"
 )
+#: All partitions work on a query at once, so at first each gets only a share of its memory.
+_FIRST_REQUEST_SHARES: Final = 128
 _ARGUMENTS_MAX: Final = 16384
 #: FT.INFO works on a new index for this many slices, so that a small one is complete.
 _INFO_SLICES: Final = 50
@@ -88,7 +90,7 @@ class Operations:
     def _find(self, name: bytes, unknown: str = _UNKNOWN_INDEX, access: int = READ) -> Definition:
         definitions = self._indexes.definitions()
         if self._is_for_partition:
-            found = next((one for one in definitions.values() if one.digest == name), None)
+            found = next((one for one in definitions.values() if one.digest == name[:32]), None)
             unknown = "TRYAGAIN The definition of the index is being changed; nothing was done"
         else:
             found = definitions.get(name) or next(
@@ -279,15 +281,15 @@ class Operations:
         asked = ask(session, context.commands.originals[name], command)
 
         async def work() -> Reply:
-            results = []
+            results, memory = [], Budget(0, "")
             for data in await asked():
                 try:
-                    results.append(msgspec.msgpack.decode(data, type=kind))
+                    results.append(result := msgspec.msgpack.decode(data, type=kind))
                 except (msgspec.DecodeError, RecursionError):
                     raise CommandError(_MALFORMED) from None
+                if isinstance(result, Part):
+                    memory.hold(sum([row.size_bytes for row in result.rows]))
                 await context.server.sleep(0)
-            if not results:
-                raise CommandError(_MALFORMED)
             reply = await _in_turns(context, finish(results))
             return await reply.work() if isinstance(reply, Later) else reply
 
@@ -324,11 +326,19 @@ class Operations:
         request = parse_request(definition.schema, arguments[2:], is_search=is_search)
         protocol, waiting = context.session.protocol, self._budget(_UNLIMITED)
         budget = waiting if context.server.is_in_transaction else self._budget(STEPS_MAX)
+        is_first_request = self._is_for_partition and arguments[1] == definition.digest
+        if is_first_request:
+            budget.bytes_max //= _FIRST_REQUEST_SHARES
         until_ms = request.timeout_ms and context.now_ms + request.timeout_ms
 
         def find_rows(database: Database) -> Steps[list[Part]]:
             index = yield from self._indexes.catch_up(definition, database, waiting)
-            return (yield from collect(request, index, budget, self._ask is None))
+            try:
+                return (yield from collect(request, index, budget, self._ask is None))
+            except TooLarge:
+                if is_first_request:
+                    return []
+                raise
 
         def finish(parts: list[Part]) -> Steps[Reply]:
             rows, total = yield from combine(request, parts, budget)

@@ -126,6 +126,19 @@ async def test_each_document_counts_once_during_a_split(
     assert await client.ask(*[f"DEL d{n}" for n in range(50)], count) == [50]
 
 
+async def test_the_limit_of_a_result_applies_to_all_partitions_together(
+    indexed: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(arguments, "RESULT_BYTES_MAX", 100_000)
+    large = "x" * 60_000
+    assert await indexed.ask(4, f"HSET {A} t {large}", "FT.SEARCH i * RETURN 1 t") == [
+        1, A, ["t", large]
+    ]  # fmt: skip
+    for command in ("FT.SEARCH i *", "FT.AGGREGATE i * LOAD *"):
+        reply = await indexed.ask(4, f"HSET {B} t {large}", f"HSET {C} t {large}", command)
+        assert reply[:25] == "ERR The result needs more"
+
+
 async def test_a_joining_node_shares_its_indexes(
     indexed: JoinedServers, autojump_clock: Clock
 ) -> None:

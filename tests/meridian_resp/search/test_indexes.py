@@ -199,7 +199,8 @@ def test_a_server_without_indexes_imports_little() -> None:
         "print(*[m for m in sorted(sys.modules) if '.search.' in m or m in ('numpy', 'Stemmer')])"
     )
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert [name.split(".")[-1] for name in imported] == ["commands", "definitions", "service"]
+    modules = [name.split(".")[-1] for name in imported]
+    assert modules == ["arguments", "commands", "definitions", "service"]
 
 
 def test_steady_writes_do_not_starve_the_first_scan() -> None:
