@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterable
+from collections.abc import Iterable, Sequence
 from itertools import product
 from typing import Final, Union
 
@@ -99,20 +99,20 @@ class Reducer:
             order = [(self.by, self.is_descending)] if self.by else []
             (first,) = yield from Arrange(order, 0, 1).run(rows, budget)
             return first.values.get(self.source)
-        distinct: dict[Hashable, Value] = {}
+        distinct: dict[bytes | float, None] = {}
         numbers: list[float] = []
         for row in rows:
             value = row.values.get(self.source)
             if self.function in _OF_DISTINCT:
-                values = value if isinstance(value, list) else [value]
-                distinct.update({one: one for one in values if one is not None})
+                if value is not None:
+                    distinct.update(dict.fromkeys(value if isinstance(value, list) else [value]))
             elif (number := number_in(value)) is not None:
                 numbers.append(number)
             if budget.spend(2 + (len(value) if isinstance(value, list) else 0)):
                 yield
         if self.function in _OF_NUMBERS:
             return self._of_numbers(numbers)
-        return list(distinct.values()) if self.function == "TOLIST" else float(len(distinct))
+        return list(distinct) if self.function == "TOLIST" else float(len(distinct))
 
     def _of_numbers(self, numbers: list[float]) -> float:
         if self.function == "MIN":
@@ -180,7 +180,9 @@ class Group:
     def _identities(self, row: Row, budget: Budget) -> Iterable[tuple[bytes | float | None, ...]]:
         """A row belongs to one group for each element of a list."""
         values = [row.values.get(name) for name in self.names]
-        choices = [one or [None] if isinstance(one, list) else [one] for one in values]
+        choices: list[Sequence[bytes | float | None]] = [
+            one or (None,) if isinstance(one, list) else (one,) for one in values
+        ]
         if (count := math.prod(map(len, choices))) > 100_000:
             raise CommandError("ERR A row belongs to too many groups")
         budget.hold(8 * (count - 1))

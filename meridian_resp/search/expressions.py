@@ -102,7 +102,7 @@ def _format(layout: Value, *values: Value) -> bytes:
     return b"".join(pieces)
 
 
-def _split(text: Value, separators: Value = b",", strip: Value = b" ") -> list[Value]:
+def _split(text: Value, separators: Value = b",", strip: Value = b" ") -> Value:
     marks = text_of(separators)[:256] or b","
     pieces = text_of(text).translate(bytes.maketrans(marks, marks[:1] * len(marks)))
     if pieces.count(marks[:1]) >= _PARTS_MAX:

@@ -23,7 +23,7 @@ from meridian_resp.types.json.value import Document
 from meridian_resp.types.json.work import BYTES_PER_STEP
 
 #: A value in a row of a result.
-Value: TypeAlias = bytes | float | list[Any] | None
+Value: TypeAlias = bytes | float | list[bytes | float] | None
 
 #: Separates the words of two elements of an array, so that no phrase contains both.
 GAP: Final = b" "

@@ -139,6 +139,19 @@ async def test_the_limit_of_a_result_applies_to_all_partitions_together(
         assert reply[:25] == "ERR The result needs more"
 
 
+@pytest.mark.parametrize("value", [[[b"nested"]], [{b"a": 1}], "text"])
+async def test_rows_of_other_nodes_are_checked(
+    indexed: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, value: object
+) -> None:
+    def forge(*_: object) -> Iterator[None]:
+        yield
+        return [msgspec.Raw(msgspec.msgpack.encode([[[b"key", 0.0, {b"n": value}]], 1, 0]))]
+
+    monkeypatch.setattr(operations, "collect", forge)
+    reply = await indexed.ask(4, "FT.AGGREGATE i * GROUPBY 1 @n")
+    assert reply == "ERR Another node has sent a malformed reply"
+
+
 async def test_a_joining_node_shares_its_indexes(
     indexed: JoinedServers, autojump_clock: Clock
 ) -> None:
