@@ -126,6 +126,33 @@ async def test_each_document_counts_once_during_a_split(
     assert await client.ask(*[f"DEL d{n}" for n in range(50)], count) == [50]
 
 
+async def test_each_document_counts_once_while_its_partition_moves_away_and_back(
+    indexed: JoinedServers, autojump_clock: Clock
+) -> None:
+    keys = [f"d{n}" for n in range(60)]
+    await indexed.ask(4, f"DEL {A}", *[f"HSET {key} n {n}" for n, key in enumerate(keys)])
+    maps, client = Maps.starting_with(indexed.map), indexed.connect(2)
+
+    async def search() -> None:
+        for number in range(len(keys), 9999):
+            keys.append(keys.pop(0))
+            found = await client.ask(f"HSET {keys[-1]} n {number}", f"{ALL} LIMIT 0 99")
+            assert found == [60, *keys]
+            await trio.sleep(0.1)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(search)
+        for numbers, empty in (((4, 2, 3), 1), ((1, 2, 3), 4)):
+            for server in indexed.running.values():
+                server.cluster.asked.clear()
+            maps.move(1, map(node_id, numbers))
+            await follow(indexed, maps)
+            await indexed.settle()
+            assert indexed[numbers[0]].node.search.size_bytes
+            assert not indexed[empty].node.search.size_bytes
+        nursery.cancel_scope.cancel()
+
+
 async def test_the_limit_of_a_result_applies_to_all_partitions_together(
     indexed: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
