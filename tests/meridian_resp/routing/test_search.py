@@ -158,9 +158,8 @@ async def test_the_limit_of_a_result_applies_to_all_partitions_together(
 ) -> None:
     monkeypatch.setattr(arguments, "RESULT_BYTES_MAX", 100_000)
     large = "x" * 60_000
-    assert await indexed.ask(4, f"HSET {A} t {large}", "FT.SEARCH i * RETURN 1 t") == [
-        1, A, ["t", large]
-    ]  # fmt: skip
+    found = await indexed.ask(4, f"DEL {A}", f"HSET {A} t {large}", "FT.SEARCH i *")
+    assert found == [1, A, ["t", large]]
     for command in ("FT.SEARCH i *", "FT.AGGREGATE i * LOAD *"):
         reply = await indexed.ask(4, f"HSET {B} t {large}", f"HSET {C} t {large}", command)
         assert reply[:25] == "ERR The result needs more"
