@@ -55,7 +55,7 @@ class Index:
         self.database = database
         self.keyspace_id = database.keyspace_id
         self.table = Table(schema)
-        self.identifiers = [field.identifier for field in schema.fields.values()]
+        self.identifiers = schema.identifiers
         self.is_built = self.is_closed = False
         self._kind = Kind.JSON if schema.is_json else Kind.HASH
         #: Marked keys with the number of their oldest mark, in that order.

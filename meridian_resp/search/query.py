@@ -45,10 +45,13 @@ class Plan:
         self._expansions_left = _EXPANSIONS_MAX
 
     def exactly(self, field: Field, term: object) -> Collection[bytes]:
-        return self.table.postings[field.place].find(term)
+        postings = self.table.postings.get(field.place)
+        return () if postings is None else postings.find(term)
 
     def between(self, field: Field, low: float | bytes, high: float | bytes) -> Candidates:
-        postings = self.table.postings[field.place]
+        postings = self.table.postings.get(field.place)
+        if postings is None:
+            return []
         start, end = postings.order.bisect_left(low), postings.order.bisect_right(high)
         if end - start > self._expansions_left:
             return None

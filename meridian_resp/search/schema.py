@@ -91,6 +91,8 @@ class Field:
 
 @attrs.define(eq=False)
 class Schema:
+    """`identifiers` are those of all fields. `listed` has the places of those with postings."""
+
     is_json: bool = False
     prefixes: tuple[bytes, ...] = (b"",)
     language: str = "english"
@@ -98,6 +100,8 @@ class Schema:
     stop_words: frozenset[bytes] = STOP_WORDS
     options: list[bytes] = attrs.Factory(list)
     fields: dict[bytes, Field] = attrs.Factory(dict)
+    identifiers: list[bytes] = attrs.Factory(list)
+    listed: list[int] = attrs.Factory(list)
 
 
 def parse_schema(given: Sequence[bytes]) -> Schema:
@@ -120,6 +124,9 @@ def parse_schema(given: Sequence[bytes]) -> Schema:
         if field.place >= FIELDS_MAX:
             raise CommandError(f"Schema is limited to {FIELDS_MAX} fields")
         schema.fields[field.name] = field
+        schema.identifiers.append(field.identifier)
+        if field.type not in (Type.GEO, Type.VECTOR) and b"NOINDEX" not in field.flags:
+            schema.listed.append(field.place)
     return schema
 
 

@@ -16,13 +16,14 @@ from sortedcontainers import SortedList
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.search.arguments import Budget
 from meridian_resp.search.records import Cell, Record
-from meridian_resp.search.schema import Schema, Type
+from meridian_resp.search.schema import Schema
 
 #: Estimated memory of a term, of a set, of a key in a set, and of an entry of `Table.due`.
 _TERM_BYTES: Final = 90
 _SET_BYTES: Final = 220
 _MEMBER_BYTES: Final = 60
 _DUE_BYTES: Final = 110
+_POSTINGS_BYTES: Final = 500
 _FREED_AT_ONCE: Final = 300
 
 
@@ -75,6 +76,7 @@ class Table:
 
     Attributes:
         rejected: the records with a problem, which are not in `records`.
+        postings: by the place of an attribute, from its first value on.
         due: (time, key) of the records that change by expiry, in order.
         length: number of words in all records.
     """
@@ -82,11 +84,8 @@ class Table:
     def __init__(self, schema: Schema) -> None:
         self.records: dict[bytes, Record] = {}
         self.rejected: dict[bytes, Record] = {}
-        self.postings = {
-            field.place: Postings()
-            for field in schema.fields.values()
-            if field.type not in (Type.GEO, Type.VECTOR) and b"NOINDEX" not in field.flags
-        }
+        self.postings: dict[int, Postings] = {}
+        self._listed = schema.listed
         self.due: SortedList[tuple[int, bytes]] = SortedList()
         self.size_bytes = self.length = 0
 
@@ -96,8 +95,8 @@ class Table:
     def replace(self, key: bytes, new: Record | None, budget: Budget) -> Steps[None]:
         old = self.find(key)
         changed = [
-            (postings, _cell_of(old, place), _cell_of(new, place))
-            for place, postings in self.postings.items()
+            (self._postings_at(place), _cell_of(old, place), _cell_of(new, place))
+            for place in self._listed
             if _cell_of(old, place) != _cell_of(new, place)
         ]
         for postings, _, after in changed:
@@ -118,6 +117,12 @@ class Table:
                     self.size_bytes -= postings.remove(term, key)
                 if budget.spend(2):
                     yield
+
+    def _postings_at(self, place: int) -> Postings:
+        if place not in self.postings:
+            self.postings[place] = Postings()
+            self.size_bytes += _POSTINGS_BYTES
+        return self.postings[place]
 
     def _count(self, record: Record, sign: int) -> None:
         self.size_bytes += sign * (record.size_bytes + _DUE_BYTES * bool(record.due_ms))

@@ -8,6 +8,8 @@ import tracemalloc
 import pytest
 
 from meridian_resp.search.definitions import Stored
+from meridian_resp.search.index import Index
+from meridian_resp.search.schema import parse_schema
 from tests.harness.searching import Error, Searcher, vector
 
 
@@ -47,6 +49,19 @@ def test_the_groups_of_a_row_are_made_in_slices(client: Searcher) -> None:
         for _ in range(5):
             client.server.tick()
         assert tracemalloc.get_traced_memory()[1] < 1 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_an_empty_index_is_small_whatever_its_schema(client: Searcher) -> None:
+    """A node opens one for each partition at once, and `search-memory-mb` does not count them."""
+    schema = parse_schema(
+        [b"SCHEMA", *[word for n in range(1024) for word in (b"%d" % n, b"TAG")]]
+    )
+    tracemalloc.start()
+    try:
+        Index(schema, client.server.node.keyspace.databases[0])
+        assert tracemalloc.get_traced_memory()[1] < 8000
     finally:
         tracemalloc.stop()
 
