@@ -173,7 +173,7 @@ def _complete(
     if request.loads or request.loads_all:
         names = None if request.loads_all else [one.identifier for one in request.loads]
         content = yield from read(
-            index.database, row.key, index.schema, names and [*names, *index.identifiers]
+            index.database, row.key, index.schema, names and [*names, *index.schema.identifiers]
         )
         if content is None:
             return None

@@ -47,6 +47,7 @@ class Index:
 
     Attributes:
         keyspace_id: of the database, when this object was made.
+        marks: the number of the newest mark.
         is_closed: changes are no longer reported, so the table is of no use.
     """
 
@@ -55,12 +56,11 @@ class Index:
         self.database = database
         self.keyspace_id = database.keyspace_id
         self.table = Table(schema)
-        self.identifiers = schema.identifiers
         self.is_built = self.is_closed = False
         self._kind = Kind.JSON if schema.is_json else Kind.HASH
         #: Marked keys with the number of their oldest mark, in that order.
         self._marked: OrderedDict[bytes, int] = OrderedDict()
-        self._marks = self._marked_bytes = 0
+        self.marks = self._marked_bytes = 0
         #: The key that was read and is not in the table yet, with the number of its mark.
         self._current: tuple[bytes, int] | None = None
         self._visited: bytes | None = None
@@ -78,7 +78,7 @@ class Index:
 
     @property
     def has_work(self) -> bool:
-        return not self.is_current(self._marks, self.database.state.now_ms)
+        return not self.is_current(self.marks, self.database.state.now_ms)
 
     @property
     def built_share(self) -> float:
@@ -86,11 +86,6 @@ class Index:
         if self.is_built or self._visited is None:
             return float(self.is_built)
         return slot_of(self._visited) / SLOT_COUNT
-
-    @property
-    def marks(self) -> int:
-        """The number of the newest mark."""
-        return self._marks
 
     def is_current(self, marks: int, now_ms: int) -> bool:
         """Returns whether the table has all changes up to this mark and this time."""
@@ -113,10 +108,10 @@ class Index:
 
     def accepts(self, key: bytes, budget: Budget) -> Steps[bool]:
         """Returns whether a key is a valid document now; False if it changes during the check."""
-        first = yield from read(self.database, key, self.schema, self.identifiers)
+        first = yield from read(self.database, key, self.schema, self.schema.identifiers)
         if first is None or (yield from extract(self.schema, key, first, budget)).problem:
             return False
-        last = yield from read(self.database, key, self.schema, self.identifiers)
+        last = yield from read(self.database, key, self.schema, self.schema.identifiers)
         return last is not None and (last.fields, last.text) == (first.fields, first.text)
 
     def note_change(self, key: bytes) -> bool:
@@ -154,8 +149,8 @@ class Index:
 
     def _mark(self, key: bytes) -> None:
         if key not in self._marked:
-            self._marks += 1
-            self._marked[key] = self._marks
+            self.marks += 1
+            self._marked[key] = self.marks
             self._marked_bytes += _MARK_BYTES + len(key)
 
     def _unmark(self, key: bytes) -> int:
@@ -189,7 +184,7 @@ class Index:
                 yield from self._update(*next(iter(self._marked.items())))
 
     def _update(self, key: bytes, mark: int) -> Steps[None]:
-        content = yield from read(self.database, key, self.schema, self.identifiers)
+        content = yield from read(self.database, key, self.schema, self.schema.identifiers)
         self._unmark(key)
         self._current, budget, record = (key, mark), self._budget, None
         if content is not None:
