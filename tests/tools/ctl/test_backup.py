@@ -434,6 +434,7 @@ def test_all_damaged_keys_are_named_and_left_out_only_on_request(
     keys, backup = ["{a} long name " * 10, "{a} second"], tmp_path / "b"
     with running(tmp_path / "data") as server, client_of(server.port) as client:
         client.set(keys[0], "intact")
+        client.execute_command("FT.CREATE", "i", "SCHEMA", "n", "TAG")
         client.select(3)
         for key in (*keys, "{a} third"):
             client.hset(key, mapping={str(n): Random(n).randbytes(500) for n in range(200)})
@@ -460,6 +461,7 @@ def test_all_damaged_keys_are_named_and_left_out_only_on_request(
     assert ctl(target, "restore", backup) == 1 and are_named()
     assert not target.dbsize()
     assert ctl(target, "restore", "--skip-damaged", backup) == 3 and are_named()
+    assert target.execute_command("FT._LIST") == [b"i"]
     restored = digest(target)
     target.flushall()
     assert ctl(target, "restore", "--skip-damaged", tmp_path / "whole") == 0

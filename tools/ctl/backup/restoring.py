@@ -142,6 +142,7 @@ class Restoring:
         """Replaces indexes that have the same names, as with libraries."""
         for text, source in self._manifest.indexes.items():
             name, stored = text.encode("latin-1"), decode_stored(source)
+            self._select(0)
             if name in as_list(self._server.call("FT._LIST")):
                 self._server.call("FT.DROPINDEX", name)
             self._server.call("FT.CREATE", name, *stored.arguments)
@@ -201,11 +202,14 @@ class Restoring:
         batch, self._batch, self._batch_requests, self._batch_bytes = self._batch, {}, 0, 0
         return {database: self._send(database, batch[database]) for database in batch}
 
-    def _send(self, database: int, requests: list[Request]) -> int:
+    def _select(self, database: int) -> None:
         if database != self._selected:
             # Not in the pipeline: if it failed, the keys would go to another database.
             self._server.call("SELECT", database)
             self._selected = database
+
+    def _send(self, database: int, requests: list[Request]) -> int:
+        self._select(database)
         number = 0
         for request, answer in zip(requests, self._server.repeat(requests), strict=True):
             if isinstance(answer, ErrorReply):
