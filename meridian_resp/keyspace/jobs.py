@@ -49,6 +49,13 @@ class NotInMemory(Exception):
         self.job = job
 
 
+class NextTick(NotInMemory):
+    """A command lacks nothing, but lets other clients run first."""
+
+    def __init__(self) -> None:
+        super().__init__(None for _ in range(0))
+
+
 def finish(steps: Steps[T]) -> T:
     """Runs all slices without a pause."""
     while True:

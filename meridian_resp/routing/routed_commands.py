@@ -24,7 +24,7 @@ from meridian_resp.commands.key_extraction import keys_of
 from meridian_resp.commands.tracking import track_forwarded
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError, exec_aborted
-from meridian_resp.keyspace.jobs import NotInMemory
+from meridian_resp.keyspace.jobs import NextTick, NotInMemory
 from meridian_resp.protocol.replies import error
 from meridian_resp.routing.forward_execution import (
     FOR_PARTITIONS,
@@ -335,6 +335,8 @@ class RoutedCommands:
                 try:
                     outcome = command.handler(context, arguments)
                     break
+                except NextTick:
+                    raise
                 except NotInMemory as missing:
                     if has_leader:
                         missing.load.close()

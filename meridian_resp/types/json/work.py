@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 from meridian_resp.commands.long_work import compute
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import CommandError, value_too_long
-from meridian_resp.keyspace.jobs import NotInMemory, Steps
+from meridian_resp.keyspace.jobs import NextTick, Steps
 from meridian_resp.keyspace.values import Entry, Live
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import bulk, integer
@@ -160,7 +160,7 @@ def run(
     is_large = document_bytes + argument_bytes > _LARGE_BYTES
     if is_large and session.owes_turn and not context.server.is_in_transaction:
         session.owes_turn = False
-        raise NotInMemory(_no_work())  # the command runs again in the next tick
+        raise NextTick
     steps = start(Work(context, document_bytes, argument_bytes))
     try:
         next(steps)
@@ -168,10 +168,6 @@ def run(
         session.owes_turn |= is_large
         return cast(T, stop.value)
     return compute(context, arguments, list(documents), sys.maxsize, steps)
-
-
-def _no_work() -> Steps[None]:
-    yield from ()
 
 
 def read_document(context: Context, key: bytes) -> Document | None:

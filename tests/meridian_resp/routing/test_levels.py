@@ -331,3 +331,19 @@ async def test_unblock_ends_wait_with_the_replicas_so_far(
     assert await client.take() == []
     assert await servers.ask(4, f"CLIENT UNBLOCK {identifier}") == 1
     assert await client.replies(2) == [2, "1"]
+
+
+@pytest.mark.parametrize("via", [2, 4])
+async def test_a_pipeline_on_a_large_document_runs_once_and_at_one_stays_on_the_replica(
+    servers: JoinedServers, autojump_clock: Clock, via: int
+) -> None:
+    await servers.ask(1, request("JSON.SET", A, "$", f'{{"n":0,"text":"{"x" * 40_000}"}}'))
+    client = servers.connect(via)
+    client.send(*[f"JSON.NUMINCRBY {A} .n 1"] * 4)
+    assert await client.replies(4) == ["1", "2", "3", "4"]
+    await trio.sleep(0.1)
+    servers.isolate(1)
+    client = servers.connect(2)
+    client.send(*[f"CONSISTENCY ONE JSON.GET {A} .n"] * 4)
+    await trio.sleep(0.01)
+    assert await client.take() == ["4"] * 4
