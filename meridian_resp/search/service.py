@@ -77,4 +77,6 @@ class Search:
 
     def _work(self) -> None:
         self._is_scheduled = False
+        # On a writable replica, the running command decides whether expired fields are deleted.
+        self._context.command = self._context.commands.originals["ft.search"], []
         self._load()[0].work()

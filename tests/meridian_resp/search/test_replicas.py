@@ -1,0 +1,54 @@
+"""Indexes on a replica. tests/process/test_replicaof.py has the link to its primary."""
+
+from __future__ import annotations
+
+import pytest
+
+from meridian_resp.server.replaying import CannotApply
+from tests.harness.searching import Searcher
+from tests.meridian_resp.server.test_replaying import Replica, dumped
+
+CREATE = "FT.CREATE i SCHEMA n NUMERIC"
+
+
+async def with_index() -> tuple[Replica, Searcher]:
+    replica = Replica()
+    await replica.load(dumped("HSET old n 1"), b"old")
+    await replica.apply(CREATE)
+    return replica, Searcher(replica.server)
+
+
+async def test_a_snapshot_replaces_the_contents_of_an_index() -> None:
+    replica, client = await with_index()
+    assert client.keys("*") == "old"
+    await replica.load(dumped("HSET new n 1"), b"new")
+    assert client.keys("*") == "new"
+    assert client.ask("FT.DROPINDEX i").startswith("READONLY")
+    await replica.apply("FLUSHALL")
+    assert client.ask("FT._LIST") == []
+
+
+@pytest.mark.parametrize("is_read_only", ["yes", "no"])
+async def test_what_has_expired_is_found_again_if_the_primary_keeps_it(is_read_only: str) -> None:
+    replica, client = await with_index()
+    client.ask(f"CONFIG SET replica-read-only {is_read_only}", "FT.INFO i")
+    await replica.apply("PEXPIREAT old 5", "HSET h n 1 other 2", "HPEXPIREAT h 5 FIELDS 1 n")
+    replica.server.step()
+    assert client.keys("@n:[1 1]") == ""
+    await replica.apply("PERSIST old", "HPERSIST h FIELDS 1 n")
+    assert client.keys("@n:[1 1]") == "h old"
+
+
+async def test_definitions_and_the_position_are_undone_together() -> None:
+    replica, client = await with_index()
+    position = replica.numbered.position
+    commands = "FT.ALIASADD a i", "HSET new n 1", "FT.DROPINDEX i", "FT.CREATE j SCHEMA t TAG"
+    client.ask("CONFIG SET tick-time-max-us 100000")
+    with pytest.raises(CannotApply):
+        await replica.apply("PING", "MULTI", *commands, "INCR old", "EXEC")
+    assert (client.ask("FT._LIST"), client.keys("*")) == (["i"], "old")
+    assert replica.numbered.position == position
+    await replica.apply(*commands)
+    restarted = Replica(replica.server.files.process_clone())
+    assert restarted.numbered.position == replica.numbered.position
+    assert Searcher(restarted.server).ask("FT._LIST") == ["j"]
