@@ -214,7 +214,8 @@ class Operations:
     ) -> Steps[list[int]]:
         """Deletes the documents. The definition stays, so a failed command can be repeated."""
         index = yield from self._indexes.catch_up(definition, database, budget)
-        records, state = list(index.table.records.values()), database.state
+        records = list(index.table.records.values())
+        self._require_writes()
         while records:
             if budget.spend(20):
                 yield
@@ -225,13 +226,17 @@ class Operations:
                     "UNKNOWN Some documents may be left, because the index or the database has "
                     "changed"
                 )
-            if state.is_paused or not state.may_log:
-                raise CommandError(
-                    "UNKNOWN Some documents may be left, because writes have stopped"
-                )
+            self._require_writes()
             if belongs:
                 self._context.effects.delete(database, record.key)
         return [0]
+
+    def _require_writes(self) -> None:
+        """For a command that has waited. The server may have become a replica meanwhile."""
+        state, primary = self._context.keyspace.state, self._context.server.primary
+        is_read_only = primary.refusal(is_write=True, allows_stale=True)
+        if state.is_paused or not state.may_log or is_read_only:
+            raise CommandError("UNKNOWN Some documents may be left, because writes have stopped")
 
     # --- contents ---
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meridian_resp.search import arguments
 from meridian_resp.server.replaying import CannotApply
 from tests.harness.searching import Searcher
 from tests.meridian_resp.server.test_replaying import Replica, dumped
@@ -52,3 +53,21 @@ async def test_definitions_and_the_position_are_undone_together() -> None:
     restarted = Replica(replica.server.files.process_clone())
     assert restarted.numbered.position == replica.numbered.position
     assert Searcher(restarted.server).ask("FT._LIST") == ["j"]
+
+
+@pytest.mark.parametrize("keys", [1, 0])
+async def test_dd_from_before_replicaof_changes_nothing_on_the_replica(
+    keys: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replica = Replica()
+    client, other = Searcher(replica.server), Searcher(replica.server)
+    client.ask("REPLICAOF NO ONE", *[f"HSET d{number} n 1" for number in range(30)])
+    monkeypatch.setattr(arguments, "SLICE_STEPS", 1)
+    client.send(CREATE, "FT.DROPINDEX i DD")
+    replica.server.tick()
+    other.send("REPLICAOF db1 1")
+    replica.server.tick()
+    await replica.load(dumped("HSET new n 1")[:keys], b"new")
+    replica.server.step()
+    assert client.take()[1].startswith("UNKNOWN")
+    assert other.pipeline("DBSIZE", "FT._LIST") == [keys, ["i"]]
