@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from meridian_resp.errors import CommandError
 from meridian_resp.scripting.library_store import INDEXES, LibraryStore
 from meridian_resp.search.definitions import check_sizes
@@ -55,6 +57,14 @@ class Search:
 
     def execute(self, name: str, arguments: list[bytes]) -> Outcome:
         return self._load()[1].execute(name, arguments)
+
+    def replace(self, encoded: bytes) -> None:
+        try:
+            sources = msgspec.msgpack.decode(encoded, type=dict[str, bytes])
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            raise CommandError("ERR The definitions of the indexes are malformed") from None
+        self._context.keyspace.numbered.indexes.set(check_sizes(sources))
+        self.follow()
 
     def follow(self) -> None:
         """Must be called when the cluster map or the partitions change."""

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
+import msgspec
 
 from meridian_resp.keyspace.changes import Change, Removed
 from meridian_resp.protocol.replies import bulks
@@ -29,6 +30,7 @@ from meridian_resp.transfer.propagation import (
     describe,
     library_commands,
 )
+from meridian_resp.transfer.received import INDEXES_MARK
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
@@ -76,6 +78,7 @@ class CommandStream:
         #: The database that the replicas have selected; None if that is unknown.
         self._selected: int | None = None
         self._libraries = self._keyspace.numbered.libraries.entries
+        self._indexes = self._keyspace.numbered.indexes.entries
         #: The encoded commands of the running command or transaction, with their databases.
         self._unit: list[tuple[int, bytes]] = []
         #: False while the unit has only deletions that no command has asked for.
@@ -115,6 +118,7 @@ class CommandStream:
         """Must be called when the tick was undone."""
         self._tick, self._unit, self._positions, self._is_atomic = Tick(), [], {}, False
         self._libraries = self._keyspace.numbered.libraries.entries
+        self._indexes = self._keyspace.numbered.indexes.entries
         self.select_again()
 
     def select_again(self) -> None:
@@ -149,16 +153,20 @@ class CommandStream:
             self._describe(index, lambda: [rewrite(spec, arguments, *changes[0])])
         elif spec.group is Group.PUBSUB:
             self._describe(index, lambda: [as_given(spec, arguments)])
-        self._follow_libraries(index)
+        self._follow_records(index)
         if is_outermost:
             self._end_unit()
         return outcome
 
-    def _follow_libraries(self, index: int) -> None:
+    def _follow_records(self, index: int) -> None:
         before, after = self._libraries, self._keyspace.numbered.libraries.entries
         if after is not before:
             self._libraries = after
             self._describe(index, library_commands, before, after)
+        if (indexes := self._keyspace.numbered.indexes.entries) is not self._indexes:
+            self._indexes = indexes
+            message = INDEXES_MARK + msgspec.msgpack.encode(indexes)
+            self._describe(index, lambda: [[b"PING", message]])
 
     # --- changes ---
 
@@ -219,7 +227,7 @@ class CommandStream:
         return [(index, encoded) for (index, _, _), encoded in positions.items()]
 
     def _end_unit(self) -> None:
-        self._follow_libraries(self._selected or 0)
+        self._follow_records(self._selected or 0)
         unit = self._unit
         if unit:
             if self._is_atomic and len(unit) > 1:

@@ -366,7 +366,7 @@ class PrimaryLink:
             position = Position(
                 source.history, source.offset, reader.stream_database, reader.is_redis_8
             )
-            await self._replaying.install(libraries, position)
+            await self._replaying.install(libraries, position, reader.indexes)
             self._numbered.takes_own_writes = not settings.replica_read_only
         finally:
             self._replaying.end_load()

@@ -373,6 +373,7 @@ class RedisReplicas:
             self._keyspace.state.collections,
             # After a failed SELECT, Redis would write to the previous database.
             len(self._keyspace.databases) if state.is_server else 0,
+            described[0].indexes if described and state.has_all_types else None,
         )
         await self._send(session, self._measure(file, state))
         if self._context.server.cluster is not None:

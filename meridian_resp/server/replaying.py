@@ -27,7 +27,12 @@ from meridian_resp.session.registry import WRITING, Flag
 from meridian_resp.session.session import InternalSession
 from meridian_resp.transfer.commands import restore
 from meridian_resp.transfer.psync import LinkError, printable
-from meridian_resp.transfer.received import Unit, deletes_inside_document, without_limit
+from meridian_resp.transfer.received import (
+    INDEXES_MARK,
+    Unit,
+    deletes_inside_document,
+    without_limit,
+)
 from storage import StorageError
 
 if TYPE_CHECKING:
@@ -123,16 +128,25 @@ class Replaying:
         restore(self._context, [b"RESTORE", key.name, b"%d" % at_ms, key.payload, b"ABSTTL"])
         self._keyspace.apply()
 
-    async def install(self, libraries: list[bytes], position: Position) -> None:
-        """Replaces all keys and libraries by those of the snapshot, in one batch."""
-        await self._run(self._install(libraries, position))
+    async def install(
+        self, libraries: list[bytes], position: Position, indexes: bytes | None = None
+    ) -> None:
+        """Replaces all keys and libraries in one batch, and the indexes if they are given."""
+        await self._run(self._install(libraries, position, indexes))
 
-    def _install(self, libraries: list[bytes], position: Position) -> Steps[None]:
+    def _install(
+        self, libraries: list[bytes], position: Position, indexes: bytes | None
+    ) -> Steps[None]:
         assert self._staging is not None
         try:
             self._context.server.functions.restore(libraries, b"FLUSH")
         except CommandError as failure:
             raise CannotApply(f"cannot load the libraries: {failure.text}") from None
+        try:
+            if indexes is not None:
+                self._context.server.search.replace(indexes)
+        except CommandError as failure:
+            raise CannotApply(f"cannot load the indexes: {failure.text}") from None
         self._staging.install()
         self._keyspace.numbered.set_position(position)
         yield from ()
@@ -213,6 +227,8 @@ class Replaying:
                 raise CommandError("it would have to wait")
             if deletes_inside_document(command):
                 self._require_document()
+            if command[0] == b"PING" and command[-1].startswith(INDEXES_MARK):
+                context.server.search.replace(command[-1].removeprefix(INDEXES_MARK))
             self._keyspace.apply()
         except CommandError as failure:
             raise _refusal(command, failure.text) from None

@@ -67,6 +67,9 @@ class SearchPort(Protocol):
     def execute(self, name: str, arguments: list[bytes]) -> Outcome:
         """Runs the FT command with this name in lower case. Raises CommandError."""
 
+    def replace(self, encoded: bytes) -> None:
+        """Replaces all definitions by those of a primary, in this tick. Raises CommandError."""
+
 
 class ReplicaPort(Protocol):
     """The clients that have sent SYNC or PSYNC, and the stream of commands that they get."""

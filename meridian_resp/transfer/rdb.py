@@ -32,6 +32,9 @@ EXPIRING_FIELDS: Final = frozenset(
     {RdbType.EXPIRING_HASH_OF_VALKEY, RdbType.EXPIRING_HASH, RdbType.EXPIRING_HASH_LISTPACK}
 )
 
+#: The auxiliary field in which Meridian sends Meridian the definitions of its indexes.
+INDEXES_FIELD: Final = b"meridian-indexes"
+
 _READ_BYTES: Final = 1 << 20
 #: Limit of keys, libraries and auxiliary fields.
 _NAME_BYTES_MAX: Final = 64 << 20
@@ -118,6 +121,7 @@ class RdbReader:
         has_producers: known at the end. A stream has state of `XADD IDMP`, which RESTORE drops.
         stream_database: in a snapshot of a replica, the database of the commands that follow.
         is_redis_8: whether Redis 8 or a later version has written the file.
+        indexes: the value of `INDEXES_FIELD`, if the file has it.
     """
 
     def __init__(self, file: BinaryIO, payload_bytes_max: int) -> None:
@@ -127,6 +131,7 @@ class RdbReader:
         self._payload_bytes_max = payload_bytes_max
         self.has_checksum = self.has_producers = self.is_redis_8 = False
         self.stream_database = 0
+        self.indexes: bytes | None = None
         self._version = 0
         #: The bytes from offset `_start` on. `_checksum` covers those before them.
         self._buffer = b""
@@ -196,6 +201,8 @@ class RdbReader:
             name, value = self._string(), self._string()
             if name == b"repl-stream-db" and value.isdigit():
                 self.stream_database = int(value[:20])
+            if name == INDEXES_FIELD:
+                self.indexes = value
             if name == b"redis-ver":
                 self.is_redis_8 = re.match(rb"([89]|\d\d+)\.", value) is not None
         elif code == _Opcode.FREQUENCY:

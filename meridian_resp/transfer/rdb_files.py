@@ -11,6 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
+import msgspec
+
 from meridian_resp.keyspace import pages
 from meridian_resp.keyspace.collection import Collection, Element, Unloaded
 from meridian_resp.keyspace.kinds import Kind
@@ -29,6 +31,7 @@ from meridian_resp.transfer.payloads import (
     extension_of,
     write_value,
 )
+from meridian_resp.transfer.rdb import INDEXES_FIELD
 from meridian_resp.transfer.streams import encode_node, node_length, write_counters_and_groups
 from meridian_resp.types.streams.ids import id_of
 from meridian_resp.types.streams.value import ENTRIES_END, Stream
@@ -44,7 +47,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_EXPIRY_MS, _DATABASE, _END = b"\xfc", b"\xfe", b"\xff"
+_AUXILIARY, _EXPIRY_MS, _DATABASE, _END = b"\xfa", b"\xfc", b"\xfe", b"\xff"
 _STRING: Final = bytes([RdbType.STRING])
 _CHECKSUM_BYTES: Final = 8
 _PIECE_BYTES: Final = 64 << 10
@@ -61,6 +64,7 @@ class RdbFile:
         sources: tables, each with the keyspace ids of its databases in their order.
         libraries: the code of the function libraries.
         databases: if not 0, Redis refuses the file unless it has this many databases.
+        indexes: their definitions, for a Meridian replica.
 
     Attributes:
         length: of the file in bytes.
@@ -73,7 +77,9 @@ class RdbFile:
         libraries: Iterable[bytes],
         collections: Mapping[int, type[Collection]],
         databases: int = 0,
+        indexes: Mapping[str, bytes] | None = None,
     ) -> None:
+        self._indexes = indexes
         self._databases = databases
         self._sources = sources
         self._libraries = list(libraries)
@@ -105,6 +111,9 @@ class RdbFile:
 
     def _body(self) -> Iterator[bytes]:
         """Yields parts of any size. An empty one ends a slice."""
+        if self._indexes is not None:
+            definitions = msgspec.msgpack.encode(self._indexes)
+            yield _AUXILIARY + encode_string(INDEXES_FIELD) + encode_string(definitions)
         if self._databases:
             yield _DATABASE + encode_length(self._databases - 1)
         yield from map(encode_library, self._libraries)

@@ -15,6 +15,9 @@ from meridian_resp.transfer.psync import LinkError
 _INCOMPLETE_BYTES_MAX: Final = 1 << 30
 #: The parser gets pieces of this length, because the rest of a piece is copied for each command.
 _PIECE_BYTES: Final = 4096
+#: Meridian sends the definitions of its indexes as PING with a message that begins with this.
+#: All replicas get the same bytes, and one that is not Meridian must be able to run them.
+INDEXES_MARK: Final = b"meridian-indexes "
 
 
 @attrs.define

@@ -597,3 +597,31 @@ def test_a_promotion_logs_what_it_discards(scripted: Scripted) -> None:
     scripted.reader.do("REPLICAOF", "NO", "ONE")
     text = f"{scripted.offset - 100} bytes of commands were received but not applied"
     wait_until(lambda: text in scripted.replica.tail(), 5, "the warning")
+
+
+# --- search indexes ---
+
+
+def test_indexes_reach_a_meridian_replica_and_do_not_disturb_a_redis(servers: Servers) -> None:
+    primary = servers.start(meridian_server)
+    linked = servers.link(primary, servers.start(meridian_server))
+    other = servers.link(primary, servers.start(redis_server))
+    writer, reader = linked.writer, linked.reader
+
+    def create(name: str) -> list[Any]:
+        return ["FT.CREATE", name, "PREFIX", 1, name, "SCHEMA", "n", "TAG"]
+
+    reader.do(*create("own"))
+    writer.pipeline([create("a"), *[["HSET", key, "n", 1] for key in ("a1", "b1", "b2")]])
+    for one in (linked, other):
+        one.attach()
+        one.wait_caught_up()
+    assert reader.value("FT._LIST") == [b"a"]
+    assert reader.value("FT.SEARCH", "a", "*", "NOCONTENT") == [1, b"a1"]
+    writer.pipeline([create("b"), ["FT.ALIASADD", "alias", "b"], ["FT.DROPINDEX", "a", "DD"]])
+    other.assert_equal()
+    linked.wait_caught_up()
+    assert information(writer, "stats")["sync_full"] == "2"
+    assert reader.pipeline([["REPLICAOF", "NO", "ONE"], ["DBSIZE"]]) == [OK, b":2\r\n"]
+    assert reader.value("FT._LIST") == [b"b"]
+    assert reader.value("FT.SEARCH", "alias", "*", "NOCONTENT") == [2, b"b1", b"b2"]

@@ -6,7 +6,9 @@ import pytest
 
 from meridian_resp.search import arguments
 from meridian_resp.server.replaying import CannotApply
+from meridian_resp.transfer.received import INDEXES_MARK
 from tests.harness.searching import Searcher
+from tests.harness.simulated_server import request
 from tests.meridian_resp.server.test_replaying import Replica, dumped
 
 CREATE = "FT.CREATE i SCHEMA n NUMERIC"
@@ -71,3 +73,11 @@ async def test_dd_from_before_replicaof_changes_nothing_on_the_replica(
     replica.server.step()
     assert client.take()[1].startswith("UNKNOWN")
     assert other.pipeline("DBSIZE", "FT._LIST") == [keys, ["i"]]
+
+
+async def test_malformed_definitions_of_a_primary_change_nothing() -> None:
+    replica, client = await with_index()
+    for encoded in (b"", b"\x81\xa1\xff\xc4\x00", b"\x81\xa1i\x01"):
+        with pytest.raises(CannotApply, match="malformed"):
+            await replica.apply(request("PING", INDEXES_MARK + encoded))
+    assert client.keys("*") == "old"
