@@ -5,7 +5,7 @@ so in these ticks the clock of the keyspace stands at the epoch, and no key coun
 Clients get no turn in them.
 
 Each tick writes the position in the stream with its changes. So after a crash, the position says
-exactly which commands the data has. Any error undoes the tick: no command is ever skipped.
+exactly which commands the data has. Any error undoes the tick: no write to a key is ever skipped.
 """
 
 from __future__ import annotations
@@ -54,6 +54,11 @@ _POLL_S: Final = 0.02
 _LOADS_MAX: Final = 8
 #: Besides writes, a primary may send only these. It must not be able to run CONFIG SET here.
 _HARMLESS: Final = frozenset({"select", "ping", "pfcount", "script|load", "script|flush"})
+#: What RediSearch sends for its indexes. They change no key: the deletions of DD arrive as DEL.
+_OF_REDISEARCH: Final = frozenset(
+    b"FT._CREATEIFNX FT._ALTERIFNX FT._DROPINDEXIFX FT._ALIASADDIFNX FT._ALIASDELIFX"
+    b" FT.ALIASUPDATE FT.SYNUPDATE FT.DICTADD FT.DICTDEL".split()
+)
 
 
 class CannotApply(Exception):
@@ -91,6 +96,7 @@ class Replaying:
         self._session = InternalSession(context.keyspace.databases[0], output, "master")
         self._staging: Staging | None = None
         self._until_s = 0.0
+        self._has_warned = False
 
     # --- a snapshot ---
 
@@ -172,7 +178,11 @@ class Replaying:
         session.database = self._keyspace.databases[position.database]
         for unit in units:
             run = self._transaction if unit.is_transaction else self._commands
-            yield from self._when_loaded(partial(run, unit.commands))
+            commands = [one for one in unit.commands if one[0] not in _OF_REDISEARCH]
+            if len(commands) < len(unit.commands) and not self._has_warned:
+                self._has_warned = True
+                logger.warning("This replica does not have the search indexes of its primary")
+            yield from self._when_loaded(partial(run, commands))
             position = numbered.position or position  # clients may have written meanwhile
             numbered.set_position(
                 msgspec.structs.replace(

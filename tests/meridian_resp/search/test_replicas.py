@@ -81,3 +81,14 @@ async def test_malformed_definitions_of_a_primary_change_nothing() -> None:
         with pytest.raises(CannotApply, match="malformed"):
             await replica.apply(request("PING", INDEXES_MARK + encoded))
     assert client.keys("*") == "old"
+
+
+async def test_the_index_commands_of_redisearch_are_left_out() -> None:
+    replica, client = await with_index()
+    await replica.apply(
+        "FT._CREATEIFNX r SCHEMA g GEOSHAPE", "FT.ALIASUPDATE a r", "HSET new n 1",
+        "MULTI", "DEL old", "FT._DROPINDEXIFX r _FORCEKEEPDOCS", "EXEC",
+    )  # fmt: skip
+    assert (client.ask("FT._LIST"), client.keys("*")) == (["i"], "new")
+    with pytest.raises(CannotApply):  # it creates a key
+        await replica.apply("FT.SUGADD words a 1")
