@@ -484,7 +484,7 @@ def test_a_promotion_during_a_load_leaves_the_old_data(scripted: Scripted) -> No
 @pytest.mark.parametrize(
     ("command", "reason"),
     [
-        ("FT.CREATE index", "does not have the command"),
+        ("BF.ADD filter x", "does not have the command"),
         ("CONFIG SET requirepass x", "only the effects"),
         ("LPUSH old x", "WRONGTYPE"),
         ("SELECT 99", "out of range"),

@@ -72,7 +72,7 @@ async def test_dd_from_before_replicaof_changes_nothing_on_the_replica(
     await replica.load(dumped("HSET new n 1")[:keys], b"new")
     replica.server.step()
     assert client.take()[1].startswith("UNKNOWN")
-    assert other.pipeline("DBSIZE", "FT._LIST") == [keys, ["i"]]
+    assert other.pipeline("DBSIZE", "FT._LIST") == ["OK", keys, ["i"]]
 
 
 async def test_malformed_definitions_of_a_primary_change_nothing() -> None:
