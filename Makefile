@@ -56,10 +56,10 @@ system-packages: $(STAMP) ## install redis-server and other programs for the tes
 	@.ci/system-packages
 	@.ci/node-packages
 
-# arq is installed without its dependencies, because it asks for an older redis-py than the others.
 # Hashes decide the order of keys in sets and in the cache, and so the course of simulated histories.
 test test-quick simulate: export PYTHONHASHSEED ?= 0
 
+# arq is installed without its dependencies, because it asks for an older redis-py than the others.
 test: $(STAMP) system-packages ## run all but the longest scenarios (options for pytest in PYTEST_ARGS="...")
 	@[ $(VENV)/.installed-applications -nt pyproject.toml ] || { \
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[applications,deployment]' && \
