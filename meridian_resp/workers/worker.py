@@ -297,7 +297,8 @@ class Worker:
         if isinstance(outcome, (Slices, Later)):
             return outcome
         settings = pack_settings(context.settings) if run.is_change and run.is_first else b""
-        return Result(run.call, encode(outcome, 2), settings)
+        reply = bytes(encode(outcome, 2))  # msgspec refuses subclasses, such as LastingReply
+        return Result(run.call, reply, settings)
 
     def _count_keys(self, context: Context, arguments: list[bytes]) -> Outcome:
         """Returns the keys, their slots, and the slots that all workers must lead together.
