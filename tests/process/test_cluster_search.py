@@ -34,7 +34,7 @@ FOUND = [190, b"d:10", b"d:11"]
 
 
 def ask(port: int, *command: Any) -> Any:
-    with redis.Redis(port=port) as client:
+    with redis.Redis(port=port, protocol=2) as client:
         return client.execute_command(*command)
 
 
