@@ -70,7 +70,7 @@ class CollectionClient:
             if has_failed:
                 return
             del allowed[0]
-            assert reply == expected, (command, reply, expected)
+            assert reply == expected, f"{command} returned {reply!r} instead of {expected!r}"
             if random.random() < 0.3:
                 replies = _in_order(reads, await self._ask(*reads))
                 for found, right in zip(replies, allowed[0], strict=True):

@@ -94,7 +94,7 @@ def test_random_histories_find_a_planted_bug(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
-    with pytest.raises(AssertionError, match="not linearizable") as found:
+    with pytest.raises(AssertionError, match=r"not linearizable|returned .* instead of") as found:
         for seed in range(1, 300, 3):
             run_seed(seed)
     print(*found.value.__notes__)

@@ -325,4 +325,4 @@ def test_a_lost_expiry_does_not_make_its_field_permanent() -> None:
     batch.entries += value_records.element_records(key, [(b"", None)], 1 << 62)
     store.commit(batch)
     client.database.drop_cache()
-    assert "expiries of a hash do not match" in client.ask("HGET h g")
+    assert "its expiries do not match" in client.ask("HGET h g")
