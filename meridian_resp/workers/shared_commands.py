@@ -14,6 +14,7 @@ from typing import Final
 import attrs
 import hiredis
 
+from cluster.slots import SlotSet
 from meridian_resp.commands.server.information import human
 from meridian_resp.config.workers import worker_name
 from meridian_resp.errors import CommandError
@@ -117,10 +118,12 @@ def _sum(replies: list[bytes]) -> Reply:
 
 
 def _keys(replies: list[bytes]) -> Reply:
-    keys, slots, totals = zip(*(map(int, _items(reply)) for reply in replies), strict=True)
-    if max(totals) not in (0, sum(slots)):
+    keys, texts, totals = zip(*map(_items, replies), strict=True)
+    slots = [SlotSet.parse(text.decode()) for text in texts]
+    counted = len(SlotSet.union(slots))
+    if counted != sum(map(len, slots)) or max(map(int, totals)) not in (0, counted):
         raise CommandError("TRYAGAIN Some keys are moving between workers, or have no leader")
-    return integer(sum(keys))
+    return integer(sum(map(int, keys)))
 
 
 def _least(replies: list[bytes]) -> Reply:

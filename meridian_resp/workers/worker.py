@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
-from cluster.slots import SLOT_COUNT
+from cluster.slots import SLOT_COUNT, SlotSet
 from meridian_resp import __version__
 from meridian_resp.config.errors import StartError
 from meridian_resp.config.workers import (
@@ -26,7 +26,7 @@ from meridian_resp.config.workers import (
     worker_name,
 )
 from meridian_resp.errors import CommandError
-from meridian_resp.protocol.replies import array, encode, error, integer
+from meridian_resp.protocol.replies import array, bulk, encode, error, integer
 from meridian_resp.routing.replicas import count_stored_keys
 from meridian_resp.server.io import SocketListener
 from meridian_resp.session.outcomes import Later, Outcome, Slices, WaitForKeys
@@ -301,7 +301,7 @@ class Worker:
         return Result(run.call, reply, settings)
 
     def _count_keys(self, context: Context, arguments: list[bytes]) -> Outcome:
-        """Returns the keys, their slots, and the slots that all workers must lead together.
+        """Returns the number of keys, their slots, and how many slots all workers must lead.
 
         The last number is 0 if the cluster has other nodes.
         """
@@ -312,8 +312,8 @@ class Worker:
         if (current := replicas.map) and len(current.members) <= context.settings.workers:
             machines = {member.machine for member in current.members.values()}
             total = SLOT_COUNT - len(current.unassigned_slots()) if len(machines) == 1 else 0
-        slots = sum(len(partition.slots) for partition in replicas.served.values())
-        return array([integer(context.database.count), integer(slots), integer(total)])
+        slots = SlotSet.union(partition.slots for partition in replicas.served.values())
+        return array([integer(context.database.count), bulk(str(slots).encode()), integer(total)])
 
     async def _answer(
         self, run: Run, outcomes: trio.MemoryReceiveChannel[Result | Slices | Later]
