@@ -88,6 +88,8 @@ async def _saq(url: str) -> Any:
 
     queue = saq.Queue.from_url(url)
     await queue.connect()
+    # A sweep aborts jobs that are dequeued but not yet marked active. The next is due in a minute.
+    await queue.sweep()
     worker = saq.Worker(queue, functions=[("add", add)], concurrency=1, dequeue_timeout=0.1)
     running = asyncio.create_task(worker.start())
     try:
