@@ -5,24 +5,18 @@ from __future__ import annotations
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
-import pytest
 import redis
 from redis.sentinel import Sentinel
 
 from compat_tests.both import wait_until
-from compat_tests.servers import Server, meridian_server, redis_program, redis_server
+from compat_tests.servers import Server, meridian_server, redis_server
 from compat_tests.test_replicas import WITHIN_S
-from tests.process.test_replicaof import Servers, wait_for
+from tests.harness.replica_processes import MARKS, Servers, wait_for
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.slow,
-    pytest.mark.redis,
-    pytest.mark.skipif(redis_program() is None, reason="redis-server is not installed"),
-]
+pytestmark = MARKS
 
 #: Sentinel's own periods, in milliseconds, are too long for a test.
 PERIODS = "info-period", 500, "publish-period", 200, "ping-period", 200, "ask-period", 200
