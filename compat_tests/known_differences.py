@@ -354,10 +354,10 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "replication-protocol",
-        "FAILOVER, CONFIG SET of the options of the backlog, SYNC and PSYNC on a replica",
+        "FAILOVER, SYNC and PSYNC on a replica",
         "supports them",
         "returns an error. A replica still sends a file to `redis-cli --rdb`",
-        "Meridian has no backlog, and a replica does not pass the stream of its primary on.",
+        "A replica does not pass the stream of its primary on.",
     ),
     KnownDifference(
         "replica-errors",
@@ -379,10 +379,11 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     KnownDifference(
         "replica-stream",
         "SYNC, PSYNC",
-        "continues from a backlog, and passes most commands on as they are",
-        "always sends a full snapshot, and many writes as their results, such as HSET for "
-        "HINCRBY. A cluster node sends only the snapshot",
-        "A result is the same on every replica. Each partition of a cluster has its own log.",
+        "passes most commands on as they are, and has a backlog of 1 MB by default",
+        "sends many writes as their results, such as HSET for HINCRBY, and has a backlog of "
+        "16 MB. A cluster node sends only the snapshot",
+        "A result is the same on every replica, and a snapshot may be larger than memory. Each "
+        "partition of a cluster has its own log.",
     ),
     KnownDifference(
         "wait-for-redis-replicas",

@@ -12,7 +12,7 @@ import re
 from collections.abc import Sequence
 
 _PERSISTENCE = "Meridian has its own log and tables"
-_REPLICATION = "replicas of Meridian always get a full snapshot"
+_REPLICATION = "replicas get their snapshots from the tables, and all bytes without delay"
 _FAILOVER = "the cluster chooses the leaders itself"
 _ANNOUNCED_NAMES = "clients get addresses; cluster-announce-ip can be a host name"
 _PROCESS = "Meridian runs in the foreground, under a service manager"
@@ -36,8 +36,7 @@ _NAMES_BY_REASON: dict[str, str] = {
         " aof-rewrite-incremental-fsync=yes aof-disable-auto-gc"
     ),
     _REPLICATION: (
-        "repl-backlog-size=1mb repl-backlog-ttl=3600 repl-disable-tcp-nodelay=no"
-        " repl-diskless-sync=yes repl-diskless-sync-delay=5"
+        "repl-disable-tcp-nodelay=no repl-diskless-sync=yes repl-diskless-sync-delay=5"
         " repl-diskless-sync-max-replicas=0"
     ),
     "a replica loads snapshots beside its data, ignores maxmemory, and stops at any error": (

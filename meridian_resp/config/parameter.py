@@ -45,7 +45,7 @@ class Section(enum.Enum):
     MEMORY = "Memory and eviction"
     CONSISTENCY = "Consistency"
     CLUSTER = "Cluster"
-    REPLICA = "Replica of another server"
+    REPLICA = "Replicas of a single server"
     BACKGROUND = "Expiry and background work"
     OBSERVABILITY = "Log, slow log and events"
     ENCODINGS = "Encodings"

@@ -1,4 +1,4 @@
-"""The rows of the table in `parameters.py` for a server that is a replica of another one."""
+"""The rows of the table in `parameters.py` for replication between single servers."""
 
 # The rows are laid out by hand, like lines of a table.
 # fmt: off
@@ -119,4 +119,13 @@ class ReplicaParameters(UserParameters):
     replica_backlog_max_bytes: int = memory(
         "replica-backlog-max", 4 << 30, 1 << 20, Section.REPLICA,
         "Size of the temporary file for commands of the primary that are not applied yet.",
+    )
+    repl_backlog_size_bytes: int = memory(
+        "repl-backlog-size", 16 << 20, 1, Section.REPLICA,
+        "Memory for the latest writes, from which a replica continues without a snapshot.",
+    )
+    repl_backlog_ttl_s: int = integer(
+        "repl-backlog-ttl", 3600, 0, (1 << 31) - 1, Section.REPLICA,
+        "Seconds for which a primary keeps its backlog after the last replica has left. 0 means"
+        " forever.",
     )

@@ -120,7 +120,7 @@ class PrimaryLink:
             except StorageError as failure:
                 raise CommandError(append_failed(failure)) from None
             # Sentinel compares offsets, so they must not go back after a promotion.
-            self._replicas.offset = max(self._replicas.offset, status.offset)
+            self._replicas.history.clear(max(self._replicas.offset, status.offset))
             logger.warning("This server is no longer a replica, and accepts writes")
             lost = status.received_offset - status.offset
             if lost > 0 and status.state is LinkState.CONNECTED:
@@ -129,7 +129,7 @@ class PrimaryLink:
             for session in server.sessions():
                 if session.is_blocked:
                     server.end_blocking(session, _UNBLOCKED)
-            self._replicas.disconnect_all("this server has become a replica")
+            self._replicas.step_down()
         self._settings.replicaof = primary
         self._take_role()
         self._replicas.recount()

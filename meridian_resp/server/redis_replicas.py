@@ -5,8 +5,9 @@ offset, so the replica gets the commands of exactly the ticks after it. These co
 client's reply queue behind a pending reply, where they count towards its output limit. The pieces
 of the file are put in front of that reply, one at a time, when the socket has taken the last one.
 
-There is no backlog, so every PSYNC gets a full resynchronization. A cluster node sends only the
-file. docs/redis-replicas.md describes the behaviour.
+A replica whose position is in the backlog gets the missing commands in place of the file. So the
+stream goes on for `repl-backlog-ttl` after the last replica has left. A cluster node sends only
+the file. docs/redis-replicas.md describes the behaviour.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import bulks, error
 from meridian_resp.server.command_stream import CommandStream, Tick
 from meridian_resp.session.replies import PendingReply
+from meridian_resp.session.statistics import StreamStatistics
+from meridian_resp.transfer.history import History
 from meridian_resp.transfer.payloads import Extension
 from meridian_resp.transfer.rdb_files import RdbFile
 from storage import StorageError
@@ -73,8 +76,9 @@ class _Replica:
     Attributes:
         due: the commands of ticks that are not in the reply queue yet, each with its log offset.
         is_pinned: the first tick after the file is known.
-        known: the extensions in the file; None until it is measured.
+        known: the extensions in its file; None until that is measured.
         needed: the extensions in the commands.
+        missed: if it continues without a file, the reply to PSYNC and its part of the backlog.
     """
 
     session: Session
@@ -85,6 +89,7 @@ class _Replica:
     is_pinned: bool = False
     known: set[Extension] | None = None
     needed: set[Extension] = attrs.Factory(set)
+    missed: list[bytes | bytearray] = attrs.Factory(list)
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
 
 
@@ -111,12 +116,15 @@ class RedisReplicas:
         self._conditions = conditions
         self._backups = backups
         self._stream = CommandStream(context, runnables)
-        self.identifier = identifier
-        self.offset = self.full_syncs = 0
+        self.history = History(identifier)
+        self._is_streaming = False
+        #: When a replica that may continue was last connected; None if the stream has had none.
+        self._left_at_s: float | None = None
+        self.reset_statistics()
         self._replicas: dict[Session, _Replica] = {}
         self._new: list[_Replica] = []
         self._wakeup = Wakeup()
-        #: The replicas that get the ticks. The stream runs while there are some.
+        #: The replicas that get the ticks.
         self._followers: list[_Replica] = []
         #: The offsets after the last write, and after the last REPLCONF GETACK.
         self._written_offset, self._asked_offset = 0, -1
@@ -131,10 +139,31 @@ class RedisReplicas:
     def is_lacking(self) -> bool:
         return self._conditions.lacks_replicas
 
+    @property
+    def offset(self) -> int:
+        return self.history.end
+
+    def statistics(self) -> StreamStatistics:
+        history = self.history
+        return StreamStatistics(
+            identifier=history.identifier,
+            offset=history.end,
+            former_identifier=history.former_identifier,
+            former_offset=history.former_end,
+            has_backlog=self._is_streaming or history.start < history.end,
+            backlog_bytes=history.end - history.start,
+            full_syncs=self._full_syncs,
+            partial_syncs=self._partial_syncs,
+            refused_partial_syncs=self._refused_partial_syncs,
+        )
+
+    def reset_statistics(self) -> None:
+        self._full_syncs = self._partial_syncs = self._refused_partial_syncs = 0
+
     def sessions(self) -> list[Session]:
         return [session for session in self._replicas if not session.is_gone]
 
-    def attach(self, session: Session, state: ReplicaState) -> None:
+    def attach(self, session: Session, state: ReplicaState, identifier: str, offset: int) -> None:
         if len(self._replicas) >= REPLICAS_MAX:
             raise CommandError(f"TRYAGAIN This server has {REPLICAS_MAX} replicas already")
         if self._context.settings.replicaof is not None and not state.is_rdb_only:
@@ -150,7 +179,19 @@ class RedisReplicas:
         session.is_replica, session.outlet = True, self
         state.acknowledged_at_s = self._monotonic()
         session.replies.waiting.append(PendingReply())
-        self.full_syncs += 1
+        history = self.history
+        may_continue = replica.has_stream and self._is_streaming
+        if may_continue and history.has(identifier, offset, is_meridian=state.has_all_types):
+            head = b"+CONTINUE %b\r\n" % history.identifier.encode()
+            replica.missed = [head, *history.after(offset)]
+            replica.is_pinned, replica.known = True, set(Extension) - history.unproven
+            self._follow(replica)
+            self._left_at_s = self._monotonic()
+            self._partial_syncs += 1
+            logger.info("Replica %s continues at offset %d", session.address, offset)
+        else:
+            self._full_syncs += 1
+            self._refused_partial_syncs += identifier not in ("", "?")
         self._new.append(replica)
         self._wakeup.ring()
 
@@ -176,9 +217,12 @@ class RedisReplicas:
                 await self._acknowledged.wait()
         return count()
 
-    def disconnect_all(self, reason: str) -> None:
+    def step_down(self) -> None:
+        """Must be called when this server becomes a replica."""
         for replica in self._replicas.values():
-            self._disconnect(replica, reason)
+            self._disconnect(replica, "this server has become a replica")
+        if self._is_streaming:
+            self._stop()
 
     def forget(self, session: Session) -> None:
         """Must be called when a session is closed."""
@@ -186,7 +230,11 @@ class RedisReplicas:
         if replica is not None:
             logger.info("Replica %s is disconnected: %s", session.address, session.close_reason)
             replica.scope.cancel()
-            self._unfollow(replica)
+            if replica in self._followers:
+                self._followers.remove(replica)
+                if replica.state.is_psync and self._left_at_s is not None:
+                    self._left_at_s = self._monotonic()
+                self._stop_if_unused()
             self.recount()
 
     def recount(self) -> None:
@@ -204,22 +252,33 @@ class RedisReplicas:
     # --- the stream ---
 
     def _follow(self, replica: _Replica) -> None:
+        if not self._is_streaming:
+            self._start()
         if not self._followers:
             self._pinged_at_s = self._monotonic()
-            self._reactor.commit_keyspace = self._commit
-            self._stream.start()
         self._stream.select_again()
         self._followers.append(replica)
 
-    def _unfollow(self, replica: _Replica) -> None:
-        if replica in self._followers:
-            self._followers.remove(replica)
-            if not self._followers:
-                self._reactor.commit_keyspace = self._keyspace.commit
-                self._stream.stop()
-                # The offset no longer counts writes, so with the old id a replica that has missed
-                # them would look current.
-                self.identifier = f"{self._context.random.getrandbits(160):040x}"
+    def _start(self) -> None:
+        self._is_streaming, self._reactor.commit_keyspace = True, self._commit
+        self._stream.start()
+
+    def _stop_if_unused(self) -> None:
+        if self._is_streaming and not self._followers:
+            left_at_s, ttl_s = self._left_at_s, self._context.settings.repl_backlog_ttl_s
+            if left_at_s is None or 0 < ttl_s <= self._monotonic() - left_at_s:
+                self._stop()
+
+    def _stop(self) -> None:
+        """Later writes are missing from the stream, so it gets a new id."""
+        self._is_streaming, self._reactor.commit_keyspace = False, self._keyspace.commit
+        self._stream.stop()
+        self._followers, self._left_at_s = [], None
+        self.history.rename(self._new_identifier())
+        self.history.clear(self.offset)
+
+    def _new_identifier(self) -> str:
+        return f"{self._context.random.getrandbits(160):040x}"
 
     def _commit(self) -> int | None:
         """Calls `Keyspace.commit`, and passes the commands of the tick on if it succeeds."""
@@ -232,13 +291,17 @@ class RedisReplicas:
         if tick.failure:
             for replica in self._followers:
                 self._disconnect(replica, tick.failure)
+            logger.warning("All replicas need a new snapshot: %s", tick.failure)
+            self._stop()
         elif tick.pieces:
             self._publish(b"".join(tick.pieces), tick)
             self._written_offset = self.offset
         return log_offset
 
     def _publish(self, data: bytes, tick: Tick | None = None) -> None:
-        self.offset += len(data)
+        self.history.append(data, self._context.settings.repl_backlog_size_bytes)
+        if tick is not None and tick.extensions:
+            self.history.note_extensions(tick.extensions)
         for replica in self._followers:
             replica.due.append((self._engine.appended_offset, data))
             replica.due_bytes += len(data)
@@ -256,6 +319,8 @@ class RedisReplicas:
         if may_skip and replica.known is not None:
             for extension in replica.needed - replica.known:
                 self._disconnect(replica, f"it needs a new snapshot with {extension.value}")
+            if replica.has_stream and not replica.session.is_gone:
+                self.history.unproven |= set(Extension) - replica.known
 
     def _measure(self, file: RdbFile, state: ReplicaState) -> Iterator[bytes]:
         """Raises CommandError if the replica may be unable to load the file.
@@ -306,6 +371,8 @@ class RedisReplicas:
     def beat(self, now_s: float) -> None:
         """Must be called once a second, between ticks."""
         self.recount()
+        self._stop_if_unused()
+        self.history.trim(self._context.settings.repl_backlog_size_bytes)
         period_s = self._context.settings.repl_ping_replica_period_s
         if self._followers and now_s - self._pinged_at_s >= period_s - _KEEPALIVE_S / 2:
             self._pinged_at_s = now_s
@@ -327,7 +394,7 @@ class RedisReplicas:
 
     async def _serve(self, replica: _Replica) -> None:
         session = replica.session
-        if replica.state.is_psync or replica.state.is_server:
+        if (replica.state.is_psync or replica.state.is_server) and not replica.missed:
             await trio.sleep(max(self._next_psync_s - self._monotonic(), 0))
             self._next_psync_s = self._monotonic() + _PSYNC_GAP_S
         if self._keyspace.has_changes:  # neither the tables nor the stream would have them
@@ -335,11 +402,13 @@ class RedisReplicas:
             self._reactor.end_tick()
         if session.is_gone:
             return
-        logger.info("Replica %s asks for a snapshot", session.address)
         try:
             with replica.scope:
                 async with AsyncExitStack() as pins:
-                    await self._send_file(replica, pins)
+                    if replica.missed:
+                        await self._send_missed(replica)
+                    else:
+                        await self._send_file(replica, pins)
         except CommandError as failure:
             self._refuse(replica, failure.text)
         except (StorageError, OSError) as failure:
@@ -357,13 +426,24 @@ class RedisReplicas:
             self._put(replica.session, error(text))
         self._disconnect(replica, text)
 
+    async def _send_missed(self, replica: _Replica) -> None:
+        """As with a file, these bytes do not count towards the output limit."""
+        missed, replica.missed = replica.missed, []
+        if self._reactor.waits_for_sync:
+            await self._engine.sync()
+        await self._send(replica.session, map(bytes, missed))
+        self._go_online(replica)
+
     async def _send_file(self, replica: _Replica, pins: AsyncExitStack) -> None:
         session, state = replica.session, replica.state
+        logger.info("Replica %s asks for a snapshot", session.address)
         if self._context.server.cluster is None:
             tables = [await self._pin_all(replica, pins)]
         else:
             tables = await self._pin_partitions(session, pins)
-        head = b"+FULLRESYNC %b %d\r\n" % (self.identifier.encode(), self._begin(replica, tables))
+        # A file without a stream has no exact offset, so no replica must continue from it.
+        identifier = self.history.identifier if replica.has_stream else self._new_identifier()
+        head = b"+FULLRESYNC %b %d\r\n" % (identifier.encode(), self._begin(replica, tables))
         described = [self._backups.describe(one) for one in tables]
         sources = [(one, its.keyspaces) for one, its in zip(tables, described, strict=True)]
         libraries = described[0].libraries.values() if described else self._libraries()
@@ -383,6 +463,12 @@ class RedisReplicas:
         await self._send(session, [head * state.is_psync + b"$%d\r\n" % file.length])
         await self._send(session, file.pieces())
         logger.info("Replica %s has got a snapshot of %d bytes", session.address, file.length)
+        if state.is_psync and replica in self._followers:
+            self._left_at_s = self._monotonic()
+        self._go_online(replica)
+
+    def _go_online(self, replica: _Replica) -> None:
+        session, state = replica.session, replica.state
         state.is_online, state.acknowledged_at_s = True, self._monotonic()
         self.recount()
         session.replies.waiting.popleft()  # the pending reply
@@ -432,7 +518,7 @@ class RedisReplicas:
         started_s = self._monotonic()
         while session.is_gone or session.replies.is_sendable:
             if self._monotonic() - started_s > self._context.settings.repl_timeout_s:
-                raise CommandError("ERR the replica has not read its snapshot within repl-timeout")
+                raise CommandError("ERR the replica has read nothing for repl-timeout")
             await trio.sleep(_POLL_S)
 
     def _put(self, session: Session, data: bytes) -> None:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.script_port import FunctionPort, ScriptPort
     from meridian_resp.session.session import Origin, ReplicaState, Session
     from meridian_resp.session.slow_log import SlowLog
-    from meridian_resp.session.statistics import ServerStatistics
+    from meridian_resp.session.statistics import ServerStatistics, StreamStatistics
     from meridian_resp.session.tracking import Tracking
     from storage import StorageStatistics
     from storage.group_log import GroupLog
@@ -74,10 +74,9 @@ class SearchPort(Protocol):
 class ReplicaPort(Protocol):
     """The clients that have sent SYNC or PSYNC, and the stream of commands that they get."""
 
-    #: The id of the stream, and its length so far.
-    identifier: str
-    offset: int
-    full_syncs: int
+    @property
+    def offset(self) -> int:
+        """The length of the stream so far."""
 
     @property
     def is_lacking(self) -> bool:
@@ -86,8 +85,13 @@ class ReplicaPort(Protocol):
     def sessions(self) -> list[Session]:
         """Returns the replicas, oldest first."""
 
-    def attach(self, session: Session, state: ReplicaState) -> None:
-        """Makes a client without unsent replies a replica. Raises CommandError."""
+    def statistics(self) -> StreamStatistics: ...
+
+    def attach(self, session: Session, state: ReplicaState, identifier: str, offset: int) -> None:
+        """Makes a client without unsent replies a replica. Raises CommandError.
+
+        The client has the stream `identifier` up to `offset`. After SYNC, the id is empty.
+        """
 
     def note_acknowledgement(self) -> None:
         """Must be called when a replica has acknowledged an offset."""

@@ -74,6 +74,21 @@ class DatabaseStatistics:
 
 
 @frozen(kw_only=True)
+class StreamStatistics:
+    """The stream for replicas. `History` in transfer/history.py explains the ids and offsets."""
+
+    identifier: str = ""
+    offset: int = 0
+    former_identifier: str = ""
+    former_offset: int = 0
+    has_backlog: bool = False
+    backlog_bytes: int = 0
+    full_syncs: int = 0
+    partial_syncs: int = 0
+    refused_partial_syncs: int = 0
+
+
+@frozen(kw_only=True)
 class ServerStatistics:
     """Statistics of a server.
 

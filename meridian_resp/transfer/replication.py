@@ -72,23 +72,22 @@ def replicaof(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def sync(context: Context, arguments: list[bytes]) -> Reply:
     """SYNC."""
-    return _attach(context, is_psync=False)
+    return _attach(context, "", 0)
 
 
 @command(
     "PSYNC", arity=-3, flags=_SYNCING, group=Group.SERVER, since="2.8.0",
-    summary="SYNC for a Redis replica. The resynchronization is always full.", complexity="",
+    summary="SYNC for a replica, which continues from the backlog if it can.", complexity="",
     arguments=[Argument("replicationid"), Argument("offset", "integer")],
 )  # fmt: skip
 def psync(context: Context, arguments: list[bytes]) -> Reply:
     """PSYNC id offset."""
     if len(arguments) > 3 and arguments[3].upper() == b"FAILOVER":
         raise CommandError("ERR PSYNC FAILOVER can't be sent to a master.")
-    integer_argument(arguments[2])
-    return _attach(context, is_psync=True)
+    return _attach(context, shown(arguments[1]) or "?", integer_argument(arguments[2]) - 1)
 
 
-def _attach(context: Context, *, is_psync: bool) -> Reply:
+def _attach(context: Context, identifier: str, offset: int) -> Reply:
     session = context.session
     if session.is_replica or session.is_monitor:
         return _NO_REPLY
@@ -97,8 +96,8 @@ def _attach(context: Context, *, is_psync: bool) -> Reply:
     if session.replies.ready or session.replies.waiting:
         raise CommandError("ERR SYNC and PSYNC are invalid with pending output")
     state = session.replica = session.replica or ReplicaState()
-    state.is_psync = is_psync
-    context.server.redis_replicas.attach(session, state)
+    state.is_psync = bool(identifier)
+    context.server.redis_replicas.attach(session, state, identifier, offset)
     return _NO_REPLY
 
 

@@ -21,7 +21,7 @@ from meridian_resp.session.outcomes import Later
 from meridian_resp.session.pubsub import PubSub
 from meridian_resp.session.session import Session
 from meridian_resp.session.slow_log import SlowLog
-from meridian_resp.session.statistics import ServerStatistics
+from meridian_resp.session.statistics import ServerStatistics, StreamStatistics
 from storage import StorageError, StorageStatistics
 from tests.harness.command_runner import START_MS, CommandRunner, NoScripts
 
@@ -31,8 +31,10 @@ T = TypeVar("T")
 class NoReplicas:
     """`ReplicaPort` for tests of commands."""
 
-    identifier = "0" * 40
-    offset = full_syncs = 0
+    offset = 0
+
+    def statistics(self) -> StreamStatistics:
+        return StreamStatistics(identifier="0" * 40)
 
     def sessions(self) -> list[Session]:
         return []

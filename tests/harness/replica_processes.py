@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import select
 import socket
-from contextlib import ExitStack, closing
+import threading
+from contextlib import ExitStack, closing, suppress
 from itertools import count
 from typing import TYPE_CHECKING
 
@@ -54,10 +56,54 @@ class Servers:
     def client(self, server: Server) -> RawClient:
         return self._stack.enter_context(closing(RawClient(server.address, timeout_s=WITHIN_S)))
 
+    def proxy(self, server: Server) -> Proxy:
+        return self._stack.enter_context(closing(Proxy(server)))
+
     def link(self, primary: Server, replica: Server) -> Linked:
         linked = Linked(primary, replica)
         self._stack.callback(lambda: (linked.writer.close(), linked.reader.close()))
         return linked
+
+
+class Proxy:
+    """Passes on one connection at a time.
+
+    Attributes:
+        cuts: each number ends a connection after that many more bytes of the server.
+        is_open: otherwise new connections are closed at once.
+    """
+
+    def __init__(self, server: Server) -> None:
+        self._address = server.address.host, server.address.port
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port: int = self._listener.getsockname()[1]
+        self.cuts: list[int] = []
+        self.is_open = True
+        threading.Thread(target=self._run, daemon=True).start()
+
+    def close(self) -> None:
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+
+    def _run(self) -> None:
+        with suppress(OSError):
+            while True:
+                with self._listener.accept()[0] as near, suppress(OSError):
+                    if self.is_open:
+                        with socket.create_connection(self._address) as far:
+                            self._pass(near, far)
+
+    def _pass(self, near: socket.socket, far: socket.socket) -> None:
+        while True:
+            source = select.select([near, far], [], [])[0][0]
+            if not (data := source.recv(1 << 16)):
+                return
+            if source is far and self.cuts:
+                if len(data) > self.cuts[0]:
+                    near.sendall(data[: self.cuts.pop(0)])
+                    return
+                self.cuts[0] -= len(data)
+            (near if source is far else far).sendall(data)
 
 
 def restart(linked: Linked) -> None:

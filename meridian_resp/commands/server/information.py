@@ -20,6 +20,7 @@ from meridian_resp.protocol.replies import Reply, Verbatim
 from meridian_resp.session.handlers import command
 from meridian_resp.session.primary_port import LinkState, LinkStatus
 from meridian_resp.session.registry import Argument, Flag, Group
+from meridian_resp.session.statistics import StreamStatistics
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
@@ -62,9 +63,7 @@ def gather(context: Context) -> InfoState:
         system=f"{system.sysname} {system.release} {system.machine}",
         replicas=replicas_of(context),
         link=server.primary.status(),
-        stream_id=server.redis_replicas.identifier,
-        stream_offset=server.redis_replicas.offset,
-        full_syncs=server.redis_replicas.full_syncs,
+        stream=server.redis_replicas.statistics(),
         monotonic_s=server.monotonic(),
         executable=str(Path(sys.argv[0]).absolute()),
     )
@@ -96,9 +95,7 @@ class InfoState:
     executable: str
     replicas: Sequence[ReplicaState] = ()
     link: LinkStatus | None = None
-    stream_id: str = ""
-    stream_offset: int = 0
-    full_syncs: int = 0
+    stream: StreamStatistics = attrs.Factory(StreamStatistics)
     monotonic_s: float = 0.0
 
 
@@ -268,9 +265,9 @@ def _stats(state: InfoState) -> Fields:
         ("total_net_repl_input_bytes", 0),
         ("total_net_repl_output_bytes", 0),
         ("rejected_connections", server.connections_rejected),
-        ("sync_full", state.full_syncs),
-        ("sync_partial_ok", 0),
-        ("sync_partial_err", 0),
+        ("sync_full", state.stream.full_syncs),
+        ("sync_partial_ok", state.stream.partial_syncs),
+        ("sync_partial_err", state.stream.refused_partial_syncs),
         ("expired_subkeys", server.fields_expired),
         ("expired_keys", server.keys_expired),
         ("expire_cycle_cpu_milliseconds", int(server.expiry_seconds * 1000)),
@@ -313,21 +310,22 @@ def _replication(state: InfoState) -> Fields:
         )
         for index, one in enumerate(state.replicas)
     ]
-    link = state.link
+    link, stream = state.link, state.stream
+    first_offset = stream.offset - stream.backlog_bytes + 1
     return [
         ("role", "master" if link is None else "slave"),
         *(() if link is None else _link(link, state.settings)),
         ("connected_slaves", len(replicas)),
         *replicas,
         ("master_failover_state", "no-failover"),
-        ("master_replid", (link and link.history) or state.stream_id),
-        ("master_replid2", "0" * 40),
-        ("master_repl_offset", state.stream_offset if link is None else link.offset),
-        ("second_repl_offset", -1),
-        ("repl_backlog_active", 0),
-        ("repl_backlog_size", 0),
-        ("repl_backlog_first_byte_offset", 0),
-        ("repl_backlog_histlen", 0),
+        ("master_replid", (link and link.history) or stream.identifier),
+        ("master_replid2", stream.former_identifier or "0" * 40),
+        ("master_repl_offset", stream.offset if link is None else link.offset),
+        ("second_repl_offset", stream.former_offset + 1 if stream.former_identifier else -1),
+        ("repl_backlog_active", int(stream.has_backlog)),
+        ("repl_backlog_size", state.settings.repl_backlog_size_bytes),
+        ("repl_backlog_first_byte_offset", first_offset if stream.has_backlog else 0),
+        ("repl_backlog_histlen", stream.backlog_bytes),
     ]
 
 

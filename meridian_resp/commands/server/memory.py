@@ -101,7 +101,7 @@ def memory_stats(context: Context, arguments: list[bytes]) -> Reply:
     pairs: list[tuple[str, Reply]] = [
         ("peak.allocated", integer(peak)),
         ("total.allocated", integer(used)),
-        ("replication.backlog", ZERO),
+        ("replication.backlog", integer(context.server.redis_replicas.statistics().backlog_bytes)),
         ("clients.slaves", ZERO),
         ("cluster.links", ZERO),
         ("lua.caches", ZERO),

@@ -212,7 +212,7 @@ def test_paths_of_a_redis_conf_are_relative_to_its_directory(tmp_path: Path) -> 
 def test_options_of_redis_that_do_not_exist_here() -> None:
     settings = Settings()
     with pytest.raises(RefusedChangeError, match="replicas"):
-        settings.change([(b"repl-backlog-size", b"1mb")])
+        settings.change([(b"repl-diskless-sync", b"no")])
     with pytest.raises(UnknownParameterError):
         settings.change([(b"no-such-option", b"1")])
     settings.change([(b"stop-writes-on-bgsave-error", b"no")])

@@ -136,5 +136,5 @@ def test_defaults_are_those_of_redis(reference: Reference) -> None:
     }
     assert different == {
         "port", "bind", "cluster-port", "dir", "appendonly", "unixsocket", "supervised",
-        "cluster-require-full-coverage",
+        "cluster-require-full-coverage", "repl-backlog-size",
     }  # fmt: skip

@@ -304,8 +304,9 @@ async def test_writes_can_require_a_replica(
 async def test_a_replica_that_has_missed_writes_does_not_look_current(
     server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
-    replica, client = await attach(server, "PSYNC ? -1"), connect(server)
-    identifier = replica.head.split()[1]
+    await attach(server)
+    client = connect(server)
+    identifier = server.node.redis_replicas.history.identifier.encode()
     assert identifier in await client.ask("INFO replication")
     await client.ask("CLIENT KILL TYPE replica")
     assert identifier not in await client.ask("SET missed 1", "INFO replication")

@@ -1,4 +1,4 @@
-"""A replica on the simulated disk. tests/process/test_replicaof.py has the link to its primary."""
+"""A replica on the simulated disk. tests/process/test_scripted_primary.py has its link."""
 
 from __future__ import annotations
 
