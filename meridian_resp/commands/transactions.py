@@ -61,6 +61,11 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
     if session.queue is None:
         raise CommandError(EXEC_WITHOUT_MULTI)
     if not (session.watch_dirty or session.queue_error):
+        if context.settings.replicaof and any(
+            spec.name in ("replicaof", "slaveof") and is_no_one(given)
+            for spec, given in session.queue
+        ):
+            context.server.primary.prepare_promotion()  # Sentinel promotes in a transaction
         prepare_keys(context, session.queue)
     context.keyspace.begin_transaction()
     watches = context.keyspace.watches
@@ -76,6 +81,11 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
     finally:
         context.keyspace.end_transaction()
         _end(context)
+
+
+def is_no_one(arguments: list[bytes]) -> bool:
+    """Returns whether a REPLICAOF makes the server a primary."""
+    return [word.lower() for word in arguments[-2:]] == [b"no", b"one"]
 
 
 def prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]]) -> None:

@@ -120,6 +120,10 @@ class ReplicaParameters(UserParameters):
         "replica-backlog-max", 4 << 30, 1 << 20, Section.REPLICA,
         "Size of the temporary file for commands of the primary that are not applied yet.",
     )
+    replica_promotion_timeout_s: int = integer(
+        "replica-promotion-timeout", 5, 0, 3600, Section.REPLICA,
+        "Seconds for which REPLICAOF NO ONE applies received commands before it discards them.",
+    )
     repl_backlog_size_bytes: int = memory(
         "repl-backlog-size", 16 << 20, 1, Section.REPLICA,
         "Memory for the latest writes, from which a replica continues without a snapshot.",

@@ -295,7 +295,7 @@ class Node:
         )
         self.primary: PrimaryLink = PrimaryLink(
             self.context, self.conditions, self.engine, replaying, self.redis_replicas,
-            self._take_memory_limit,
+            self._take_memory_limit, self._wake_waiting,
         )  # fmt: skip
 
     def _follow_settings(self) -> None:

@@ -9,6 +9,7 @@ can follow its stream. docs/replicas.md describes the behaviour.
 from __future__ import annotations
 
 import logging
+import math
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -25,6 +26,7 @@ from meridian_resp.errors import CommandError, append_failed
 from meridian_resp.keyspace.system_records import Position
 from meridian_resp.server.replaying import CannotApply, Replaying
 from meridian_resp.server.tls_contexts import load_replica_context
+from meridian_resp.session.outcomes import NotYet
 from meridian_resp.session.primary_port import LinkState, LinkStatus
 from meridian_resp.session.registry import Flag
 from meridian_resp.transfer.psync import Backlog, LinkError, Location, Source, printable
@@ -66,6 +68,9 @@ class _Link:
     """The state since one REPLICAOF.
 
     Attributes:
+        attempt: the scope of the current connection. A promotion gives it a deadline.
+        fed: the offset up to which all whole commands and transactions are applied.
+        received: the offset that the last connection had received at its end.
         problem: why the link is down.
         has_failed: the last attempt has ended with CannotApply.
     """
@@ -73,8 +78,11 @@ class _Link:
     primary: Primary
     state: LinkState = LinkState.CONNECT
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+    attempt: trio.CancelScope = attrs.Factory(trio.CancelScope)
     source: Source | None = None
     backlog: Backlog | None = None
+    fed: int = 0
+    received: int = 0
     downloaded_bytes: int = 0
     up_at_s: float | None = None
     down_at_s: float | None = None
@@ -83,7 +91,12 @@ class _Link:
 
 
 class PrimaryLink:
-    """Implements `PrimaryPort`. `on_role_changed` is called after `replicaof` has changed."""
+    """Implements `PrimaryPort`.
+
+    Args:
+        on_role_changed: called after `replicaof` has changed.
+        wake_waiting: runs the commands again that have raised `NotYet`.
+    """
 
     def __init__(
         self,
@@ -93,6 +106,7 @@ class PrimaryLink:
         replaying: Replaying,
         replicas: RedisReplicas,
         on_role_changed: Callable[[], None],
+        wake_waiting: Callable[[], None],
     ) -> None:
         self._context = context
         self._settings = context.settings
@@ -102,6 +116,7 @@ class PrimaryLink:
         self._replaying = replaying
         self._replicas = replicas
         self._on_role_changed = on_role_changed
+        self._wake_waiting = wake_waiting
         self._wakeup = Wakeup()
         self._connecting = trio.CapacityLimiter(_CONNECTING_MAX)
         self._link: _Link | None = None
@@ -111,10 +126,18 @@ class PrimaryLink:
 
     # --- PrimaryPort ---
 
+    def prepare_promotion(self) -> None:
+        link, timeout_s = self._link, self._settings.replica_promotion_timeout_s
+        if link is None or link.backlog is None or link.backlog.received == link.fed:
+            return
+        if timeout_s and self.disconnect():  # the attempt ends when it has applied the rest
+            link.attempt.deadline = min(link.attempt.deadline, trio.current_time() + timeout_s)
+            raise NotYet
+
     def follow(self, primary: Primary | None) -> None:
         server, status = self._context.server, self.status()
         if primary is None:
-            assert status is not None
+            assert status is not None and self._link is not None
             try:
                 self._numbered.drop_position()
             except StorageError as failure:
@@ -122,8 +145,9 @@ class PrimaryLink:
             # Sentinel compares offsets, so they must not go back after a promotion.
             self._replicas.history.clear(max(self._replicas.offset, status.offset))
             logger.warning("This server is no longer a replica, and accepts writes")
-            lost = status.received_offset - status.offset
-            if lost > 0 and status.state is LinkState.CONNECTED:
+            is_up = status.state is LinkState.CONNECTED
+            lost = (status.received_offset if is_up else self._link.received) - status.offset
+            if lost > 0 and status.history:
                 logger.warning("%d bytes of commands were received but not applied", lost)
         else:
             for session in server.sessions():
@@ -243,6 +267,7 @@ class PrimaryLink:
         resources, failure = ExitStack(), None
         try:
             async with trio.open_nursery() as nursery:
+                link.attempt = nursery.cancel_scope
                 try:
                     source = await self._connect(link, resources)
                     nursery.start_soon(_interrupt_when_cancelled, source)
@@ -253,6 +278,9 @@ class PrimaryLink:
         finally:
             if link.state is LinkState.CONNECTED:
                 link.down_at_s = time.monotonic()
+                link.received = link.backlog.received if link.backlog else 0
+            if link.attempt.deadline < math.inf:
+                self._wake_waiting()
             link.source = link.backlog = None
             self._set_state(link, LinkState.CONNECT)
             with trio.CancelScope(shield=True):
@@ -317,13 +345,14 @@ class PrimaryLink:
             snapshot = await _in_thread(self._download, link, source, resources)
         backlog = link.backlog = await _in_thread(self._open_backlog, source, resources)
         if snapshot is not None:
+            link.received = 0  # of another stream
             await self._load(link, source, snapshot)
             await _in_thread(snapshot.truncate, 0)
         how = "after a snapshot" if snapshot else "without a snapshot"
         logger.info("The link to the primary is up, %s, at offset %d", how, source.offset)
         link.problem, link.has_failed, link.up_at_s = "", False, time.monotonic()
         self._set_state(link, LinkState.CONNECTED)
-        reader = CommandReader(source.offset)
+        reader, link.fed = CommandReader(source.offset), source.offset
         while True:
             if self._settings.appendfsync is AppendFsync.ALWAYS:
                 await self._engine.sync()
@@ -331,6 +360,7 @@ class PrimaryLink:
             backlog.acknowledge(self._numbered.position.offset if self._numbered.position else 0)
             if data := await _in_thread(backlog.take, _WAIT_S):
                 await self._replaying.apply(reader.feed(data), source.history)
+                link.fed = reader.fed
 
     def _temporary_file(self, resources: ExitStack) -> BinaryIO:
         """It has no name, so a crash leaves nothing behind."""

@@ -49,6 +49,9 @@ class LinkStatus:
 
 
 class PrimaryPort(Protocol):
+    def prepare_promotion(self) -> None:
+        """Raises NotYet until the received commands are applied, or their time is over."""
+
     def follow(self, primary: Primary | None) -> None:
         """Makes this server a replica, or with None a primary. Raises CommandError."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument, shown
+from meridian_resp.commands.transactions import is_no_one
 from meridian_resp.config.replica_parameters import PORT_MAX, Primary, is_host
 from meridian_resp.errors import NOT_IN_MULTI, SYNTAX, CommandError
 from meridian_resp.protocol.numbers import parse_int64
@@ -49,8 +50,10 @@ def replicaof(context: Context, arguments: list[bytes]) -> Reply:
     if context.server.cluster is not None:
         raise CommandError("ERR REPLICAOF not allowed in cluster mode.")
     host, current = arguments[1].decode("latin-1"), context.settings.replicaof
-    if (host.lower(), arguments[2].lower()) == ("no", b"one"):
+    if is_no_one(arguments):
         if current is not None:
+            if not context.server.is_in_transaction:  # otherwise EXEC has done it
+                context.server.primary.prepare_promotion()
             context.server.primary.follow(None)
         return LastingReply(OK)
     if context.session.is_replica:

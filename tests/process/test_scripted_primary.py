@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import resource
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
 import pytest
@@ -25,10 +25,13 @@ from tests.harness.replica_processes import MARKS, Servers, wait_for
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from compat_tests.raw_client import RawClient
+
 pytestmark = MARKS
 
 OK = b"+OK\r\n"
 HISTORY = b"a" * 40
+TIMEOUT = "replica-promotion-timeout"
 
 
 def rdb_file(*records: bytes) -> bytes:
@@ -84,6 +87,12 @@ class Scripted:
         data = b""
         while not data.endswith(b"\r\n%d\r\n" % self.offset):
             data += self.peer.recv(999) or pytest.fail(self.replica.tail())
+
+    def read_to_end(self) -> bytes:
+        return b"".join(iter(lambda: self.peer.recv(999), b""))
+
+    def client(self) -> RawClient:
+        return self._servers.client(self.replica)
 
     def crash(self, *options: str) -> None:
         self.replica.kill()
@@ -219,7 +228,7 @@ def test_a_write_that_the_disk_refuses_is_not_acknowledged(scripted: Scripted) -
     scripted.send("INCR n")
     wait_for(scripted.reader, "meridian_link_error", "cannot write to the log")
     assert information(scripted.reader)["slave_priority"] == "0"
-    assert b"%d" % scripted.offset not in b"".join(iter(lambda: scripted.peer.recv(999), b""))
+    assert b"%d" % scripted.offset not in scripted.read_to_end()
     resource.prlimit(pid, limit, usual)
     assert scripted.accept() == [HISTORY, b"%d" % (whole + 1)]
     scripted.peer.sendall(b"+CONTINUE\r\n" + bulks([b"INCR", b"n"]))
@@ -263,6 +272,57 @@ def test_an_error_that_repeats_the_password_is_not_shown(scripted: Scripted) -> 
     scripted.peer.sendall(b"-ERR unknown command 'AUTH', with args beginning with: 'hunter2' \r\n")
     wait_for(scripted.reader, "meridian_link_error", "refused AUTH: ERR unknown command")
     assert "hunter2" not in f"{information(scripted.reader)} {scripted.replica.tail()}"
+
+
+@pytest.mark.parametrize(
+    "promotion", ["REPLICAOF NO ONE", "MULTI; SLAVEOF no one; CLIENT KILL TYPE pubsub; EXEC"]
+)
+def test_a_promotion_applies_what_was_received(scripted: Scripted, promotion: str) -> None:
+    scripted.attach()
+    reader, promoter = scripted.reader, scripted.client()
+    reader.pipeline([["CONFIG", "SET", TIMEOUT, 999], ["CLIENT", "PAUSE", 999_000, "WRITE"]])
+    scripted.send(*["INCR n"] * 2000, "MULTI", "INCR n")
+    wait_for(reader, "slave_read_repl_offset", str(scripted.offset))
+    commands = [*promotion.split("; "), "GET n"]
+    for command in commands:
+        promoter.send(*command.split())
+    scripted.read_to_end()
+    assert information(reader)["role"] == "slave"
+    reader.do("CLIENT", "UNPAUSE")
+    assert [promoter.read_reply() for _ in commands][-1] == b"$4\r\n2000\r\n"
+    assert information(reader)["role"] == "master"
+
+
+def test_a_promotion_that_waits_outlives_its_client(scripted: Scripted) -> None:
+    """Sentinel closes a connection on which it gets no reply."""
+    scripted.attach()
+    scripted.reader.do("CONFIG", "SET", TIMEOUT, 999)
+    scripted.send(*["INCR n"] * 20_000)
+    wait_for(scripted.reader, "slave_read_repl_offset", str(scripted.offset))
+    with closing(scripted.client()) as promoter:
+        promoter.send("REPLICAOF", "NO", "ONE")
+    wait_for(scripted.reader, "role", "master")
+    assert scripted.reader.value("GET", "n") == b"20000"
+
+
+@pytest.mark.parametrize("timeout_s", [0, 1])
+def test_a_late_promotion_discards_nothing_that_was_reported(
+    scripted: Scripted, timeout_s: int
+) -> None:
+    scripted.attach()
+    reader = scripted.reader
+    scripted.send("SET applied 1")
+    scripted.wait_acknowledged()
+    applied = scripted.offset
+    reader.pipeline([["CONFIG", "SET", TIMEOUT, timeout_s], ["CLIENT", "PAUSE", 999_000, "WRITE"]])
+    scripted.send(f"SET discarded {'x' * timeout_s}x", "REPLCONF GETACK *")
+    wait_for(reader, "slave_read_repl_offset", str(scripted.offset))
+    assert int(information(reader)["slave_repl_offset"]) == reader.value("ROLE")[4] == applied
+    assert reader.pipeline([["REPLICAOF", "NO", "ONE"], ["CLIENT", "UNPAUSE"]]) == [OK, OK]
+    assert scripted.keys() == [b"applied"]
+    assert not scripted.read_to_end().replace(bulks([b"REPLCONF", b"ACK", b"%d" % applied]), b"")
+    text = f"{scripted.offset - applied} bytes of commands were received but not applied"
+    wait_until(lambda: text in scripted.replica.tail(), WITHIN_S, "the warning")
 
 
 def test_a_promotion_logs_what_it_discards(scripted: Scripted) -> None:
