@@ -240,11 +240,15 @@ class NumberedDatabases:
             StorageError: the log could not be written, and nothing has changed.
         """
         if self.position is not None:
-            self._state.version += 1
-            batch = WriteBatch()
-            batch.put(POSITION_KEY, encode_position(self._state.version, None))
-            self._state.store.commit(batch)
-            self.position = None
+            self.commit_position(None)
+
+    def commit_position(self, position: Position | None) -> None:
+        """Like `drop_position`, but replaces it."""
+        self._state.version += 1
+        batch = WriteBatch()
+        batch.put(POSITION_KEY, encode_position(self._state.version, position))
+        self._state.store.commit(batch)
+        self.position = position
 
     # --- the end of a tick ---
 

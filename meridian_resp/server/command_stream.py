@@ -14,7 +14,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
-import msgspec
 
 from meridian_resp.keyspace.changes import Change, Removed
 from meridian_resp.protocol.replies import bulks
@@ -30,7 +29,7 @@ from meridian_resp.transfer.propagation import (
     describe,
     library_commands,
 )
-from meridian_resp.transfer.received import INDEXES_MARK
+from meridian_resp.transfer.received import indexes_command
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
@@ -89,7 +88,7 @@ class CommandStream:
         self._changes: list[tuple[bytes, Change]] | None = None
 
     def start(self) -> None:
-        """Must be called between ticks."""
+        """The current tick must have no changes so far."""
         self.drop_tick()
         self._keyspace.state.observe(self)
         self._keyspace.state.on_fields_expired = self._fields_expired
@@ -100,7 +99,7 @@ class CommandStream:
             runnable.handler = partial(self._run, runnable.spec, REWRITES.get(runnable.name))
 
     def stop(self) -> None:
-        """Must not be called while a command runs."""
+        """Drops the commands of the current tick."""
         self._keyspace.state.unobserve(self)
         self._keyspace.state.on_fields_expired = None
         self._allowed.replace(self._plain)
@@ -165,8 +164,7 @@ class CommandStream:
             self._describe(index, library_commands, before, after)
         if (indexes := self._keyspace.numbered.indexes.entries) is not self._indexes:
             self._indexes = indexes
-            message = INDEXES_MARK + msgspec.msgpack.encode(indexes)
-            self._describe(index, lambda: [[b"PING", message]])
+            self._describe(index, lambda: [indexes_command(indexes)])
 
     # --- changes ---
 

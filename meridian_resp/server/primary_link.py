@@ -68,6 +68,8 @@ class _Link:
     """The state since one REPLICAOF.
 
     Attributes:
+        own, changes: the end of the stream that this server had as a primary, and the number of
+            changes of the keyspace at that point.
         attempt: the scope of the current connection. A promotion gives it a deadline.
         fed: the offset up to which all whole commands and transactions are applied.
         received: the offset that the last connection had received at its end.
@@ -76,6 +78,8 @@ class _Link:
     """
 
     primary: Primary
+    own: Position | None
+    changes: int
     state: LinkState = LinkState.CONNECT
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
     attempt: trio.CancelScope = attrs.Factory(trio.CancelScope)
@@ -115,6 +119,8 @@ class PrimaryLink:
         self._engine = engine
         self._replaying = replaying
         self._replicas = replicas
+        #: A replica records the stream, for the other replicas after its promotion.
+        self._history = replicas.history
         self._on_role_changed = on_role_changed
         self._wake_waiting = wake_waiting
         self._wakeup = Wakeup()
@@ -135,29 +141,36 @@ class PrimaryLink:
             raise NotYet
 
     def follow(self, primary: Primary | None) -> None:
-        server, status = self._context.server, self.status()
+        server, own = self._context.server, None
         if primary is None:
-            assert status is not None and self._link is not None
-            try:
-                self._numbered.drop_position()
-            except StorageError as failure:
-                raise CommandError(append_failed(failure)) from None
-            # Sentinel compares offsets, so they must not go back after a promotion.
-            self._replicas.history.clear(max(self._replicas.offset, status.offset))
-            logger.warning("This server is no longer a replica, and accepts writes")
-            is_up = status.state is LinkState.CONNECTED
-            lost = (status.received_offset if is_up else self._link.received) - status.offset
-            if lost > 0 and status.history:
-                logger.warning("%d bytes of commands were received but not applied", lost)
+            self._promote()
         else:
             for session in server.sessions():
                 if session.is_blocked:
                     server.end_blocking(session, _UNBLOCKED)
-            self._replicas.step_down()
+            own = self._replicas.step_down()
         self._settings.replicaof = primary
-        self._take_role()
+        self._take_role(own)
         self._replicas.recount()
         self._on_role_changed()
+
+    def _promote(self) -> None:
+        link, status, position = self._link, self.status(), self._numbered.position
+        assert link is not None and status is not None
+        try:
+            self._numbered.drop_position()
+        except StorageError as failure:
+            raise CommandError(append_failed(failure)) from None
+        if position is None or position.has_own_writes or self._context.keyspace.has_changes:
+            # Sentinel compares offsets, so they must not go back after a promotion.
+            self._history.clear(max(self._history.end, status.offset))
+        else:
+            self._replaying.forget_hidden_fields()  # the stream must delete them
+            self._replicas.take_over(position)
+        logger.warning("This server is no longer a replica, and accepts writes")
+        received = status.received_offset if link.state is LinkState.CONNECTED else link.received
+        if position is not None and (lost := received - position.offset) > 0:
+            logger.warning("%d bytes of commands were received but not applied", lost)
 
     def disconnect(self) -> bool:
         link = self._link
@@ -194,12 +207,13 @@ class PrimaryLink:
 
     # --- the role ---
 
-    def _take_role(self) -> None:
+    def _take_role(self, own: Position | None = None) -> None:
         if self._link is not None:
             self._link.scope.cancel()
         self._replaying.end_load()
         primary = self._settings.replicaof
-        self._link = None if primary is None else _Link(primary)
+        changes = self._context.keyspace.state.changes
+        self._link = None if primary is None else _Link(primary, own, changes)
         self._context.keyspace.state.keeps_expired = self._keeps_expired if primary else None
         self._tell_conditions()
         self._wakeup.ring()
@@ -327,7 +341,7 @@ class PrimaryLink:
         return Source(location, "the primary")
 
     async def _follow(self, link: _Link, source: Source, resources: ExitStack) -> None:
-        settings, position = self._settings, self._numbered.position
+        settings, position = self._settings, self._numbered.position or self._own_position(link)
         own_port = settings.tls_port if settings.tls_replication else settings.port
         options = {
             b"listening-port": b"%d" % (settings.replica_announce_port or own_port),
@@ -343,9 +357,14 @@ class PrimaryLink:
         if await _in_thread(source.request, options, *known):
             self._set_state(link, LinkState.SYNC)
             snapshot = await _in_thread(self._download, link, source, resources)
+        elif self._numbered.position is None:
+            if self._own_position(link) is None:
+                raise LinkError("a client has written since this server became a replica")
+            self._numbered.commit_position(position)
         backlog = link.backlog = await _in_thread(self._open_backlog, source, resources)
         if snapshot is not None:
             link.received = 0  # of another stream
+            self._history.clear(source.offset)
             await self._load(link, source, snapshot)
             await _in_thread(snapshot.truncate, 0)
         how = "after a snapshot" if snapshot else "without a snapshot"
@@ -353,14 +372,25 @@ class PrimaryLink:
         link.problem, link.has_failed, link.up_at_s = "", False, time.monotonic()
         self._set_state(link, LinkState.CONNECTED)
         reader, link.fed = CommandReader(source.offset), source.offset
+        self._history.cut(source.offset)
         while True:
             if self._settings.appendfsync is AppendFsync.ALWAYS:
                 await self._engine.sync()
             assert self._numbered.position is not None or link.scope.cancel_called
             backlog.acknowledge(self._numbered.position.offset if self._numbered.position else 0)
             if data := await _in_thread(backlog.take, _WAIT_S):
+                self._history.append(data, settings.repl_backlog_size_bytes)
                 await self._replaying.apply(reader.feed(data), source.history)
                 link.fed = reader.fed
+
+    def _own_position(self, link: _Link) -> Position | None:
+        """Returns the position of a former primary, unless its data has changed or may change.
+
+        The rest of a transaction, and a long command, still write after REPLICAOF.
+        """
+        keyspace, sessions = self._context.keyspace, self._context.server.sessions()
+        has_changed = keyspace.has_changes or keyspace.state.changes != link.changes
+        return None if has_changed or any(one.must_finish for one in sessions) else link.own
 
     def _temporary_file(self, resources: ExitStack) -> BinaryIO:
         """It has no name, so a crash leaves nothing behind."""

@@ -23,6 +23,7 @@ from cluster.slots import SlotSet
 from meridian_resp.commands.cluster.picture import picture
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.system_records import Position
 from meridian_resp.protocol.replies import bulks, error
 from meridian_resp.server.command_stream import CommandStream, Tick
 from meridian_resp.session.replies import PendingReply
@@ -30,6 +31,7 @@ from meridian_resp.session.statistics import StreamStatistics
 from meridian_resp.transfer.history import History
 from meridian_resp.transfer.payloads import Extension
 from meridian_resp.transfer.rdb_files import RdbFile
+from meridian_resp.transfer.received import indexes_command
 from storage import StorageError
 from storage.wakeup import Wakeup
 
@@ -120,6 +122,7 @@ class RedisReplicas:
         self._is_streaming = False
         #: When a replica that may continue was last connected; None if the stream has had none.
         self._left_at_s: float | None = None
+        self._awaited_until_s = 0.0
         self.reset_statistics()
         self._replicas: dict[Session, _Replica] = {}
         self._new: list[_Replica] = []
@@ -217,12 +220,25 @@ class RedisReplicas:
                 await self._acknowledged.wait()
         return count()
 
-    def step_down(self) -> None:
-        """Must be called when this server becomes a replica."""
+    def take_over(self, position: Position) -> None:
+        """Continues the stream of the former primary. The data must be exactly at `position`."""
+        self.history.inherit(position.history, position.offset)
+        self._start()
+        # The stream slows down writes, so it does not wait long for replicas that may not exist.
+        self._awaited_until_s = self._monotonic() + self._context.settings.repl_timeout_s
+        # The replicas of a Redis have indexes of their own.
+        self._publish(bulks(indexes_command(self._keyspace.numbered.indexes.entries)))
+
+    def step_down(self) -> Position | None:
+        """Must be called when this server becomes a replica; returns the end of its stream."""
         for replica in self._replicas.values():
             self._disconnect(replica, "this server has become a replica")
-        if self._is_streaming:
-            self._stop()
+        if not self._is_streaming:
+            return None
+        # The stream of a promoted server begins with SELECT.
+        end = Position(self.history.identifier, self.offset, database=0, is_redis_8=False)
+        self._stop()
+        return end
 
     def forget(self, session: Session) -> None:
         """Must be called when a session is closed."""
@@ -261,19 +277,21 @@ class RedisReplicas:
 
     def _start(self) -> None:
         self._is_streaming, self._reactor.commit_keyspace = True, self._commit
+        self._written_offset, self._asked_offset = self.offset, -1  # the offset may have gone back
         self._stream.start()
 
     def _stop_if_unused(self) -> None:
-        if self._is_streaming and not self._followers:
-            left_at_s, ttl_s = self._left_at_s, self._context.settings.repl_backlog_ttl_s
-            if left_at_s is None or 0 < ttl_s <= self._monotonic() - left_at_s:
+        now_s, left_at_s = self._monotonic(), self._left_at_s
+        if self._is_streaming and not self._followers and now_s >= self._awaited_until_s:
+            ttl_s = self._context.settings.repl_backlog_ttl_s
+            if left_at_s is None or 0 < ttl_s <= now_s - left_at_s:
                 self._stop()
 
     def _stop(self) -> None:
         """Later writes are missing from the stream, so it gets a new id."""
         self._is_streaming, self._reactor.commit_keyspace = False, self._keyspace.commit
         self._stream.stop()
-        self._followers, self._left_at_s = [], None
+        self._followers, self._left_at_s, self._awaited_until_s = [], None, 0.0
         self.history.rename(self._new_identifier())
         self.history.clear(self.offset)
 

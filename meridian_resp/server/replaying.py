@@ -333,7 +333,7 @@ class Replaying:
         return has_more
 
     def forget_hidden_fields(self) -> None:
-        """Drops the cached hashes that lack expired fields. Must be called between ticks.
+        """Drops the cached hashes that lack expired fields. The tick must have no changes.
 
         The next command of the primary may give such a field a later expiry.
         """

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 import attrs
+import msgspec
 
 from meridian_resp.protocol.request_limits import ProtocolError, RequestLimits
 from meridian_resp.protocol.strict_requests import StrictRequestParser
@@ -85,6 +86,10 @@ class CommandReader:
 
     def _no_command(self) -> LinkError:
         return LinkError(f"the stream has something other than a command at offset {self._parsed}")
+
+
+def indexes_command(definitions: Mapping[str, bytes]) -> list[bytes]:
+    return [b"PING", INDEXES_MARK + msgspec.msgpack.encode(definitions)]
 
 
 def deletes_inside_document(command: list[bytes]) -> bool:

@@ -74,7 +74,7 @@ class Scripted:
 
     def attach(self, *records: bytes) -> None:
         self.reader.pipeline([["REPLICAOF", "NO", "ONE"], ["REPLICAOF", *self.address]])
-        assert self.accept() == [b"?", b"-1"]
+        assert self.accept()[0] != HISTORY
         self.send_file(rdb_file(*records))
         wait_for(self.reader, "master_link_status", "up")
 

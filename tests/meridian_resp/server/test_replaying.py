@@ -161,3 +161,21 @@ async def test_a_primary_can_run_only_writes_that_do_not_wait() -> None:
         with pytest.raises(CannotApply, match="cannot apply"):
             await replica.apply("DEL other", command)
     assert (replica.numbered.position, replica.ask("DBSIZE")) == (position, b":3\r\n")
+
+
+async def test_after_a_promotion_the_backlog_waits_only_for_repl_timeout() -> None:
+    replica = await with_old_data()
+    replica.ask("REPLICAOF NO ONE")
+    for is_active in (1, 0):
+        replica.server.pass_s(40)
+        replica.server.node.redis_replicas.beat(replica.server.io.monotonic())
+        assert b"repl_backlog_active:%d" % is_active in replica.ask("INFO replication")
+    assert replica.server.node.keyspace.state.observers is None
+
+
+async def test_after_a_promotion_the_stream_deletes_the_fields_that_were_hidden() -> None:
+    replica = await with_old_data()
+    await replica.apply("HSET h f 1 g 2", "HPEXPIREAT h 5 FIELDS 1 f")
+    replica.ask("HGETALL h", "REPLICAOF NO ONE", "HDEL h g", "SADD h x")
+    history = replica.server.node.redis_replicas.history
+    assert request("HDEL", "h", "f") in b"".join(history.after(history.start))
