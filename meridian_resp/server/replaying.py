@@ -29,6 +29,7 @@ from meridian_resp.transfer.commands import restore
 from meridian_resp.transfer.psync import LinkError, printable
 from meridian_resp.transfer.received import (
     INDEXES_MARK,
+    OF_REDISEARCH,
     Unit,
     deletes_inside_document,
     without_limit,
@@ -54,11 +55,6 @@ _POLL_S: Final = 0.02
 _LOADS_MAX: Final = 8
 #: Besides writes, a primary may send only these. It must not be able to run CONFIG SET here.
 _HARMLESS: Final = frozenset({"select", "ping", "pfcount", "script|load", "script|flush"})
-#: What RediSearch sends for its indexes. They change no key: the deletions of DD arrive as DEL.
-_OF_REDISEARCH: Final = frozenset(
-    b"FT._CREATEIFNX FT._ALTERIFNX FT._DROPINDEXIFX FT._ALIASADDIFNX FT._ALIASDELIFX"
-    b" FT.ALIASUPDATE FT.SYNUPDATE FT.DICTADD FT.DICTDEL".split()
-)
 
 
 class CannotApply(Exception):
@@ -178,7 +174,7 @@ class Replaying:
         session.database = self._keyspace.databases[position.database]
         for unit in units:
             run = self._transaction if unit.is_transaction else self._commands
-            commands = [one for one in unit.commands if one[0] not in _OF_REDISEARCH]
+            commands = [one for one in unit.commands if one[0] not in OF_REDISEARCH]
             if len(commands) < len(unit.commands) and not self._has_warned:
                 self._has_warned = True
                 logger.warning("This replica does not have the search indexes of its primary")

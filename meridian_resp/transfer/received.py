@@ -19,6 +19,11 @@ _PIECE_BYTES: Final = 4096
 #: Meridian sends the definitions of its indexes as PING with a message that begins with this.
 #: All replicas get the same bytes, and one that is not Meridian must be able to run them.
 INDEXES_MARK: Final = b"meridian-indexes "
+#: What RediSearch sends for its indexes. They change no key: the deletions of DD arrive as DEL.
+OF_REDISEARCH: Final = frozenset(
+    b"FT._CREATEIFNX FT._ALTERIFNX FT._DROPINDEXIFX FT._ALIASADDIFNX FT._ALIASDELIFX"
+    b" FT.ALIASUPDATE FT.SYNUPDATE FT.DICTADD FT.DICTDEL".split()
+)
 
 
 @attrs.define

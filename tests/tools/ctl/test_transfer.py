@@ -393,6 +393,22 @@ def test_a_document_that_redis_stack_empties_is_kept(new: redis.Redis, tmp_path:
     assert new.pexpiretime("object") == FUTURE_MS + 1
 
 
+def test_index_commands_of_redisearch_are_left_out(single: redis.Redis, tmp_path: Path) -> None:
+    """This Redis has no RediSearch. It passes on SADD under the name of such a command."""
+    with (
+        started_redis(tmp_path, "--rename-command", "SADD", "FT.DICTADD") as server,
+        client_of(server.address.port) as old,
+        following(old, single) as process,
+    ):
+        wait_following(process)
+        old.execute_command("FT.DICTADD", "words", "a")
+        old.pipeline().execute_command("FT.DICTADD", "words", "b").set("later", 1).execute()
+        process.send_signal(signal.SIGINT)
+        assert list(events_of(process)).count("note") == 1
+        assert process.wait(30) == 0, process.stderr.read()
+    assert single.keys() == [b"later"]
+
+
 def test_a_lost_source_ends_following(old: redis.Redis, single: redis.Redis) -> None:
     with following(old, single) as process:
         wait_following(process)

@@ -15,6 +15,7 @@ import hiredis
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.transfer.psync import Backlog, LinkError, Source
 from meridian_resp.transfer.received import (
+    OF_REDISEARCH,
     CommandReader,
     Unit,
     deletes_inside_document,
@@ -63,6 +64,7 @@ class Following:
         backlog.acknowledge(source.offset)
         self._batch = [self._translate([b"SELECT", b"%d" % snapshot.stream_database])]
         self._count = 0
+        self._lacks_indexes = False
         self.interruption = ""
 
     def run(self, must_stop: Callable[[], bool]) -> Iterator[Line]:
@@ -78,7 +80,7 @@ class Following:
             except LinkError as error:
                 self.interruption = str(error)
                 break
-            self._feed(data)
+            yield from self._feed(data)
             if end is None and must_stop():
                 try:
                     end = latest_offset(self._source)
@@ -94,7 +96,7 @@ class Following:
     def require_no_later_write(self) -> None:
         """Raises Failure if Redis has run a write that `run` has not applied."""
         for command in self._later_commands():
-            if command[0].upper() not in _WITHOUT_WRITERS:
+            if command[0].upper() not in _WITHOUT_WRITERS | OF_REDISEARCH:
                 raise Failure(
                     "a program still writes to Redis. The server lacks the writes after offset"
                     f" {self._backlog.applied}, such as {_shown(command)}. Empty it with FLUSHALL"
@@ -123,8 +125,14 @@ class Following:
             is_progress=True,
         )
 
-    def _feed(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> Iterator[Line]:
         for unit in self._reader.feed(data):
+            commands = [one for one in unit.commands if one[0] not in OF_REDISEARCH]
+            if len(commands) < len(unit.commands) and not self._lacks_indexes:
+                self._lacks_indexes = True
+                note = "changes of search indexes are not imported"
+                yield Line(f"note: {note}", {"event": "note", "text": note})
+            unit.commands = commands
             self._add(unit)
         self._flush()
 
