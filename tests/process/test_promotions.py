@@ -114,3 +114,21 @@ def test_after_redis_only_meridian_continues_and_gets_the_indexes(group: Group) 
     group.promote(3)
     group.clients[3].do("SET", "from", "redis")
     assert group.is_continued(1, 3) and group.is_continued(2, 3)
+
+
+def test_fields_that_have_expired_during_a_pause_cause_a_snapshot(group: Group) -> None:
+    """The stream has deleted such a field, but the log of the old primary has not."""
+    (linked,), (old, new, *_) = group.lead(0, 1), group.clients
+    old.pipeline([["DEBUG", "SET-ACTIVE-EXPIRE", 0], ["HSET", "h", "f", 1, "g", 2]])
+    old.pipeline([["EXPIRE", "h", 9999], ["HPEXPIRE", "h", 1, "FIELDS", 1, "f"]])
+    old.pipeline([["DEBUG", "SLEEP", "0.002"], ["CLIENT", "PAUSE", 999_000, "WRITE"]])
+    assert old.value("HKEYS", "h") == [b"g"]
+    linked.wait_caught_up()
+    group.promote(1)
+    linked = group.follow(0, 1)
+    old.pipeline([["CLIENT", "UNPAUSE"], ["DEBUG", "SET-ACTIVE-EXPIRE", 1]])
+    linked.wait_caught_up()
+    old.do("DEBUG", "RELOAD")
+    new.pipeline([["HDEL", "h", "g"], ["HSET", "h", "without", "expiry"]])
+    linked.wait_caught_up()
+    assert old.value("TTL", "h") == -1
