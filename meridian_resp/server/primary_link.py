@@ -361,6 +361,7 @@ class PrimaryLink:
             if self._own_position(link) is None:
                 raise LinkError("a client has written since this server became a replica")
             self._numbered.commit_position(position)
+            link.own = None  # or it would replace a position that an error has dropped
         backlog = link.backlog = await _in_thread(self._open_backlog, source, resources)
         if snapshot is not None:
             link.received = 0  # of another stream

@@ -132,3 +132,13 @@ def test_fields_that_have_expired_during_a_pause_cause_a_snapshot(group: Group) 
     new.pipeline([["HDEL", "h", "g"], ["HSET", "h", "without", "expiry"]])
     linked.wait_caught_up()
     assert old.value("TTL", "h") == -1
+
+
+def test_an_old_primary_asks_for_a_snapshot_if_its_first_command_fails(group: Group) -> None:
+    group.lead(0, 1)
+    group.promote(1)
+    old, new, key = *group.clients[:2], "k" * 600
+    new.do("CONFIG", "SET", "key-size-max-bytes", 1000)
+    assert new.pipeline([["SET", key, 1], ["DEL", key]])[1] == b":1\r\n"
+    old.do("CONFIG", "SET", "tick-time-max-us", 1_000_000)  # so that one tick has all commands
+    assert not group.is_continued(0, 1)
