@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
@@ -142,3 +143,18 @@ def test_an_old_primary_asks_for_a_snapshot_if_its_first_command_fails(group: Gr
     assert new.pipeline([["SET", key, 1], ["DEL", key]])[1] == b":1\r\n"
     old.do("CONFIG", "SET", "tick-time-max-us", 1_000_000)  # so that one tick has all commands
     assert not group.is_continued(0, 1)
+
+
+def test_a_command_that_outlasts_the_demotion_causes_a_snapshot(group: Group) -> None:
+    (linked,), old = group.lead(0, 1), group.clients[0]
+    old.do("SET", "moved", 1)
+    linked.wait_caught_up()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        linked.writer.send("MIGRATE", *listener.getsockname(), "moved", 0, 999_000)
+        with listener.accept()[0] as target:
+            group.promote(1)
+            linked, migrating = group.follow(0, 1), linked.writer
+            linked.wait_caught_up()
+            target.sendall(b"+OK\r\n" * 2)
+            assert migrating.read_reply().startswith(b"-TRYAGAIN")
+    linked.assert_equal()
