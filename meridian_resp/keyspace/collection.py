@@ -107,6 +107,13 @@ class Collection(abc.ABC):
         """Removes up to `count` elements that have expired; returns their names."""
         return []
 
+    def note_unlogged(self, names: list[bytes]) -> None:
+        """Keeps the names of removed elements that the log still has, for `take_unlogged`."""
+        raise TypeError(f"the elements of a {self.kind.name} do not expire")
+
+    def take_unlogged(self) -> list[bytes] | None:
+        return None
+
     # --- introspection ---
 
     @classmethod

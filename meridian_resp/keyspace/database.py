@@ -244,6 +244,8 @@ class Database:
             state.note_change(self, key)
             for observer in state.observers or ():
                 observer.changed(self, key, FIELDS_EXPIRED, is_new=False)
+        else:
+            value.note_unlogged(fields)
         return 0 < value.first_expiry_ms <= state.now_ms
 
     def _expiring_fields(self, key: bytes) -> Steps[None]:
@@ -254,6 +256,9 @@ class Database:
     def follow_expiries(self, key: bytes, entry: Entry) -> None:
         """Updates `fields_due_ms`, the counts and the index after a change of a cached hash."""
         assert not isinstance(entry.value, bytes)
+        fields = entry.value.take_unlogged() if isinstance(entry.value, Collection) else None
+        if fields and self.state.on_fields_expired is not None:  # a snapshot may have got them
+            self.state.on_fields_expired(self, key, fields)
         before, after = entry.fields_due_ms, entry.value.first_expiry_ms
         entry.fields_due_ms = after
         if not entry.expire_at_ms and bool(before) != bool(after):

@@ -65,6 +65,7 @@ class Hash(Collection):
         "_expiries",
         "_length_peak",
         "_slots",
+        "_unlogged",
         "expiring",
         "fields",
     )
@@ -78,6 +79,7 @@ class Hash(Collection):
         self.count = self.content_bytes = self.expiring = 0
         #: None until a field gets an expiry.
         self._expiries: Expiries | None = None
+        self._unlogged: list[bytes] | None = None
         self.changes = None
         # Redis never turns a hash table back into a listpack, so the encoding depends on the
         # highest field count and the longest field or value so far.
@@ -158,6 +160,14 @@ class Hash(Collection):
         fields = [] if self._expiries is None else self._expiries.expired(now_ms, count)
         self.apply(dict.fromkeys(fields))
         return fields
+
+    def note_unlogged(self, names: list[bytes]) -> None:
+        self._unlogged = self._unlogged or []
+        self._unlogged += names
+
+    def take_unlogged(self) -> list[bytes] | None:
+        names, self._unlogged = self._unlogged, None
+        return names
 
     def memory_bytes(self) -> int:
         size = self.estimate(self.count, self.content_bytes)

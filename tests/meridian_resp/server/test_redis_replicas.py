@@ -133,6 +133,22 @@ async def test_expired_and_evicted_data_is_deleted(
     assert await replica.commands() == ["DEL a", "HDEL h f", "DEL h"]
 
 
+@pytest.mark.parametrize("write", ["HSET h f 3", "EXPIRE h 99", "RENAME h other"])
+async def test_fields_that_have_expired_in_a_pause_are_deleted_after_the_file(
+    server: SimulatedServer, autojump_clock: MockClock, write: str
+) -> None:
+    client = connect(server)
+    await client.ask("HSET h f 1 g 2", "HEXPIRE h 1 FIELDS 1 f", "CLIENT PAUSE 99000 WRITE")
+    await trio.sleep(2)
+    assert parse(await client.ask("HKEYS h")) == [b"g"]
+    replica = await attach(server)
+    assert replica.file.startswith(b"REDIS0012")  # it still has the field
+    await client.ask("CLIENT UNPAUSE", write)
+    await trio.sleep(1)
+    commands = await replica.commands()
+    assert commands[:2] == ["MULTI", "HDEL h f"] and len(commands) == 4
+
+
 async def test_a_tick_that_cannot_be_logged_is_not_sent(
     server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
