@@ -246,6 +246,7 @@ class Database:
                 observer.changed(self, key, FIELDS_EXPIRED, is_new=False)
         else:
             value.note_unlogged(fields)
+            state.had_unlogged_fields = True
         return 0 < value.first_expiry_ms <= state.now_ms
 
     def _expiring_fields(self, key: bytes) -> Steps[None]:
@@ -478,6 +479,8 @@ class KeyspaceState:
         self.keeps_expired: Callable[[], bool] | None = None
         #: There, the cached hashes from which reads have removed expired fields.
         self.with_hidden_fields: set[Place] = set()
+        #: Since the last snapshot, expired fields were removed from the cache but not the log.
+        self.had_unlogged_fields = False
         #: Set by DEBUG QUICKLIST-PACKED-THRESHOLD; see `write_entry`.
         self.list_threshold_bytes = 0
         self._begin_changes()

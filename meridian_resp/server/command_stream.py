@@ -86,12 +86,9 @@ class CommandStream:
         self._positions: dict[tuple[int, bytes, bytes], bytes] = {}
         #: The keys and changes of a running command that is in `REWRITES`; otherwise None.
         self._changes: list[tuple[bytes, Change]] | None = None
-        #: Set once the stream has deleted expired fields that the log may still have.
-        self.is_ahead_of_log = False
 
     def start(self) -> None:
         """The current tick must have no changes so far."""
-        self.is_ahead_of_log = False
         self.drop_tick()
         self._keyspace.state.observe(self)
         self._keyspace.state.on_fields_expired = self._fields_expired
@@ -190,7 +187,6 @@ class CommandStream:
             self._describe(index, lambda: [[b"SWAPDB", b"%d" % index, b"%d" % replacement.index]])
 
     def _fields_expired(self, database: Database, key: bytes, fields: list[bytes]) -> None:
-        self.is_ahead_of_log |= database.state.is_paused or not database.state.may_log
         self._add(database.index, [b"HDEL", key, *fields])
 
     # --- encoding ---

@@ -391,6 +391,7 @@ class PrimaryLink:
         """
         keyspace, sessions = self._context.keyspace, self._context.server.sessions()
         has_changed = keyspace.has_changes or keyspace.state.changes != link.changes
+        has_changed |= keyspace.state.had_unlogged_fields
         return None if has_changed or any(one.must_finish for one in sessions) else link.own
 
     def _temporary_file(self, resources: ExitStack) -> BinaryIO:
@@ -429,6 +430,7 @@ class PrimaryLink:
             )
             await self._replaying.install(libraries, position, reader.indexes)
             self._numbered.takes_own_writes = not settings.replica_read_only
+            self._context.keyspace.state.had_unlogged_fields = False
         finally:
             self._replaying.end_load()
 

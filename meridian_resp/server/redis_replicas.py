@@ -230,10 +230,7 @@ class RedisReplicas:
         self._publish(bulks(indexes_command(self._keyspace.numbered.indexes.entries)))
 
     def step_down(self) -> Position | None:
-        """Must be called when this server becomes a replica.
-
-        Returns the end of its stream, or None if that does not describe the data.
-        """
+        """Must be called when this server becomes a replica; returns the end of its stream."""
         for replica in self._replicas.values():
             self._disconnect(replica, "this server has become a replica")
         if not self._is_streaming:
@@ -241,7 +238,7 @@ class RedisReplicas:
         # The stream of a promoted server begins with SELECT.
         end = Position(self.history.identifier, self.offset, database=0, is_redis_8=False)
         self._stop()
-        return None if self._stream.is_ahead_of_log else end
+        return end
 
     def forget(self, session: Session) -> None:
         """Must be called when a session is closed."""

@@ -117,15 +117,21 @@ def test_after_redis_only_meridian_continues_and_gets_the_indexes(group: Group) 
     assert group.is_continued(1, 3) and group.is_continued(2, 3)
 
 
-def test_fields_that_have_expired_during_a_pause_cause_a_snapshot(group: Group) -> None:
-    """The stream has deleted such a field, but the log of the old primary has not."""
-    (linked,), (old, new, *_) = group.lead(0, 1), group.clients
+@pytest.mark.parametrize("early", [[1], []], ids=["linked before", "linked in the pause"])
+def test_fields_that_have_expired_during_a_pause_cause_a_snapshot(
+    group: Group, early: list[int]
+) -> None:
+    """The old primary has removed such a field from its cache, but not from its log."""
+    old, new, *_ = group.clients
+    old.pipeline([["REPLICAOF", "NO", "ONE"], ["REPLICAOF", "127.0.0.1", 1]])  # ends its stream
+    group.lead(0, *early)
     old.pipeline([["DEBUG", "SET-ACTIVE-EXPIRE", 0], ["HSET", "h", "f", 1, "g", 2]])
     old.pipeline([["EXPIRE", "h", 9999], ["HPEXPIRE", "h", 1, "FIELDS", 1, "f"]])
     old.pipeline([["DEBUG", "SLEEP", "0.002"], ["CLIENT", "PAUSE", 999_000, "WRITE"]])
     assert old.value("HKEYS", "h") == [b"g"]
-    linked.wait_caught_up()
+    group.follow(1, 0).wait_caught_up()
     group.promote(1)
+    new.do("HKEYS", "h")
     linked = group.follow(0, 1)
     old.pipeline([["CLIENT", "UNPAUSE"], ["DEBUG", "SET-ACTIVE-EXPIRE", 1]])
     linked.wait_caught_up()
