@@ -2,7 +2,8 @@
 
 They run next to the clients whose latency is measured (mixed.py), on the same core but with the
 lowest priority, so that they load the server and not the measuring client. Each runs until SIGTERM
-or until it has finished its work, and then prints the number of its operations.
+or until it has finished its work, and then prints the number of its operations. It prints a
+space after the first one, to show that it has started.
 """
 
 from __future__ import annotations
@@ -120,7 +121,9 @@ def main(arguments: Sequence[str]) -> int:
 
     def count(number: int) -> None:
         nonlocal operations
-        operations += number
+        is_first, operations = not operations, operations + number
+        if is_first:
+            print(end=" ", flush=True)
 
     signal.signal(signal.SIGTERM, end)
     try:

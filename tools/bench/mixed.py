@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import random
 import subprocess
 import sys
@@ -147,6 +148,9 @@ def run_phase(
     clients = LoadClient(server.address, settings.clients)
     try:
         with disturbance(server, BESIDE[name], numbers, settings.load_core) as process:
+            if process is not None and process.stdout is not None and not numbers:
+                # With its low priority, the noisy client may need the whole phase to start.
+                os.read(process.stdout.fileno(), 1)
 
             def goes_on(seconds: float) -> bool:
                 progress.tick()
