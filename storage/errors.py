@@ -8,6 +8,7 @@ StorageError
 ├─ WriteRefusedError      writes cannot be made durable at present; reads continue
 │  └─ DiskFullError       the operator must free disk space
 ├─ UncertainWriteError    a failed append could not be undone, so the next start may find it
+├─ RollForwardError       log segments cannot bring a copy of a directory to the wanted time
 ├─ WorkerError            a flush or compaction failed in its worker
 └─ OptionError            an option has an invalid value
 
@@ -96,6 +97,10 @@ class DiskFullError(WriteRefusedError):
 
 class UncertainWriteError(StorageError):
     """An append has failed and is not in memory, but may be complete in the file."""
+
+
+class RollForwardError(StorageError):
+    """Point-in-time recovery is impossible with these files. The argument is for users."""
 
 
 class WorkerError(StorageError):

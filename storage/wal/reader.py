@@ -72,6 +72,10 @@ class SegmentReader:
     def _position_of(self, offset: int) -> int:
         return offset - self.header.base_offset + HEADER_BYTES
 
+    def records(self, end_offset: int) -> bytes:
+        """Returns the bytes between the header and a log offset that the iteration has passed."""
+        return bytes(self._data[HEADER_BYTES : self._position_of(end_offset)])
+
     def payloads(self) -> Iterator[bytes]:
         """Yields the payload of each valid record in order, then sets the attributes."""
         position = self.end_position

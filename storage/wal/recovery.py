@@ -19,7 +19,7 @@ before the result is durable.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from attrs import Factory, define
 
@@ -107,6 +107,14 @@ class _Found:
         return self.limit_offset is None or self.limit_offset > self.header.base_offset
 
 
+class SegmentFiles(Protocol):
+    """The part of `FileSystem` that reading a log needs."""
+
+    def names(self) -> list[str]: ...
+
+    def read(self, name: str, offset: int = 0, length: int = -1) -> bytes: ...
+
+
 class LogReader:
     """Reads the segments of a log in order and determines where the log ends. Changes nothing.
 
@@ -117,7 +125,7 @@ class LogReader:
         dropped: as in `RecoveredLog`, known after iteration.
     """
 
-    def __init__(self, files: FileSystem, log: LogState) -> None:
+    def __init__(self, files: SegmentFiles, log: LogState) -> None:
         """Reads the headers.
 
         Raises:
@@ -263,7 +271,7 @@ def reopen_last(
     return SegmentWriter(file, last.header)
 
 
-def _find_segments(files: FileSystem, log: LogState) -> list[_Found]:
+def _find_segments(files: SegmentFiles, log: LogState) -> list[_Found]:
     """Returns the segments whose records are not in tables, in order."""
     salts = {segment.number: segment.salt for segment in log.segments}
     found = []
@@ -292,7 +300,7 @@ def _find_segments(files: FileSystem, log: LogState) -> list[_Found]:
     return found
 
 
-def _holds_bytes(files: FileSystem, name: str) -> bool:
+def _holds_bytes(files: SegmentFiles, name: str) -> bool:
     """Returns whether the first megabyte after the header has bytes other than zero.
 
     That is enough, since records are written in order. Reading all of a spare segment would slow

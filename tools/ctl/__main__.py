@@ -33,6 +33,7 @@ if something is wrong:
   meridian-ctl repair                          compare the copies in a cluster, replace wrong ones
   meridian-ctl verify data                     check every byte of a stopped server's directory
   meridian-ctl sstable repair data/table_0000000012.sst
+  meridian-ctl wal history archive data        find the time of a FLUSHALL; wal restore undoes it
   meridian-ctl recover --accept-loss 8c6f      continue without a node whose disk is lost
 
 examples:

@@ -1,23 +1,33 @@
-"""`meridian-ctl wal dump FILE`: shows the batches in a segment of the write-ahead log."""
+"""`meridian-ctl wal`: shows the write-ahead log, and recovers a point in time from it."""
 
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime, timedelta
+from itertools import groupby
 from typing import TYPE_CHECKING
 
+from cluster.journal.journal import DIRECTORY_NAME
+from meridian_resp.keyspace.system_records import KEYSPACES_KEY
 from storage import entry_format
 from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
-from storage.filenames import FileKind
+from storage.filenames import CURRENT, LOCK, FileKind
 from storage.group_logs import has_entries
-from storage.wal.format import HEADER_BYTES
-from storage.wal.format import decode_header as decode_segment_header
+from storage.os_files import OsFileSystem
+from storage.roll_forward import GatheredLog, LoggedBatch, SegmentFile, is_archived, roll_forward
 from storage.wal.reader import SegmentReader
+from tools.ctl.backup.files import sync_directory
 from tools.ctl.commands import add_command, add_group
-from tools.ctl.data_files import open_file
-from tools.ctl.entries import describe_put
+from tools.ctl.commands.verify import check
+from tools.ctl.data_files import open_directory, open_file
+from tools.ctl.entries import describe_put, time_text
 from tools.ctl.output import Failure, Line, Value
+from tools.ctl.transfer.server import explained
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -26,7 +36,126 @@ if TYPE_CHECKING:
 def add(commands: Commands) -> None:
     verbs = add_group(commands, "wal", "segments of the write-ahead log")
     dump = add_command(verbs, "dump", run_dump, "show the batches of a segment")
-    dump.add_argument("file", nargs="+", help="for example data/segment_0000000001.wal")
+    dump.add_argument("file", nargs="+", help="a .wal file, or a .wal.gz file of an archive")
+    history = add_command(verbs, "history", run_history, "show which times the log covers")
+    history.add_argument("log", nargs="+", metavar="DIR", help="an archive or a data directory")
+    restore = add_command(
+        verbs, "restore", run_restore, "build the data directory of a point in time"
+    )
+    restore.add_argument("directory", metavar="NEW_DIR", help="the directory to create")
+    restore.add_argument(
+        "--copy",
+        metavar="DIR",
+        help="an earlier copy of the data directory; not needed if the log begins with segment 1",
+    )
+    restore.add_argument(
+        "--log",
+        action="append",
+        required=True,
+        metavar="DIR",
+        help="the wal-archive-dir. Repeat it with the data directory, which has the newest writes",
+    )
+    restore.add_argument(
+        "--before",
+        type=_point,
+        metavar="POINT",
+        help="leave out the writes from this point on: a time such as 2026-01-31T12:00:00Z, or "
+        "an offset that wal history or wal dump shows [keep all]",
+    )
+
+
+def _point(text: str) -> Callable[[LoggedBatch], bool]:
+    """Parses an offset or a time; returns whether a batch is at this point or after it."""
+    if text.isdecimal():
+        return lambda batch: batch.end_offset >= int(text)
+    try:
+        since = datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)
+    except (ValueError, TypeError):  # a time without a zone cannot be subtracted
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is neither an offset nor a time with a zone, such as 2026-01-31T12:00:00Z"
+        ) from None
+    time_ms = since // timedelta(milliseconds=1)
+    return lambda batch: batch.time_ms >= time_ms
+
+
+def run_history(options: argparse.Namespace) -> Iterator[Line]:
+    """Shows the times of each segment, and of each change to whole databases."""
+    log = GatheredLog([open_directory(path) for path in options.log])
+    if not log.headers:
+        raise Failure(f"there are no log segments in {', '.join(options.log)}")
+    for number, batches in groupby(log.batches(), lambda batch: batch.segment.header.number):
+        first_ms, last_ms, events = 0, 0, []
+        for batch in batches:
+            first_ms, last_ms = first_ms or batch.time_ms, batch.time_ms
+            if any(key == KEYSPACES_KEY for key, _ in batch.entries):
+                events.append(_change_line(batch))
+        yield Line(
+            f"segment {number}: {time_text(first_ms)} to {time_text(last_ms)}",
+            {"segment": number, "first_ms": first_ms, "last_ms": last_ms},
+        )
+        yield from events
+
+
+def _change_line(batch: LoggedBatch) -> Line:
+    return Line(
+        f"  {time_text(batch.time_ms)}, offset {batch.end_offset}: databases were flushed, "
+        "swapped or replaced",
+        {"event": "databases_changed", "time_ms": batch.time_ms, "offset": batch.end_offset},
+    )
+
+
+def run_restore(options: argparse.Namespace) -> Iterator[Line]:
+    """The new directory gets its name only when it is complete and fsynced."""
+    with explained("Nothing was restored"), ExitStack() as stack:
+        logs = [open_directory(path) for path in options.log]
+        target = stack.enter_context(_unfinished(os.path.normpath(options.directory)))
+        base = None if options.copy is None else open_directory(options.copy)
+        if base is not None:
+            yield from _check_copy(base, stack)
+        time_ms = 0
+        for last in roll_forward(base, logs, target, options.before):
+            number, time_ms = last.segment.header.number, last.time_ms
+            text = f"segment {number}: up to {time_text(time_ms)}"
+            yield Line(text, {"segment": number, "last_ms": time_ms}, is_progress=True)
+    yield Line(
+        f"restored {options.directory}; its last write was at {time_text(time_ms)}\n"
+        "A server that starts on it needs a new, empty wal-archive-dir.",
+        {"event": "restored", "time_ms": time_ms},
+    )
+
+
+def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:
+    """Locks the copy until the stack ends, and reads every byte of it."""
+    if base.exists(DIRECTORY_NAME):
+        raise Failure(f"{base.directory} is from a cluster node, not from a single server")
+    if not base.exists(CURRENT):
+        raise Failure(
+            f"{base.directory} is not a data directory. A backup of meridian-ctl backup cannot "
+            "be continued with the log"
+        )
+    stack.callback(base.lock(LOCK).release)
+    for line in check(base):
+        if not line.data["ok"]:
+            raise Failure(f"{base.directory}: {line.data['damage']}")
+        yield Line(line.text, line.data, is_progress=True)
+    yield Line("copying the tables", {"event": "copying"}, is_progress=True)
+
+
+@contextmanager
+def _unfinished(directory: str) -> Iterator[OsFileSystem]:
+    """Creates a directory under another name. Renames it at the end, or removes it."""
+    path = f"{directory}.unfinished"
+    for name in (directory, path):
+        if os.path.lexists(name):
+            raise Failure(f"{name} exists; remove it or choose another name")
+    files = OsFileSystem(path)
+    try:
+        yield files
+        os.rename(path, directory)
+    except BaseException:
+        shutil.rmtree(path, ignore_errors=True)
+        raise
+    sync_directory(os.path.dirname(files.directory))
 
 
 def run_dump(options: argparse.Namespace) -> Iterator[Line]:
@@ -37,12 +166,15 @@ def run_dump(options: argparse.Namespace) -> Iterator[Line]:
     """
     damaged = []
     for path in options.file:
-        files, name = open_file(path, FileKind.SEGMENT)
-        data = files.read(name)
-        if decode_segment_header(bytes(data[:HEADER_BYTES]), name) is None:
+        directory, name = os.path.split(path)
+        if is_archived(name):
+            file = SegmentFile(open_directory(directory or "."), name)
+        else:
+            file = SegmentFile(*open_file(path, FileKind.SEGMENT))
+        if file.header() is None:
             yield Line(f"{name}: preallocated, not used yet", {"file": name, "batches": 0})
             continue
-        reader = SegmentReader(data, name)
+        reader = SegmentReader(file.read(), name)
         yield from segment_lines(reader)
         if reader.damage:
             damaged.append(f"{path}: from byte {reader.end_position} on: {reader.damage}")

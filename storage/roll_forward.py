@@ -1,0 +1,335 @@
+"""Point-in-time recovery: continues a copy of a data directory with later log segments.
+
+The segments come from archives (wal/archive.py) and from data directories. They are copied into
+the new directory one by one, and an engine flushes them as it would after a crash. So the result
+is a state that the server once had, with the same log offsets, and can itself be continued later.
+
+A log has no id. These rules keep the segments of different servers, or of two servers that were
+started on copies of one directory, from being mixed:
+
+* The last segment of the copy must be among the later segments, with the same salt.
+* Of two files with one segment number, the records of one must be a prefix of the other's.
+* Each segment must begin where the previous one ends.
+
+Nothing here works for replicated partitions, because their snapshots are not in the log.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import zlib
+from typing import TYPE_CHECKING, Final
+
+import trio
+from attrs import frozen
+
+from storage.batch_format import decode_batch
+from storage.blocking import run_inline
+from storage.engine import Engine
+from storage.errors import CorruptionError, RollForwardError
+from storage.filenames import FileKind, parse_name, segment_name
+from storage.group_logs import has_entries
+from storage.manifest.log import open_manifest
+from storage.options import StorageOptions
+from storage.records import version_of
+from storage.wal.format import HEADER_BYTES, SegmentHeader, decode_header
+from storage.wal.log_state import LogState, log_state
+from storage.wal.reader import SegmentReader
+from storage.wal.recovery import LogReader
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from storage.files import FileSystem
+    from storage.read_view import Entry
+
+_ARCHIVED: Final = re.compile(r"(segment_\d{10,})_\d{8}T\d{6}Z\.wal\.gz")
+_GZIP_WINDOW_BITS: Final = 31
+#: This many compressed bytes contain the header of a segment.
+_COMPRESSED_HEAD_BYTES: Final = 1 << 17
+_COPY_BYTES: Final = 1 << 22
+_VERSION_COUNTER_BITS: Final = 16
+
+
+@frozen
+class LoggedBatch:
+    """A record of the log. `time_ms` is the Unix time of its newest version."""
+
+    segment: SegmentReader
+    end_offset: int
+    time_ms: int
+    entries: Sequence[Entry]
+
+
+@frozen
+class SegmentFile:
+    """A log segment in a data directory, or its compressed copy in an archive."""
+
+    files: FileSystem
+    name: str
+
+    @property
+    def path(self) -> str:
+        return os.path.join(self.files.directory, self.name)
+
+    def header(self) -> SegmentHeader | None:
+        """Returns None if the segment was preallocated, but never used."""
+        found = decode_header(self.read(HEADER_BYTES), self.path)
+        return found and found[0]
+
+    def read(self, length: int = -1) -> bytes:
+        """Returns the uncompressed segment, or the first `length` bytes of it.
+
+        Raises:
+            CorruptionError: a compressed copy is damaged or truncated.
+        """
+        if not is_archived(self.name):
+            return self.files.read(self.name, 0, length)
+        stream = zlib.decompressobj(_GZIP_WINDOW_BITS)
+        packed = self.files.read(self.name, 0, _COMPRESSED_HEAD_BYTES if length > 0 else -1)
+        try:
+            data = stream.decompress(packed, max(length, 0))
+        except zlib.error as error:
+            raise CorruptionError(self.path, None, str(error)) from None
+        if not stream.eof and len(data) != length:
+            raise CorruptionError(self.path, None, "the file is truncated")
+        return data
+
+
+def is_archived(name: str) -> bool:
+    """Returns whether this is the name of a segment in an archive."""
+    return _ARCHIVED.fullmatch(name) is not None
+
+
+class GatheredLog:
+    """The segments of several directories as one log. It holds one segment in memory at a time.
+
+    Args:
+        first_number: earlier segments are ignored.
+
+    Attributes:
+        headers: by segment number.
+
+    Raises:
+        RollForwardError: two files have the same segment number, but different headers.
+        CorruptionError, FormatVersionError, OSError: a header cannot be read.
+    """
+
+    def __init__(self, directories: Sequence[FileSystem], first_number: int = 1) -> None:
+        self.headers: dict[int, SegmentHeader] = {}
+        self._copies: dict[str, list[SegmentFile]] = {}
+        for files in directories:
+            for name in files.names():
+                archived = _ARCHIVED.fullmatch(name)
+                kind, number = parse_name(f"{archived[1]}.wal" if archived else name) or (None, 0)
+                if kind is FileKind.SEGMENT and number >= first_number:
+                    self._add(SegmentFile(files, name), number)
+
+    def _add(self, file: SegmentFile, number: int) -> None:
+        header = file.header()
+        if header is None:
+            return
+        copies = self._copies.setdefault(segment_name(number), [])
+        if self.headers.setdefault(number, header) != header:
+            raise _conflict(copies[0], file)
+        copies.append(file)
+
+    def names(self) -> list[str]:
+        return sorted(self._copies)
+
+    def read(self, name: str, offset: int = 0, length: int = -1) -> bytes:
+        """Like `FileSystem.read`. Of several copies, it reads the one with the most records."""
+        copies = self._copies[name]
+        if length >= 0:
+            return max(
+                [copy.read(offset + length)[offset:] for copy in copies], key=_durable_offset
+            )
+        best, data = copies[0], copies[0].read()
+        for copy in copies[1:]:
+            other = copy.read()
+            ours, theirs = _records(data, best.path), _records(other, copy.path)
+            if not (ours.startswith(theirs) or theirs.startswith(ours)):
+                raise _conflict(best, copy)
+            if len(theirs) > len(ours):
+                best, data = copy, other
+        return data[offset:]
+
+    def batches(self, start: LogState | None = None) -> Iterator[LoggedBatch]:
+        """Yields the records from `start` on, by default from the first segment.
+
+        Raises:
+            RollForwardError: the log has a gap, two copies differ, or it is a cluster node's.
+            CorruptionError, FormatVersionError, OSError: a segment cannot be read.
+        """
+        if start is None:
+            first = min(self.headers, default=1)
+            start = LogState(first, self.headers[first].base_offset if self.headers else 0)
+        reader = LogReader(self, start)
+        last = start.first_number - 1
+        try:
+            for segment in reader.segments():
+                for payload in segment.payloads():
+                    yield _logged_batch(segment, payload)
+                last = segment.header.number
+        except CorruptionError:
+            if last + 1 not in self.headers:  # a file is missing, not damaged
+                self._check_end(last, reader.end_offset)
+            raise
+        self._check_end(last, reader.end_offset)
+
+    def _check_end(self, last: int, end_offset: int) -> None:
+        """Fails if a segment begins after the end of the records that could be read."""
+        later = [n for n, header in self.headers.items() if header.base_offset > end_offset]
+        if later:
+            raise RollForwardError(
+                f"the log has a gap: no file has the writes between offset {end_offset}, where "
+                f"segment {last} ends, and segment {min(later)}"
+            )
+
+
+def roll_forward(
+    base: FileSystem | None,
+    logs: Sequence[FileSystem],
+    target: FileSystem,
+    is_too_late: Callable[[LoggedBatch], bool] | None = None,
+) -> Iterator[LoggedBatch]:
+    """Builds a data directory from a copy and later segments; yields the last batch of each.
+
+    It changes only `target`, which must be empty. All its files are durable when the iteration
+    ends. Otherwise it must be discarded. Do not call it in a Trio task.
+
+    Args:
+        base: the copy. Without one, `logs` must begin with the first segment of the server.
+        logs: archives and data directories.
+        is_too_late: the first batch for which it is true is left out, and all after it.
+
+    Raises:
+        RollForwardError: the segments do not continue the copy, or no batch is too late.
+        CorruptionError, FormatVersionError, OSError: a file cannot be read or written.
+    """
+    start, base_end = (LogState(), 0) if base is None else _log_of_copy(base, logs)
+    log = GatheredLog(logs if base is None else [base, *logs], start.first_number)
+    if base is None:
+        if 1 not in log.headers:
+            raise RollForwardError("the log lacks segment 1, so a copy of the directory is needed")
+        trio.run(_flush, target, 0)  # creates the manifest
+    else:
+        _copy_tables(base, target)
+    last: LoggedBatch | None = None
+    is_reached = is_too_late is None
+    for batch in log.batches(start):
+        if is_too_late is not None and is_too_late(batch):
+            is_reached = True
+            break
+        if last is not None and batch.segment is not last.segment:
+            _write_segment(target, last)
+            if last.end_offset >= base_end:  # until then, the manifest needs more segments
+                trio.run(_flush, target, last.segment.header.number)
+            yield last
+        last = batch
+    if not is_reached:
+        raise RollForwardError("the log ends before that point, so writes may be missing")
+    # The tables do not show the time of their last write. Only a later batch proves that they
+    # are old enough.
+    if last is None or last.end_offset <= base_end:
+        wanted = "" if is_too_late is None else " and before that point"
+        raise RollForwardError(f"the log has no write that was made after the copy{wanted}")
+    # This segment is not flushed, because its salt links the result to later segments.
+    _write_segment(target, last)
+    yield last
+
+
+def _logged_batch(segment: SegmentReader, payload: bytes) -> LoggedBatch:
+    if has_entries(payload):
+        raise RollForwardError(f"{segment.name} is from a cluster node, not from a single server")
+    entries = decode_batch(payload)[1].entries
+    version = max([version_of(record) for _, record in entries], default=0)
+    return LoggedBatch(segment, segment.end_offset, version >> _VERSION_COUNTER_BITS, entries)
+
+
+def _log_of_copy(base: FileSystem, logs: Sequence[FileSystem]) -> tuple[LogState, int]:
+    """Returns where the log of the copy begins and ends, if `logs` have its last segment."""
+    manifest = open_manifest(base)
+    start = log_state(manifest.state)
+    manifest.close()
+    reader, last = LogReader(base, start), None
+    for segment in reader.segments():
+        last = segment.header
+        for _ in segment.payloads():
+            pass
+    if last is None or last.number not in GatheredLog(logs, last.number).headers:
+        number = start.first_number if last is None else last.number
+        raise RollForwardError(
+            f"the copy ends in segment {number}, which the log lacks. The copy is too old or too "
+            "new for it, or from another server"
+        )
+    return start, reader.end_offset
+
+
+def _copy_tables(base: FileSystem, target: FileSystem) -> None:
+    """Copies all files except for the log, the lock and temporary files."""
+    for name in base.names():
+        kind, _ = parse_name(name) or (None, 0)
+        if kind in (FileKind.SEGMENT, FileKind.LOCK, FileKind.TEMPORARY):
+            continue
+        file = target.create(name)
+        try:
+            for offset in range(0, base.size(name), _COPY_BYTES):
+                file.append(base.read(name, offset, _COPY_BYTES))
+            file.sync()
+        finally:
+            file.close()
+
+
+def _write_segment(target: FileSystem, last: LoggedBatch) -> None:
+    """Writes a segment up to this batch."""
+    file = target.create(last.segment.name)
+    try:
+        header = last.segment.header.encode(last.end_offset)
+        file.append_parts([header, last.segment.records(last.end_offset)])
+        file.sync()
+    finally:
+        file.close()
+    target.sync_dir()
+
+
+async def _flush(target: FileSystem, last_number: int) -> None:
+    """Turns the segments into tables, and runs the compactions that are due."""
+    options = StorageOptions(
+        target.directory, memtable_size_mb=1, workers=0, compaction_throughput_mb=0
+    )
+    # At time 0 no key has expired. A later segment may remove its expiry.
+    engine = Engine(options, target, run_blocking=run_inline, unix_ms=lambda: 0)
+    async with engine.maintenance() as compactor:
+        is_busy = True
+        while is_busy:
+            await engine.background_step()
+            is_busy = await compactor.step() or bool(engine.store.seals)
+            statistics = engine.statistics()
+            if statistics.flush_failures or statistics.compaction_failures:
+                raise RollForwardError(f"a table could not be written in {target.directory}")
+    for name in target.names():
+        kind, number = parse_name(name) or (None, 0)
+        if kind is FileKind.SEGMENT and number > last_number:
+            target.unlink(name)  # the engine has started it, with a salt of its own
+
+
+def _records(data: bytes, path: str) -> bytes:
+    """Returns the bytes of the valid records of a segment."""
+    reader = SegmentReader(data, path)
+    for _ in reader.payloads():
+        pass
+    return reader.records(reader.end_offset)
+
+
+def _durable_offset(head: bytes) -> int:
+    found = decode_header(head, "")
+    return found[1] if found else 0
+
+
+def _conflict(first: SegmentFile, second: SegmentFile) -> RollForwardError:
+    return RollForwardError(
+        f"{first.path} and {second.path} are the same segment of different histories. Give only "
+        "the files of one server, and none that it has written after an earlier recovery"
+    )

@@ -1,0 +1,229 @@
+"""Point-in-time recovery gives a state that the server once had, or fails."""
+
+from __future__ import annotations
+
+import errno
+import gzip
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+
+from storage.blocking import run_inline
+from storage.engine import Engine
+from storage.errors import CorruptionError, RollForwardError, StorageError, WriteRefusedError
+from storage.files import FileSystem
+from storage.keys import SYSTEM_PREFIX, metadata_key
+from storage.options import StorageOptions
+from storage.os_files import OsFileSystem
+from storage.records import WriteBatch, encode_string, encode_tombstone, is_tombstone, version_of
+from storage.roll_forward import roll_forward
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.effort import effort
+from tests.harness.failing_files import FailWhile, fail_at
+
+State = dict[bytes, bytes]
+NEWEST = metadata_key(0, b"newest")
+
+
+def contents(files: CrashableFileSystem) -> State:
+    """Returns the live records of a directory after a power failure."""
+    disk = files.crash_clone(Random(0), "dropped")
+    engine = Engine(StorageOptions("sim", memtable_size_mb=1, workers=0), disk)
+    engine.open()
+    return {k: v for k, v in engine.store.scan(b"", SYSTEM_PREFIX) if not is_tombstone(v)}
+
+
+class Server:
+    """An engine with an archive. Each batch has a millisecond of its own.
+
+    Attributes:
+        states: the data after each batch that no crash has removed, by its time.
+    """
+
+    def __init__(self, archive: Path, seed: int = 0) -> None:
+        self.rng = Random(seed)
+        self.archive = OsFileSystem(str(archive))
+        self.now_ms = 1000
+        self.states: dict[int, State] = {0: {}}
+        self.start(CrashableFileSystem())
+
+    def start(self, files: CrashableFileSystem) -> None:
+        options = StorageOptions(
+            "sim", workers=0, wal_archive_dir=self.archive.directory, segment_bytes_override=8192
+        )
+        self.files = files
+        self.engine = Engine(
+            options, files, run_blocking=run_inline, salt=lambda: self.rng.getrandbits(64),
+            unix_ms=lambda: self.now_ms * 1000,
+        )  # fmt: skip
+        self.engine.open()
+        record = self.engine.store.get(NEWEST)
+        newest_ms = 0 if record is None else version_of(record) >> 16
+        self.states = {at: state for at, state in self.states.items() if at <= newest_ms}
+        self.work()
+
+    def work(self) -> None:
+        trio.run(self.engine.background_step)
+
+    def write(self, batches: int = 1) -> None:
+        for _ in range(batches):
+            self.now_ms += 1
+            version, batch = self.now_ms << 16, WriteBatch()
+            for number in self.rng.sample(range(200), 3):
+                value = encode_string(version, self.rng.randbytes(self.rng.randrange(300)))
+                record = value if self.rng.random() < 0.8 else encode_tombstone(version)
+                batch.put(metadata_key(0, b"%d" % number), record)
+            batch.put(NEWEST, encode_string(version, b""))
+            state = self.states[max(self.states)] | dict(batch.entries)
+            self.engine.store.commit(batch)
+            self.states[self.now_ms] = {k: v for k, v in state.items() if not is_tombstone(v)}
+
+    def run(self, rounds: int) -> None:
+        for _ in range(rounds):
+            self.write(self.rng.randrange(1, 12))
+            self.work()
+
+    def fail_one_sync(self) -> None:
+        """Makes the engine write its unsynced records again, to a new segment."""
+        fault = FailWhile(errno.EIO, lambda call, name: call == "sync" and not fault.failures)
+        self.files.on_call = fault
+        with suppress(WriteRefusedError):
+            trio.run(self.engine.sync)
+        self.files.on_call = None
+        self.work()
+        trio.run(self.engine.sync)
+
+    def copy(self) -> CrashableFileSystem:
+        trio.run(self.engine.sync)
+        return self.files.process_clone()
+
+    def restore(
+        self, base: FileSystem | None, until_ms: int | None = None
+    ) -> tuple[CrashableFileSystem, int]:
+        target = CrashableFileSystem()
+        is_too_late = None if until_ms is None else lambda batch: batch.time_ms >= until_ms
+        *_, last = roll_forward(base, [self.archive, self.files], target, is_too_late)
+        return target, last.time_ms
+
+    def archived(self, number: int) -> Path:
+        (path,) = Path(self.archive.directory).glob(f"segment_{number:010d}_*")
+        return path
+
+
+# In history 18, a failed sync supersedes the whole first segment.
+@pytest.mark.parametrize("seed", effort([0, 1, 18], list(range(100))))
+def test_any_time_is_restored_across_crashes_and_failed_syncs(tmp_path: Path, seed: int) -> None:
+    server = Server(tmp_path, seed)
+    rng = server.rng
+    copies: list[tuple[int, FileSystem | None]] = [(0, None)]
+    for _ in range(12):
+        server.run(rng.randrange(1, 4))
+        server.write(rng.randrange(3))
+        event = rng.choice(["copy", "power", "kill", "sync", "flush"])
+        if event == "copy":
+            copies.append((max(server.states), server.copy()))
+        elif event == "power":
+            server.start(server.files.crash_clone(rng, rng.choice(["dropped", "torn"])))
+        elif event == "kill":
+            server.start(server.files.process_clone())
+        elif event == "sync":
+            server.fail_one_sync()
+        else:
+            server.engine.store.seal_nowait()
+    server.run(4)
+    for copied_ms, base in copies:
+        *times, end_ms = [at for at in server.states if at > copied_ms]
+        wanted_ms = rng.choice(times)
+        restored, last_ms = server.restore(base, wanted_ms + 1)
+        assert (last_ms, contents(restored)) == (wanted_ms, server.states[wanted_ms])
+        again, last_ms = server.restore(restored)
+        assert (last_ms, contents(again)) == (end_ms, server.states[end_ms])
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Server:
+    server = Server(tmp_path / "archive")
+    server.run(15)
+    return server
+
+
+def test_archive_alone_gives_the_end_of_its_last_segment(server: Server) -> None:
+    target = CrashableFileSystem()
+    *_, last = roll_forward(None, [server.archive], target)
+    assert last.segment.header.number == len(server.archive.names())
+    assert contents(target) == server.states[last.time_ms]
+
+
+def test_gap_is_refused_but_times_before_it_are_restored(server: Server) -> None:
+    server.archived(3).unlink()
+    with pytest.raises(RollForwardError, match=r"gap.*segment 2 ends, and segment 4"):
+        server.restore(None)
+    assert contents(server.restore(None, 1004)[0]) == server.states[1003]
+    server.archived(1).unlink()
+    with pytest.raises(RollForwardError, match="lacks segment 1"):
+        server.restore(None)
+
+
+@pytest.mark.parametrize("damage", ["bit", "cut", "record"])
+def test_damaged_segment_is_refused(server: Server, damage: str) -> None:
+    path = server.archived(2)
+    packed, plain = bytearray(path.read_bytes()), bytearray(gzip.decompress(path.read_bytes()))
+    packed[len(packed) // 2] ^= 1
+    plain[1000] ^= 1
+    damaged = {"bit": packed, "cut": path.read_bytes()[:-3], "record": gzip.compress(plain)}
+    path.write_bytes(damaged[damage])
+    with pytest.raises(CorruptionError, match="segment_0000000002"):
+        server.restore(None)
+
+
+def test_times_outside_the_log_are_refused(server: Server) -> None:
+    base, copied_ms = server.copy(), server.now_ms
+    server.run(5)
+    for until_ms in (copied_ms - 30, copied_ms + 1):
+        with pytest.raises(RollForwardError, match="no write that was made after the copy and"):
+            server.restore(base, until_ms)
+    with pytest.raises(RollForwardError, match="ends before that point"):
+        server.restore(base, server.now_ms + 1)
+
+
+def test_copy_of_another_server_is_refused(server: Server, tmp_path: Path) -> None:
+    other = Server(tmp_path / "other", seed=1)
+    other.run(5)
+    with pytest.raises(RollForwardError, match="different histories"):
+        server.restore(other.copy())
+    other.run(40)
+    with pytest.raises(RollForwardError, match="which the log lacks"):
+        server.restore(other.copy())
+
+
+def test_copy_that_has_taken_writes_of_its_own_is_refused(server: Server, tmp_path: Path) -> None:
+    server.engine.store.seal_nowait()
+    server.write()
+    twin = Server(tmp_path / "twin", seed=1)
+    twin.start(server.copy())
+    twin.write()
+    assert twin.engine.store.log.last_number == server.engine.store.log.last_number
+    server.run(5)
+    with pytest.raises(RollForwardError, match="different histories"):
+        server.restore(twin.copy())
+
+
+def test_error_at_any_write_fails_or_changes_nothing(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    server.run(2)
+    base = server.copy()
+    server.run(5)
+    calls, failures = server.restore(base)[0].calls, 0
+    for number in range(1, calls, effort(5, 1)):
+        target = CrashableFileSystem()
+        target.on_call = fail_at(number, errno.EIO)
+        try:
+            list(roll_forward(base, [server.archive, server.files], target))
+        except (StorageError, OSError):
+            failures += 1
+        else:
+            assert contents(target) == server.states[server.now_ms], number
+    assert failures
