@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -27,7 +28,7 @@ from attrs import evolve
 from storage.compaction import condensing, pressure, seal_groups
 from storage.compaction.flush import flush_memtables
 from storage.compaction.job import FlushJob, JobResult, SegmentInput
-from storage.errors import CorruptionError, StorageError
+from storage.errors import CorruptionError, StorageError, WriteRefusedError
 from storage.manifest.edit import AddedTable, VersionEdit
 from storage.memtable import SYSTEM_SHARD
 from storage.table_set import encode_system_records
@@ -225,10 +226,17 @@ class Flusher:
 
         With replication, a segment may contain entries that are not applied yet. The next segment
         repeats them, so the log is synced first.
+
+        It is also synced for an archive. Recovery ignores a flushed segment, so one that a power
+        failure has torn would be archived as it is.
         """
         store = self._store
         if not store.group_logs.is_used:
-            return store.seals
+            seals = list(store.seals)
+            if store.options.wal_archive_dir and store.log.has_sealed_unsynced():
+                with suppress(WriteRefusedError):  # the flush may free space that the log needs
+                    await self._sync()
+            return [seal for seal in seals if seal in store.seals]
         seals = list(store.seals)
         await self._sync()
         if store.log.writer is None:

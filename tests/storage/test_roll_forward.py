@@ -14,6 +14,7 @@ import trio
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.errors import CorruptionError, RollForwardError, StorageError, WriteRefusedError
+from storage.filenames import segment_name, temporary_name
 from storage.files import FileSystem
 from storage.keys import SYSTEM_PREFIX, metadata_key
 from storage.options import StorageOptions
@@ -155,6 +156,20 @@ def test_archive_alone_gives_the_end_of_its_last_segment(server: Server) -> None
     *_, last = roll_forward(None, [server.archive], target)
     assert last.segment.header.number == len(server.archive.names())
     assert contents(target) == server.states[last.time_ms]
+
+
+def test_power_failure_between_flush_and_archiving_leaves_no_gap(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    server.write(3)
+    server.engine.store.seal_nowait()
+    obstacle = tmp_path / temporary_name(segment_name(1))
+    obstacle.mkdir()
+    server.work()
+    obstacle.rmdir()
+    assert not server.engine.store.seals
+    server.start(server.files.crash_clone(Random(0), "dropped"))
+    server.run(1)
+    assert contents(server.restore(None)[0]) == server.states[server.now_ms]
 
 
 def test_gap_is_refused_but_times_before_it_are_restored(server: Server) -> None:
