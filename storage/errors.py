@@ -9,6 +9,7 @@ StorageError
 │  └─ DiskFullError       the operator must free disk space
 ├─ UncertainWriteError    a failed append could not be undone, so the next start may find it
 ├─ RollForwardError       log segments cannot bring a copy of a directory to the wanted time
+│  └─ LogGapError         no file has a part of the log
 ├─ WorkerError            a flush or compaction failed in its worker
 └─ OptionError            an option has an invalid value
 
@@ -101,6 +102,10 @@ class UncertainWriteError(StorageError):
 
 class RollForwardError(StorageError):
     """Point-in-time recovery is impossible with these files. The argument is for users."""
+
+
+class LogGapError(RollForwardError):
+    """No file has a part of the log."""
 
 
 class WorkerError(StorageError):

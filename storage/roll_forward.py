@@ -9,7 +9,10 @@ started on copies of one directory, from being mixed:
 
 * The last segment of the copy must be among the later segments, with the same salt.
 * Of two files with one segment number, the records of one must be a prefix of the other's.
-* Each segment must begin where the previous one ends.
+* Each segment must begin where the previous one ends. It may supersede only records that were not
+  durable.
+* The log must contain the system records that the manifest of a data directory has. Their versions
+  differ between servers, even if the offsets are the same.
 
 Nothing here works for replicated partitions, because their snapshots are not in the log.
 """
@@ -19,6 +22,7 @@ from __future__ import annotations
 import os
 import re
 import zlib
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -27,20 +31,22 @@ from attrs import frozen
 from storage.batch_format import decode_batch
 from storage.blocking import run_inline
 from storage.engine import Engine
-from storage.errors import CorruptionError, RollForwardError
-from storage.filenames import FileKind, parse_name, segment_name
+from storage.errors import CorruptionError, LogGapError, RollForwardError
+from storage.filenames import CURRENT, FileKind, parse_name, segment_name
 from storage.group_logs import has_entries
-from storage.manifest.log import open_manifest
+from storage.manifest.log import ManifestState, read_manifest
 from storage.options import StorageOptions
 from storage.records import version_of
+from storage.table_set import decode_system_records
 from storage.wal.format import HEADER_BYTES, SegmentHeader, decode_header
 from storage.wal.log_state import LogState, log_state
 from storage.wal.reader import SegmentReader
 from storage.wal.recovery import LogReader
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
+    from storage.blocking import Result
     from storage.files import FileSystem
     from storage.read_view import Entry
 
@@ -103,7 +109,7 @@ def is_archived(name: str) -> bool:
 
 
 class GatheredLog:
-    """The segments of several directories as one log. It holds one segment in memory at a time.
+    """The segments of several directories as one log.
 
     Args:
         first_number: earlier segments are ignored.
@@ -132,8 +138,18 @@ class GatheredLog:
             return
         copies = self._copies.setdefault(segment_name(number), [])
         if self.headers.setdefault(number, header) != header:
-            raise _conflict(copies[0], file)
+            raise _conflict(copies[0].path, file.path)
         copies.append(file)
+
+    def check_superseded(self) -> None:
+        """Raises RollForwardError if a segment would supersede durable records."""
+        durable, path = 0, ""
+        for number, header in sorted(self.headers.items()):
+            copies = self._copies[segment_name(number)]
+            if header.base_offset < durable:
+                raise _conflict(path, copies[0].path)
+            marks = [(_durable_offset(copy.read(HEADER_BYTES)), copy.path) for copy in copies]
+            durable, path = max((durable, path), *marks)
 
     def names(self) -> list[str]:
         return sorted(self._copies)
@@ -150,21 +166,18 @@ class GatheredLog:
             other = copy.read()
             ours, theirs = _records(data, best.path), _records(other, copy.path)
             if not (ours.startswith(theirs) or theirs.startswith(ours)):
-                raise _conflict(best, copy)
+                raise _conflict(best.path, copy.path)
             if len(theirs) > len(ours):
                 best, data = copy, other
         return data[offset:]
 
-    def batches(self, start: LogState | None = None) -> Iterator[LoggedBatch]:
-        """Yields the records from `start` on, by default from the first segment.
+    def batches(self, start: LogState) -> Iterator[LoggedBatch]:
+        """Yields the records from `start` on.
 
         Raises:
             RollForwardError: the log has a gap, two copies differ, or it is a cluster node's.
             CorruptionError, FormatVersionError, OSError: a segment cannot be read.
         """
-        if start is None:
-            first = min(self.headers, default=1)
-            start = LogState(first, self.headers[first].base_offset if self.headers else 0)
         reader = LogReader(self, start)
         last = start.first_number - 1
         try:
@@ -182,7 +195,7 @@ class GatheredLog:
         """Fails if a segment begins after the end of the records that could be read."""
         later = [n for n, header in self.headers.items() if header.base_offset > end_offset]
         if later:
-            raise RollForwardError(
+            raise LogGapError(
                 f"the log has a gap: no file has the writes between offset {end_offset}, where "
                 f"segment {last} ends, and segment {min(later)}"
             )
@@ -208,14 +221,20 @@ def roll_forward(
         RollForwardError: the segments do not continue the copy, or no batch is too late.
         CorruptionError, FormatVersionError, OSError: a file cannot be read or written.
     """
-    start, base_end = (LogState(), 0) if base is None else _log_of_copy(base, logs)
-    log = GatheredLog(logs if base is None else [base, *logs], start.first_number)
+    copied = None if base is None else read_manifest(base)
+    start = LogState() if copied is None else log_state(copied)
+    manifests = _Manifests(logs, copied)  # first, because the log of a running server grows
+    log, base_end = GatheredLog(logs, start.first_number), 0
+    # Without the copy, since an earlier recovery may have made superseded records durable.
+    log.check_superseded()
     if base is None:
         if 1 not in log.headers:
             raise RollForwardError("the log lacks segment 1, so a copy of the directory is needed")
         trio.run(_flush, target, 0)  # creates the manifest
     else:
-        _copy_tables(base, target)
+        base_end = _end_of_copy(base, start, log)
+        log = GatheredLog([base, *logs], start.first_number)
+        _copy_tables(base, target, [log.headers[listed.number] for listed in start.segments])
     last: LoggedBatch | None = None
     is_reached = is_too_late is None
     for batch in log.batches(start):
@@ -228,6 +247,7 @@ def roll_forward(
                 trio.run(_flush, target, last.segment.header.number)
             yield last
         last = batch
+        manifests.note(batch)
     if not is_reached:
         raise RollForwardError("the log ends before that point, so writes may be missing")
     # The tables do not show the time of their last write. Only a later batch proves that they
@@ -235,9 +255,45 @@ def roll_forward(
     if last is None or last.end_offset <= base_end:
         wanted = "" if is_too_late is None else " and before that point"
         raise RollForwardError(f"the log has no write that was made after the copy{wanted}")
+    manifests.check(last.end_offset, is_complete=is_too_late is None)
     # This segment is not flushed, because its salt links the result to later segments.
     _write_segment(target, last)
     yield last
+
+
+class _Manifests:
+    """Compares a log with the manifests of the data directories that it comes from."""
+
+    def __init__(self, logs: Sequence[FileSystem], copied: ManifestState | None) -> None:
+        self._logs: dict[str, LogState] = {}
+        #: Flushed system records that the log has not shown yet, with their directory.
+        self._unseen: dict[Entry, str] = {}
+        start = LogState() if copied is None else log_state(copied)
+        known = {} if copied is None else decode_system_records(copied.values)
+        for files in [files for files in logs if files.exists(CURRENT)]:
+            with suppress(CorruptionError, OSError):  # that may be the reason for the recovery
+                state = read_manifest(files)
+                log = self._logs[files.directory] = log_state(state)
+                if log.base_offset >= start.base_offset:
+                    records = decode_system_records(state.values).items() - known.items()
+                    self._unseen |= dict.fromkeys(records, files.directory)
+
+    def note(self, batch: LoggedBatch) -> None:
+        if self._unseen:
+            for entry in batch.entries:
+                self._unseen.pop(entry, None)
+
+    def check(self, end_offset: int, *, is_complete: bool) -> None:
+        """Raises RollForwardError if a manifest contradicts the batches up to this offset."""
+        for directory in self._unseen.values():
+            if self._logs[directory].base_offset < end_offset:
+                raise _conflict(directory, "the log before it")
+        for directory, log in self._logs.items():
+            if is_complete and log.durable_offset > end_offset:
+                raise RollForwardError(
+                    f"the newest segment is missing or damaged: the log ends at offset "
+                    f"{end_offset}, but {directory} had writes up to offset {log.durable_offset}"
+                )
 
 
 def _logged_batch(segment: SegmentReader, payload: bytes) -> LoggedBatch:
@@ -248,50 +304,48 @@ def _logged_batch(segment: SegmentReader, payload: bytes) -> LoggedBatch:
     return LoggedBatch(segment, segment.end_offset, version >> _VERSION_COUNTER_BITS, entries)
 
 
-def _log_of_copy(base: FileSystem, logs: Sequence[FileSystem]) -> tuple[LogState, int]:
-    """Returns where the log of the copy begins and ends, if `logs` have its last segment."""
-    manifest = open_manifest(base)
-    start = log_state(manifest.state)
-    manifest.close()
+def _end_of_copy(base: FileSystem, start: LogState, log: GatheredLog) -> int:
+    """Returns the offset at which the copy ends, if `log` has its last segment."""
     reader, last = LogReader(base, start), None
     for segment in reader.segments():
         last = segment.header
         for _ in segment.payloads():
             pass
-    if last is None or last.number not in GatheredLog(logs, last.number).headers:
+    if last is None or last.number not in log.headers:
         number = start.first_number if last is None else last.number
         raise RollForwardError(
             f"the copy ends in segment {number}, which the log lacks. The copy is too old or too "
             "new for it, or from another server"
         )
-    return start, reader.end_offset
+    return reader.end_offset
 
 
-def _copy_tables(base: FileSystem, target: FileSystem) -> None:
-    """Copies all files except for the log, the lock and temporary files."""
+def _copy_tables(base: FileSystem, target: FileSystem, listed: Iterable[SegmentHeader]) -> None:
+    """Copies all files except for the records of the log, the lock and temporary files."""
+    for header in listed:  # the manifest needs these segments, even if they have no records
+        _write_file(target, segment_name(header.number), [header.encode(header.base_offset)])
     for name in base.names():
         kind, _ = parse_name(name) or (None, 0)
-        if kind in (FileKind.SEGMENT, FileKind.LOCK, FileKind.TEMPORARY):
-            continue
-        file = target.create(name)
-        try:
-            for offset in range(0, base.size(name), _COPY_BYTES):
-                file.append(base.read(name, offset, _COPY_BYTES))
-            file.sync()
-        finally:
-            file.close()
+        if kind not in (FileKind.SEGMENT, FileKind.LOCK, FileKind.TEMPORARY):
+            offsets = range(0, base.size(name), _COPY_BYTES)
+            _write_file(target, name, (base.read(name, at, _COPY_BYTES) for at in offsets))
 
 
 def _write_segment(target: FileSystem, last: LoggedBatch) -> None:
     """Writes a segment up to this batch."""
-    file = target.create(last.segment.name)
+    segment, end = last.segment, last.end_offset
+    _write_file(target, segment.name, [segment.header.encode(end), segment.records(end)])
+    target.sync_dir()
+
+
+def _write_file(target: FileSystem, name: str, parts: Iterable[bytes]) -> None:
+    file = target.create(name)
     try:
-        header = last.segment.header.encode(last.end_offset)
-        file.append_parts([header, last.segment.records(last.end_offset)])
+        for part in parts:
+            file.append(part)
         file.sync()
     finally:
         file.close()
-    target.sync_dir()
 
 
 async def _flush(target: FileSystem, last_number: int) -> None:
@@ -300,7 +354,7 @@ async def _flush(target: FileSystem, last_number: int) -> None:
         target.directory, memtable_size_mb=1, workers=0, compaction_throughput_mb=0
     )
     # At time 0 no key has expired. A later segment may remove its expiry.
-    engine = Engine(options, target, run_blocking=run_inline, unix_ms=lambda: 0)
+    engine = Engine(options, target, run_blocking=_run_once, unix_ms=lambda: 0)
     async with engine.maintenance() as compactor:
         is_busy = True
         while is_busy:
@@ -313,6 +367,14 @@ async def _flush(target: FileSystem, last_number: int) -> None:
         kind, number = parse_name(name) or (None, 0)
         if kind is FileKind.SEGMENT and number > last_number:
             target.unlink(name)  # the engine has started it, with a salt of its own
+
+
+async def _run_once(function: Callable[..., Result], *arguments: object) -> Result:
+    """A `BlockingRunner` for an engine that must not retry, as it would on a full disk."""
+    try:
+        return await run_inline(function, *arguments)
+    except OSError as error:
+        raise RollForwardError(f"the new directory could not be written: {error}") from error
 
 
 def _records(data: bytes, path: str) -> bytes:
@@ -328,8 +390,8 @@ def _durable_offset(head: bytes) -> int:
     return found[1] if found else 0
 
 
-def _conflict(first: SegmentFile, second: SegmentFile) -> RollForwardError:
+def _conflict(first: str, second: str) -> RollForwardError:
     return RollForwardError(
-        f"{first.path} and {second.path} are the same segment of different histories. Give only "
-        "the files of one server, and none that it has written after an earlier recovery"
+        f"{first} and {second} are from different histories. Give only the files of one server, "
+        "and none that it has written after an earlier recovery"
     )

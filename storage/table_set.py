@@ -51,6 +51,15 @@ def encode_system_records(records: Mapping[bytes, bytes]) -> dict[str, bytes]:
     return {_SYSTEM_RECORD + key[2:].decode("ascii"): record for key, record in records.items()}
 
 
+def decode_system_records(values: Mapping[str, bytes]) -> dict[bytes, bytes]:
+    """Returns the system records among the values of a manifest."""
+    return {
+        system_key(name.removeprefix(_SYSTEM_RECORD)): record
+        for name, record in values.items()
+        if name.startswith(_SYSTEM_RECORD)
+    }
+
+
 class TableSet:
     """All tables of one directory.
 
@@ -227,11 +236,7 @@ class TableSet:
 
     def system_records(self) -> dict[bytes, bytes]:
         """Returns the system records of all flushed memtables."""
-        return {
-            system_key(name.removeprefix(_SYSTEM_RECORD)): record
-            for name, record in self.state.values.items()
-            if name.startswith(_SYSTEM_RECORD)
-        }
+        return decode_system_records(self.state.values)
 
     def bloom_counts(self, level: int) -> tuple[int, int]:
         """Returns (negatives, false positives) of a level's Bloom filters since the start."""

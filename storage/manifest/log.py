@@ -247,7 +247,14 @@ class ManifestLog:
                     self._files.unlink(name)
 
 
-def open_manifest(files: FileSystem, *, rotate_bytes: int = ROTATE_BYTES) -> ManifestLog:
+def read_manifest(files: FileSystem) -> ManifestState:
+    """Like `open_manifest`, but only returns the state. The directory may be read-only."""
+    return open_manifest(files, is_read_only=True).state
+
+
+def open_manifest(
+    files: FileSystem, *, rotate_bytes: int = ROTATE_BYTES, is_read_only: bool = False
+) -> ManifestLog:
     """Replays the manifest that CURRENT names. The state of a new directory is empty.
 
     Writes nothing. After a torn write, the first append starts a new file. Call `settle` before
@@ -279,7 +286,7 @@ def open_manifest(files: FileSystem, *, rotate_bytes: int = ROTATE_BYTES) -> Man
         raise CorruptionError(name, end, detail)
     log = ManifestLog(files, state, rotate_bytes=rotate_bytes)
     log._number, log._last_record_at = number, start
-    if end == len(data):
+    if end == len(data) and not is_read_only:
         log._file = files.open_append(name)
         log._seed, log._rotate_at = seed, max(rotate_bytes, end)
     return log

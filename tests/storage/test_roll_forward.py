@@ -13,10 +13,16 @@ import trio
 
 from storage.blocking import run_inline
 from storage.engine import Engine
-from storage.errors import CorruptionError, RollForwardError, StorageError, WriteRefusedError
+from storage.errors import (
+    CorruptionError,
+    RollForwardError,
+    StorageError,
+    UncertainWriteError,
+    WriteRefusedError,
+)
 from storage.filenames import segment_name, temporary_name
 from storage.files import FileSystem
-from storage.keys import SYSTEM_PREFIX, metadata_key
+from storage.keys import SYSTEM_PREFIX, metadata_key, system_key
 from storage.options import StorageOptions
 from storage.os_files import OsFileSystem
 from storage.records import WriteBatch, encode_string, encode_tombstone, is_tombstone, version_of
@@ -79,6 +85,8 @@ class Server:
                 batch.put(metadata_key(0, b"%d" % number), record)
             batch.put(NEWEST, encode_string(version, b""))
             state = self.states[max(self.states)] | dict(batch.entries)
+            if self.now_ms % 10 == 1:
+                batch.put(system_key("clock"), encode_string(version, b""))
             self.engine.store.commit(batch)
             self.states[self.now_ms] = {k: v for k, v in state.items() if not is_tombstone(v)}
 
@@ -172,6 +180,38 @@ def test_power_failure_between_flush_and_archiving_leaves_no_gap(tmp_path: Path)
     assert contents(server.restore(None)[0]) == server.states[server.now_ms]
 
 
+def test_copy_with_an_empty_segment_is_continued(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    fault = FailWhile(errno.EIO, lambda call, name: name == segment_name(1))
+    server.files.on_call = fault
+    with pytest.raises(UncertainWriteError):
+        server.write()
+    fault.active = False
+    server.engine.store.use_spare()
+    server.write()
+    base = server.copy()
+    server.write()
+    server.work()
+    assert contents(server.restore(base)[0]) == server.states[server.now_ms]
+
+
+def test_missing_newest_segment_is_refused(server: Server) -> None:
+    server.engine.store.seal_nowait()
+    server.write()
+    server.files = server.copy()
+    server.files.unlink(segment_name(server.engine.store.log.last_number))
+    with pytest.raises(RollForwardError, match="newest segment is missing"):
+        server.restore(None)
+
+
+def test_directory_with_a_lost_manifest_still_gives_its_segments(server: Server) -> None:
+    server.files = server.copy()
+    for name in server.files.names():
+        if name.startswith("MANIFEST"):
+            server.files.unlink(name)
+    assert contents(server.restore(None)[0]) == server.states[server.now_ms]
+
+
 def test_gap_is_refused_but_times_before_it_are_restored(server: Server) -> None:
     server.archived(3).unlink()
     with pytest.raises(RollForwardError, match=r"gap.*segment 2 ends, and segment 4"):
@@ -224,6 +264,44 @@ def test_copy_that_has_taken_writes_of_its_own_is_refused(server: Server, tmp_pa
     server.run(5)
     with pytest.raises(RollForwardError, match="different histories"):
         server.restore(twin.copy())
+
+
+def test_directory_of_another_server_with_matching_offsets_is_refused(
+    server: Server, tmp_path: Path
+) -> None:
+    other = Server(tmp_path / "other")
+    other.now_ms += 5000
+    other.run(15)
+    assert other.engine.appended_offset == server.engine.appended_offset
+    other.write()
+    server.files = other.files
+    with pytest.raises(RollForwardError, match="different histories"):
+        server.restore(None)
+
+
+def test_started_copy_does_not_supersede_durable_writes(server: Server) -> None:
+    server.engine.store.seal_nowait()
+    server.run(1)
+    twin = Server(Path(server.archive.directory).with_name("twin"), seed=1)
+    twin.archive = server.archive
+    twin.start(server.copy())
+    for _ in range(2):
+        twin.engine.store.seal_nowait()
+        twin.run(1)
+    server.write()
+    trio.run(server.engine.sync)
+    with pytest.raises(RollForwardError, match="different histories"):
+        server.restore(None)
+
+
+def test_full_disk_ends_the_recovery(server: Server) -> None:
+    """A server would retry the edit of its manifest forever."""
+    target = CrashableFileSystem()
+    target.on_call = FailWhile(
+        errno.ENOSPC, lambda call, name: "MANIFEST" in name and ".sst" in "".join(target.names())
+    )
+    with pytest.raises(RollForwardError):
+        list(roll_forward(None, [server.archive], target))
 
 
 def test_error_at_any_write_fails_or_changes_nothing(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from storage.entry_format import EntryKind, decode_effects, decode_header, decod
 from storage.errors import StorageError
 from storage.filenames import LOCK, FileKind, parse_name, table_name
 from storage.group_logs import has_entries
-from storage.manifest.log import ManifestState, open_manifest
+from storage.manifest.log import ManifestState, read_manifest
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 from storage.wal.log_state import log_state
@@ -72,12 +72,10 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
 def check(files: FileSystem) -> Iterator[Line]:
     """Checks the manifest, then all tables and segments that it needs."""
     try:
-        manifest = open_manifest(files)
+        state = read_manifest(files)
     except (StorageError, OSError) as error:
         yield verdict("manifest", error)
         return
-    state = manifest.state
-    manifest.close()
     tables = list(state.version.tables())
     yield Line(f"ok       manifest: {len(tables)} tables", {"file": "manifest", "ok": True})
     for metadata in tables:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import fcntl
 import os
 import shutil
 from collections.abc import Callable, Iterator
@@ -16,10 +17,12 @@ from meridian_resp.keyspace.system_records import KEYSPACES_KEY
 from storage import entry_format
 from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
+from storage.errors import CorruptionError, DirectoryLockedError, LogGapError, StorageError
 from storage.filenames import CURRENT, LOCK, FileKind
 from storage.group_logs import has_entries
 from storage.os_files import OsFileSystem
 from storage.roll_forward import GatheredLog, LoggedBatch, SegmentFile, is_archived, roll_forward
+from storage.wal.log_state import LogState
 from storage.wal.reader import SegmentReader
 from tools.ctl.backup.files import sync_directory
 from tools.ctl.commands import add_command, add_group
@@ -83,17 +86,45 @@ def run_history(options: argparse.Namespace) -> Iterator[Line]:
     log = GatheredLog([open_directory(path) for path in options.log])
     if not log.headers:
         raise Failure(f"there are no log segments in {', '.join(options.log)}")
-    for number, batches in groupby(log.batches(), lambda batch: batch.segment.header.number):
+    log.check_superseded()
+    is_complete = True
+    for number, items in groupby(_across_gaps(log), _segment_number):
         first_ms, last_ms, events = 0, 0, []
-        for batch in batches:
-            first_ms, last_ms = first_ms or batch.time_ms, batch.time_ms
-            if any(key == KEYSPACES_KEY for key, _ in batch.entries):
-                events.append(_change_line(batch))
-        yield Line(
-            f"segment {number}: {time_text(first_ms)} to {time_text(last_ms)}",
-            {"segment": number, "first_ms": first_ms, "last_ms": last_ms},
-        )
+        for item in items:
+            if isinstance(item, StorageError):
+                is_complete = False
+                events.append(Line(str(item), {"event": "gap", "problem": str(item)}))
+                continue
+            first_ms, last_ms = first_ms or item.time_ms, item.time_ms
+            if any(key == KEYSPACES_KEY for key, _ in item.entries):
+                events.append(_change_line(item))
+        if number is not None:
+            yield Line(
+                f"segment {number}: {time_text(first_ms)} to {time_text(last_ms)}",
+                {"segment": number, "first_ms": first_ms, "last_ms": last_ms},
+            )
         yield from events
+    if not is_complete:
+        raise Failure("the log is incomplete. Times after a gap need a copy from after that gap")
+
+
+def _across_gaps(log: GatheredLog) -> Iterator[LoggedBatch | StorageError]:
+    """Yields all readable batches, and an error in the place of each missing or damaged part."""
+    end_offset = -1
+    for number, header in sorted(log.headers.items()):
+        if header.base_offset <= end_offset:
+            continue
+        end_offset = header.base_offset
+        try:
+            for batch in log.batches(LogState(number, header.base_offset)):
+                end_offset = batch.end_offset
+                yield batch
+        except (LogGapError, CorruptionError) as error:
+            yield error
+
+
+def _segment_number(item: LoggedBatch | StorageError) -> int | None:
+    return item.segment.header.number if isinstance(item, LoggedBatch) else None
 
 
 def _change_line(batch: LoggedBatch) -> Line:
@@ -133,7 +164,13 @@ def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:
             f"{base.directory} is not a data directory. A backup of meridian-ctl backup cannot "
             "be continued with the log"
         )
-    stack.callback(base.lock(LOCK).release)
+    if base.exists(LOCK):  # `base.lock` would write to it, and a snapshot may be read-only
+        descriptor = os.open(os.path.join(base.directory, LOCK), os.O_RDONLY)
+        stack.callback(os.close, descriptor)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DirectoryLockedError(base.directory) from None
     for line in check(base):
         if not line.data["ok"]:
             raise Failure(f"{base.directory}: {line.data['damage']}")

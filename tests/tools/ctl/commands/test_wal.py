@@ -1,19 +1,24 @@
-"""`meridian-ctl wal dump`."""
+"""`meridian-ctl wal`."""
 
 from __future__ import annotations
 
+import errno
 import json
+import os
+import shutil
 from pathlib import Path
 
 import pytest
 import trio
 
+from meridian_resp.keyspace.system_records import KEYSPACES_KEY
 from storage.engine import Engine
 from storage.entry_format import encode_effects
+from storage.filenames import segment_name
 from storage.group_state import GroupState
 from storage.keys import metadata_key
 from storage.options import StorageOptions
-from storage.records import encode_string
+from storage.records import WriteBatch, encode_string
 from tests.tools.ctl.directories import (
     FIRST_SEGMENT,
     LAST_SEGMENT,
@@ -115,3 +120,51 @@ def test_log_entries_are_shown_and_verified(
     assert lines[7] == "  group 5 is committed up to entry 1"
     assert main(["verify", str(tmp_path)]) == 0
     assert "segment_0000000001.wal: 3 batches" in capsys.readouterr().out
+
+
+def add_segments(directory: Path, count: int) -> None:
+    """Writes one batch to each segment, and flushes none of them."""
+    engine = Engine(StorageOptions(str(directory), workers=0, segment_bytes_override=4096))
+
+    async def write() -> None:
+        async with engine.maintenance():
+            store = engine.store
+            for _ in range(count):
+                if store.log.spare is None:
+                    store.note_spare(store.log.reserve(store.log.spare_name()))
+                store.seal_nowait()
+                batch = WriteBatch()
+                batch.put(KEYSPACES_KEY, encode_string(VERSION, b""))
+                store.commit(batch)
+
+    trio.run(write)
+
+
+def test_history_continues_after_a_gap(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    add_segments(tmp_path, 4)
+    (tmp_path / segment_name(2)).unlink()
+    assert main(["wal", "history", str(tmp_path)]) == 1
+    output = capsys.readouterr()
+    lines = output.out.splitlines()
+    assert [line[:9] for line in lines if line[0] != " "] == [
+        "segment 1", "the log h", "segment 3", "segment 4",
+    ]  # fmt: skip
+    assert output.out.count("databases were flushed") == 3
+    assert "incomplete" in output.err
+
+
+def test_sources_may_be_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    data, copy, new = (tmp_path / name for name in ("data", "copy", "new"))
+    add_segments(data, 1)
+    shutil.copytree(data, copy)
+    add_segments(data, 1)
+    real_open = os.open
+
+    def open_path(path: str, flags: int, *mode: int, dir_fd: int | None = None) -> int:
+        if flags & os.O_ACCMODE != os.O_RDONLY and Path(path).parent in (data, copy):
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS), path)
+        return real_open(path, flags, *mode, dir_fd=dir_fd)
+
+    monkeypatch.setattr(os, "open", open_path)  # permissions do not stop root
+    assert main(["wal", "restore", str(new), "--copy", str(copy), "--log", str(data)]) == 0
+    assert main(["verify", str(new)]) == 0
