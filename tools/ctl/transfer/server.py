@@ -6,6 +6,7 @@ import signal
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from types import FrameType
 from typing import Final
 
 from meridian_resp.transfer.psync import LinkError
@@ -113,7 +114,7 @@ class Server:
 @contextmanager
 def explained(consequence: str) -> Iterator[None]:
     """Adds to the message of any failure what it means for the data. SIGTERM acts as Ctrl-C."""
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    previous = signal.signal(signal.SIGTERM, _interrupt)
     try:
         yield
     except _FAILURES as error:
@@ -122,6 +123,12 @@ def explained(consequence: str) -> Iterator[None]:
         raise Failure(f"interrupted. {consequence}", 130) from None
     finally:
         signal.signal(signal.SIGTERM, previous)
+
+
+def _interrupt(number: int, frame: FrameType | None) -> None:
+    """Uses the handler of Ctrl-C, because that of Trio waits for a safe point."""
+    handler = signal.getsignal(signal.SIGINT)
+    (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
 
 
 def checked(answer: Answer | ErrorReply) -> Answer:

@@ -6,6 +6,7 @@ import errno
 import json
 import os
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,8 @@ from tests.tools.ctl.directories import (
     make_directory,
 )
 from tools.ctl.__main__ import main
+from tools.ctl.output import Failure
+from tools.ctl.transfer.server import explained
 
 
 def test_batches_are_shown_in_words(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -168,3 +171,20 @@ def test_sources_may_be_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(os, "open", open_path)  # permissions do not stop root
     assert main(["wal", "restore", str(new), "--copy", str(copy), "--log", str(data)]) == 0
     assert main(["verify", str(new)]) == 0
+
+
+def test_sigterm_does_not_break_the_event_loop_of_a_restore() -> None:
+    steps = []
+
+    @trio.lowlevel.enable_ki_protection
+    async def like_trio_itself() -> None:
+        signal.raise_signal(signal.SIGTERM)
+        steps.append("finished")
+
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(Failure, match="interrupted"), explained("Nothing was restored"):
+            trio.run(like_trio_itself)
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert steps
