@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -31,12 +33,13 @@ def write(wire: Wire, name: str) -> None:
 def test_flushall_is_undone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     data, archive, copy, new = (tmp_path / name for name in ("data", "archive", "copy", "new"))
     options = ("--wal-archive-dir", str(archive), *OPTIONS)
-    with running(data, *options) as server, server.connect() as wire:
-        write(wire, "early")
-        assert server.stop() == 0
-    shutil.copytree(data, copy)
     restore = ["wal", "restore", str(new), "--log", str(archive), "--log", str(data)]
     with running(data, *options) as server, server.connect() as wire:
+        write(wire, "early")
+        server.process.send_signal(signal.SIGSTOP)  # the copy is like a snapshot of the volume
+        os.waitpid(server.process.pid, os.WUNTRACED)
+        shutil.copytree(data, copy)
+        server.process.send_signal(signal.SIGCONT)
         write(wire, "later")
         write(wire, "last")
         digest, keys = wire.ask("DEBUG DIGEST"), wire.ask("DBSIZE")
