@@ -206,6 +206,7 @@ def roll_forward(
     logs: Sequence[FileSystem],
     target: FileSystem,
     is_too_late: Callable[[LoggedBatch], bool] | None = None,
+    check: Callable[[LoggedBatch], None] | None = None,
 ) -> Iterator[LoggedBatch]:
     """Builds a data directory from a copy and later segments; yields the last batch of each.
 
@@ -216,6 +217,7 @@ def roll_forward(
         base: the copy. Without one, `logs` must begin with the first segment of the server.
         logs: archives and data directories.
         is_too_late: the first batch for which it is true is left out, and all after it.
+        check: called with each batch that is added to the copy. It raises to end the recovery.
 
     Raises:
         RollForwardError: the segments do not continue the copy, or no batch is too late.
@@ -224,23 +226,15 @@ def roll_forward(
     copied = None if base is None else read_manifest(base)
     start = LogState() if copied is None else log_state(copied)
     manifests = _Manifests(logs, copied)  # first, because the log of a running server grows
-    log, base_end = GatheredLog(logs, start.first_number), 0
-    # Without the copy, since an earlier recovery may have made superseded records durable.
-    log.check_superseded()
-    if base is None:
-        if 1 not in log.headers:
-            raise RollForwardError("the log lacks segment 1, so a copy of the directory is needed")
-        trio.run(_flush, target, 0)  # creates the manifest
-    else:
-        base_end = _end_of_copy(base, start, log)
-        log = GatheredLog([base, *logs], start.first_number)
-        _copy_tables(base, target, [log.headers[listed.number] for listed in start.segments])
+    log, base_end = _begin(base, logs, target, start)
     last: LoggedBatch | None = None
     is_reached = is_too_late is None
     for batch in log.batches(start):
         if is_too_late is not None and is_too_late(batch):
             is_reached = True
             break
+        if check is not None and batch.end_offset > base_end:
+            check(batch)
         if last is not None and batch.segment is not last.segment:
             _write_segment(target, last)
             if last.end_offset >= base_end:  # until then, the manifest needs more segments
@@ -259,6 +253,24 @@ def roll_forward(
     # This segment is not flushed, because its salt links the result to later segments.
     _write_segment(target, last)
     yield last
+
+
+def _begin(
+    base: FileSystem | None, logs: Sequence[FileSystem], target: FileSystem, start: LogState
+) -> tuple[GatheredLog, int]:
+    """Fills the target with the copy; returns the whole log and the end offset of the copy."""
+    log, base_end = GatheredLog(logs, start.first_number), 0
+    # Without the copy, since an earlier recovery may have made superseded records durable.
+    log.check_superseded()
+    if base is None:
+        if 1 not in log.headers:
+            raise RollForwardError("the log lacks segment 1, so a copy of the directory is needed")
+        trio.run(_flush, target, 0)  # creates the manifest
+    else:
+        base_end = _end_of_copy(base, start, log)
+        log = GatheredLog([base, *logs], start.first_number)
+        _copy_tables(base, target, [log.headers[listed.number] for listed in start.segments])
+    return log, base_end
 
 
 class _Manifests:

@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING
 
 from cluster.journal.journal import DIRECTORY_NAME
-from meridian_resp.keyspace.system_records import KEYSPACES_KEY
+from meridian_resp.keyspace.system_records import COUNTS_KEY, KEYSPACES_KEY
 from storage import entry_format
 from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
@@ -144,7 +144,7 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
         if base is not None:
             yield from _check_copy(base, stack)
         time_ms = 0
-        for last in roll_forward(base, logs, target, options.before):
+        for last in roll_forward(base, logs, target, options.before, _refuse_repair):
             number, time_ms = last.segment.header.number, last.time_ms
             text = f"segment {number}: up to {time_text(time_ms)}"
             yield Line(text, {"segment": number, "last_ms": time_ms}, is_progress=True)
@@ -153,6 +153,15 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
         "A server that starts on it needs a new, empty wal-archive-dir.",
         {"event": "restored", "time_ms": time_ms},
     )
+
+
+def _refuse_repair(batch: LoggedBatch) -> None:
+    """`sstable repair` changes tables without the log. Only its batch begins with the counts."""
+    if batch.entries and batch.entries[0][0] == COUNTS_KEY:
+        raise Failure(
+            f"the loss of a table was accepted at offset {batch.end_offset}, and later writes "
+            f"depend on that. Pass --before {batch.end_offset}, or use a later copy"
+        )
 
 
 def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:

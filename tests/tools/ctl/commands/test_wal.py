@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from meridian_resp.keyspace.system_records import KEYSPACES_KEY
+from meridian_resp.keyspace.system_records import KEYSPACES_KEY, recount
 from storage.engine import Engine
 from storage.entry_format import encode_effects
 from storage.filenames import segment_name
@@ -125,7 +125,7 @@ def test_log_entries_are_shown_and_verified(
     assert "segment_0000000001.wal: 3 batches" in capsys.readouterr().out
 
 
-def add_segments(directory: Path, count: int) -> None:
+def add_segments(directory: Path, count: int, key: bytes = KEYSPACES_KEY) -> None:
     """Writes one batch to each segment, and flushes none of them."""
     engine = Engine(StorageOptions(str(directory), workers=0, segment_bytes_override=4096))
 
@@ -137,7 +137,7 @@ def add_segments(directory: Path, count: int) -> None:
                     store.note_spare(store.log.reserve(store.log.spare_name()))
                 store.seal_nowait()
                 batch = WriteBatch()
-                batch.put(KEYSPACES_KEY, encode_string(VERSION, b""))
+                batch.put(key, encode_string(VERSION, b""))
                 store.commit(batch)
 
     trio.run(write)
@@ -154,6 +154,27 @@ def test_history_continues_after_a_gap(tmp_path: Path, capsys: pytest.CaptureFix
     ]  # fmt: skip
     assert output.out.count("databases were flushed") == 3
     assert "incomplete" in output.err
+
+
+def test_restore_does_not_cross_an_accepted_loss(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    data, copy = tmp_path / "data", tmp_path / "copy"
+
+    async def end_a_repair() -> None:
+        engine = Engine(StorageOptions(str(data), workers=0, segment_bytes_override=4096))
+        async with engine.maintenance():
+            recount(engine.store)
+
+    add_segments(data, 1, key=metadata_key(0, b"a"))
+    trio.run(end_a_repair)
+    shutil.copytree(data, copy)
+    add_segments(data, 1)
+    restore = ["wal", "restore", "--log", str(data)]
+    assert main([*restore, str(tmp_path / "across")]) == 1
+    offset = capsys.readouterr().err.partition("--before ")[2].partition(",")[0]
+    assert main([*restore, str(tmp_path / "before"), "--before", offset]) == 0
+    assert main([*restore, str(tmp_path / "after"), "--copy", str(copy)]) == 0
 
 
 def test_sources_may_be_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
