@@ -105,6 +105,8 @@ def prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]])
 def _kinds_of_script(
     context: Context, spec: CommandSpec, arguments: list[bytes]
 ) -> Container[int]:
+    if spec.name.startswith("fcall"):
+        return context.server.functions.whole_kinds(arguments[1])
     if not spec.name.startswith("eval"):
         return ()
     return context.server.scripts.whole_kinds(arguments[1], is_digest="sha" in spec.name)

@@ -58,6 +58,13 @@ class FunctionLibraries:
             raise CommandError(NEGATIVE_KEYS if count < 0 else TOO_MANY_KEYS)
         return self.catalog.call(function, command, count, is_read_only=is_read_only)
 
+    def whole_kinds(self, name: bytes) -> frozenset[int]:
+        try:
+            function = self.catalog.functions(self.store.sources()).get(name.lower())
+        except CommandError:
+            function = None  # the call reports it
+        return frozenset() if function is None else self._scripts.whole_kinds_of(function)
+
     # --- changes ---
 
     def load(self, code: bytes, *, may_replace: bool) -> Outcome:

@@ -229,6 +229,9 @@ class Scripts:
         script = self._scripts.get(digest)
         if script is None:
             return frozenset() if is_digest else kinds_needed_whole(given, self._context.commands)
+        return self.whole_kinds_of(script)
+
+    def whole_kinds_of(self, script: Script) -> frozenset[int]:
         if script.whole_kinds is None:
             script.whole_kinds = kinds_needed_whole(script.source, self._context.commands)
         return script.whole_kinds
@@ -330,10 +333,8 @@ class Scripts:
         if script.flags is not None:
             is_read_only = self._check_flags(script.flags, is_read_only=is_read_only)
         context = self._context
-        if script.whole_kinds is None:
-            script.whole_kinds = kinds_needed_whole(script.source, context.commands)
         # In a transaction, a load stalls all clients. EXEC has loaded what it could predict.
-        whole = () if context.server.is_in_transaction else script.whole_kinds
+        whole = () if context.server.is_in_transaction else self.whole_kinds_of(script)
         for key in command[3 : 3 + key_count]:
             context.database.prepare(key, Need.UNKNOWN, whole, is_written=not is_read_only)
         threshold_ms = self._settings.busy_reply_threshold_ms

@@ -60,6 +60,9 @@ class FunctionPort(Protocol):
     def call(self, command: list[bytes], *, is_read_only: bool) -> bytes:
         """Runs the function of an FCALL for the current client."""
 
+    def whole_kinds(self, name: bytes) -> frozenset[int]:
+        """Returns the kinds of collections that a function loads; none if it cannot run."""
+
     def load(self, code: bytes, *, may_replace: bool) -> Outcome:
         """Stores a library; the reply is its name."""
 

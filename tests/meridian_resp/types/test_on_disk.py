@@ -215,6 +215,19 @@ def test_a_transaction_waits_for_the_load_that_its_cached_script_needs(server: S
     assert server.finish(server.slow) == [[60]]
 
 
+@pytest.mark.parametrize("call", ["FCALL", "FCALL_RO"])
+def test_a_transaction_waits_for_the_load_that_its_function_needs(
+    server: Server, call: str
+) -> None:
+    code = """#!lua name=lib
+    redis.register_function{function_name='count', flags={'no-writes'},
+        callback=function(keys) return #redis.call('HKEYS', keys[1]) end}"""
+    server.ask(server.client, request("FUNCTION", "LOAD", code))
+    queued = server.begin(server.slow, "MULTI", f"{call} none 0", f"{call} COUNT 1 h", "EXEC")
+    assert queued == ["OK", "QUEUED", "QUEUED"]
+    assert server.finish(server.slow)[0][1] == 60
+
+
 @pytest.mark.parametrize(
     "command",
     [
