@@ -2,8 +2,8 @@
 
 Keys come from two sources. The expiry index (keyspace/expiry_index.py) has the keys whose expiry
 was set or read since the start. A sweep of storage finds all others and adds them to the index.
-The sweep runs once after the start, and again when the index has overflowed. Each deletion is a
-logged effect, so replicas and recovery do not depend on a clock.
+The sweep runs once after the start, and again for the keys that a full index has dropped. Each
+deletion is a logged effect, so replicas and recovery do not depend on a clock.
 
 Hashes with expiring fields have an index of their own. They are processed one at a time, in
 slices, so at most one large hash is being loaded for this purpose.
@@ -200,7 +200,7 @@ class Expiry:
         keyspace = self._keyspace
         if self._sweep is None:
             indexes = keyspace.expiry_index, keyspace.state.field_index
-            if not any(index.take_overflowed() for index in indexes):
+            if not any(index.needs_sweep(keyspace.state.now_ms) for index in indexes):
                 return False
             self._sweep = self._sweep_all()
         try:
@@ -215,6 +215,8 @@ class Expiry:
         return self._sweep is not None
 
     def _sweep_all(self) -> Generator[None, None, None]:
+        self._keyspace.expiry_index.begin_sweep()
+        self._keyspace.state.field_index.begin_sweep()
         for database in self._keyspace.databases:
             if database.expiring:
                 yield from walk_expiring(database)

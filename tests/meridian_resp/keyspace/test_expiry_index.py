@@ -36,15 +36,18 @@ def test_earliest_first() -> None:
     assert index.take_due(10_000, 2) == [(0, b"100"), (0, b"500")]
 
 
-def test_a_full_index_drops_entries_and_reports_it() -> None:
-    index = ExpiryIndex(items_max=4)
-    for number in range(6):
-        index.add(100, 0, b"%d" % number)
-    assert len(index) == 4
-    assert not index.take_overflowed()
-    assert len(index.take_due(10_000, 10)) == 4
-    assert index.take_overflowed()
-    assert not index.take_overflowed()
+@given(st.lists(times, max_size=40), times)
+def test_a_full_index_keeps_the_earliest_and_asks_for_the_others_in_time(
+    expiries: list[int], now_ms: int
+) -> None:
+    index, buckets = ExpiryIndex(items_max=4), sorted(at_ms // 100 for at_ms in expiries)
+    for at_ms in expiries:
+        index.add(at_ms, 0, b"key")
+    assert index.needs_sweep(now_ms) == any(one < now_ms // 100 for one in buckets[4:])
+    assert [bucket for bucket, _, _ in iter(index.take_first, None)] == buckets[:4]
+    assert index.needs_sweep(0) == (len(expiries) > 4)
+    index.begin_sweep()
+    assert not index.needs_sweep(now_ms)
 
 
 def test_memory_of_an_emptied_tenth_is_reused() -> None:

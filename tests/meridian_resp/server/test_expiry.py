@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterable
 
 import pytest
 import trio
@@ -70,6 +71,24 @@ async def test_keys_dropped_from_a_full_expiry_index_are_found_by_a_sweep(
         await client.ask(*[f"SET key:{n} v PX 500" for n in range(100)])
         assert len(server.node.keyspace.expiry_index) == 10
         await trio.sleep(3)
+        assert keys_left(server) == 0
+
+
+@pytest.mark.parametrize("late_keys", [["one"] * 20, range(20)], ids=["one key", "many keys"])
+async def test_an_index_full_of_later_expiries_delays_no_key(
+    autojump_clock: object, late_keys: Iterable[object]
+) -> None:
+    async with serving() as server:
+        server.node.keyspace.expiry_index._items_max = 10
+        client = LiveClient(server.io.connect())
+        await trio.sleep(1)
+        for key in late_keys:
+            await client.ask(f"SET late:{key} v EX 20")
+        await client.ask(*[f"SET key:{n} v PX {500 + 40 * n}" for n in range(35)])
+        assert len(server.node.keyspace.expiry_index) == 10
+        await trio.sleep(4)
+        assert keys_left(server) == len(set(late_keys))
+        await trio.sleep(20)
         assert keys_left(server) == 0
 
 
