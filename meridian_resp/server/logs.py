@@ -86,12 +86,11 @@ def set_up_logging(settings: Settings) -> Log:
     worker = f"{worker_name(settings.worker)} " if settings.worker else ""
     line = f"%(process)d %(asctime)s.%(msecs)03d %(levelname)-7s {worker}%(name)s: %(message)s"
     log.setFormatter(logging.Formatter(line, datefmt="%Y-%m-%d %H:%M:%S"))
-    root = logging.getLogger()
-    root.handlers[:] = [log]
-
-    def follow() -> None:
-        root.setLevel(_LEVELS[settings.loglevel])
-
-    follow()
-    settings.on_change("loglevel", follow)
+    logging.getLogger().handlers[:] = [log]
+    set_log_level(settings)
+    settings.on_change("loglevel", lambda: set_log_level(settings))
     return log
+
+
+def set_log_level(settings: Settings) -> None:
+    logging.getLogger().setLevel(_LEVELS[settings.loglevel])

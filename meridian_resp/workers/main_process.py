@@ -37,6 +37,7 @@ from meridian_resp.config.workers import (
     worker_ports,
 )
 from meridian_resp.server.io import listen_tcp
+from meridian_resp.server.logs import set_log_level
 from meridian_resp.server.supervisor import ADDRESS_VARIABLE
 from meridian_resp.workers import directories
 from meridian_resp.workers.channel import (
@@ -50,6 +51,7 @@ from meridian_resp.workers.channel import (
     State,
     Stop,
     pack_settings,
+    unpack_settings,
 )
 
 logger = logging.getLogger("meridian")
@@ -369,6 +371,8 @@ class MainProcess:
         if call.result is None or not call.result.settings:
             return Results(0, {origin.number: call.result.reply if call.result else _BUSY})
         self._packed = call.result.settings
+        self._settings = unpack_settings(self._packed)
+        set_log_level(self._settings)
         return await self._collect(origin, call, run)
 
     async def _collect(self, origin: _Worker, first: _Call, run: Run) -> Results:
