@@ -77,6 +77,9 @@ def cluster_options(settings: Parameters) -> ClusterOptions:
     listening = listening_endpoint(settings)
     control = _control_options(settings)
     host = settings.cluster_announce_ip or listening.host
+    port = settings.cluster_announce_bus_port or listening.port
+    if settings.workers and listening.is_loopback:
+        host, port = listening.host, listening.port  # clients get `host_for_client`
     learns_address = is_wildcard(host)
     if learns_address:
         seeds = [seed.host for seed in control.seeds if is_numeric(seed.host)]
@@ -84,7 +87,7 @@ def cluster_options(settings: Parameters) -> ClusterOptions:
     options = ClusterOptions(
         data_directory=settings.dir,
         listening=listening,
-        announced=Endpoint(host, settings.cluster_announce_bus_port or listening.port),
+        announced=Endpoint(host, port),
         learns_address=learns_address,
         cluster_name=settings.cluster_name,
         secret=node_secret(settings),

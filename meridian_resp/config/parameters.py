@@ -443,7 +443,8 @@ class Parameters(ProcessParameters):
         "gossip-bind", AddressType("ADDRESS"), "", Section.CLUSTER,
         "Address to listen on for other nodes; the first address of bind if empty."
         " protected-mode replaces a wildcard address with loopback, unless a password,"
-        " cluster-secret or cluster-announce-ip is set.",
+        " cluster-secret or cluster-announce-ip is set. For workers without seeds and"
+        " cluster-secret, empty means loopback.",
         change=Change.NEVER,
     )
     seeds: tuple[str, ...] = row(

@@ -6,7 +6,7 @@ import os
 import socket
 from typing import Final
 
-from cluster.identity import Endpoint, is_wildcard, parse_endpoint
+from cluster.identity import Endpoint, is_loopback, is_wildcard, parse_endpoint
 from cluster.membership.node_metadata import TEXT_CHARACTERS_MAX
 from cluster.transport.network import family_of, is_numeric, own_address_towards
 from meridian_resp.config.component_options import gossip_port, listening_endpoint, node_secret
@@ -46,9 +46,11 @@ def local_addresses(server: Parameters) -> tuple[str, str]:
         OSError: the host name cannot be resolved.
     """
     host = listening_endpoint(server).host
+    if not (server.seeds or node_secret(server) or server.gossip_bind or is_loopback(host)):
+        host = "::1" if ":" in host else "127.0.0.1"  # no other node can join
     if not is_wildcard(host):
         return host, host
-    # Not loopback: a worker announces the address of its first connection to clients.
+    # Not loopback: a worker announces the address of its first connection to other machines.
     seeds = [parse_endpoint(seed, gossip_port(server)).host for seed in server.seeds]
     return host, own_address_towards(filter(is_numeric, seeds), family_of(host))
 
@@ -91,6 +93,17 @@ def become_worker(
         "cluster-announce-ip": settings.cluster_announce_ip,
         "cluster-redirects": settings.cluster_redirects,
     })  # fmt: skip
+
+
+def host_for_client(settings: Parameters, host: str, local_address: str) -> str:
+    """Returns where a client that is connected to `local_address` reaches the node at `host`.
+
+    Workers that reach each other on loopback accept clients on all addresses of `bind`.
+    """
+    if not (settings.workers and host == settings.gossip_bind and is_loopback(host)):
+        return host
+    used = local_address.rpartition(":")[0].strip("[]")
+    return settings.cluster_announce_ip or (used if is_numeric(used) else host)
 
 
 def machines_needed(server: Parameters) -> int:

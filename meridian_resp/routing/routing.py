@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cluster.identity import NodeId
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
+from meridian_resp.config.workers import host_for_client
 from meridian_resp.errors import CommandError
 from meridian_resp.routing.messages import ANY_TERM
 
@@ -217,4 +218,5 @@ class Routing:
             is_tls = session.is_tls
             port = self._connections.tls_port_of(member.node) if is_tls else member.client_port
             if port:
-                raise CommandError(f"MOVED {slot} {member.endpoint.host}:{port}")
+                host = host_for_client(self._settings, member.endpoint.host, session.local_address)
+                raise CommandError(f"MOVED {slot} {host}:{port}")

@@ -163,6 +163,23 @@ def test_cluster_clients_use_the_own_ports(shared: Server, pair: Pair) -> None:
         assert any(wire.ask(f"GET {key.decode()}").startswith(b"-MOVED") for key in KEYS)
 
 
+def test_without_other_machines_only_clients_come_from_outside(tmp_path: Path) -> None:
+    """127.0.0.2 stands for an address that other machines can reach."""
+    server = Server(tmp_path)
+    with server.running(2, "--bind", "*", "--protected-mode", "no") as main:
+        for gossip_port in (server.port - 1, server.port + 9):
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(("127.0.0.2", gossip_port)).close()
+        with redis.RedisCluster("127.0.0.2", server.port) as client:
+            assert {node.host for node in client.get_nodes()} == {"127.0.0.2"}
+        with Wire(("127.0.0.2", server.port + 10)) as wire:
+            replies = {wire.ask(f"SET {n} 1").split()[-1] for n in range(30)}
+            assert replies == {b"+OK", b"127.0.0.2:%d" % (server.port + 20)}
+            assert wire.ask("CONFIG SET loglevel warning") == b"+OK"
+        assert main.stop() == 0
+    assert "Stopping on" not in server.log.read_text()
+
+
 def test_export_needs_the_shared_port(shared: Server, pair: Pair, tmp_path: Path) -> None:
     for port, code in ((shared.port + 10, 1), (shared.port, 0)):
         assert ctl(["--server", f"127.0.0.1:{port}", "export", str(tmp_path / "a.rdb")]) == code

@@ -6,12 +6,15 @@ import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from attrs import evolve
+
 from cluster.redis_ids import from_redis_id
 from cluster.requests import ClusterRequestRefused
 from cluster.slots import SLOT_COUNT, SlotSet
 from meridian_resp.commands.arguments import shown
 from meridian_resp.commands.cluster.picture import picture, with_tls_ports
 from meridian_resp.config.component_options import announced_tls_port
+from meridian_resp.config.workers import host_for_client
 from meridian_resp.errors import NOT_IN_MULTI, CommandError
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.protocol.replies import OK, Reply
@@ -45,13 +48,17 @@ def cluster_of(context: Context) -> ClusterPort:
 
 
 def picture_of(context: Context) -> ClusterPicture:
-    """Returns the present state of the cluster, with the ports that the client can use.
+    """Returns the present state of the cluster, with the addresses that the client can use.
 
     Raises:
         CommandError: cluster support is disabled.
     """
     port = cluster_of(context)
     plain = picture(port, context.now_ms, context.server.slot_marks.arriving)
+    if context.settings.worker:
+        used = (context.script_client or context.session).local_address
+        hosts = {it.host: host_for_client(context.settings, it.host, used) for it in plain.nodes}
+        plain = evolve(plain, nodes=tuple(evolve(it, host=hosts[it.host]) for it in plain.nodes))
     if context.session.is_tls:
         return with_tls_ports(plain, port, announced_tls_port(context.settings))
     return plain

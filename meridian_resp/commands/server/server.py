@@ -10,6 +10,7 @@ import attrs
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument
 from meridian_resp.commands.cluster.picture import tls_ports
+from meridian_resp.config.workers import host_for_client
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
@@ -102,11 +103,14 @@ def _connected_nodes(context: Context) -> list[tuple[str, int]]:
     cluster_map = None if cluster is None else cluster.map()
     if cluster is None or cluster_map is None or status is None:
         return []
-    members = filter(None, map(cluster_map.members.get, status.connected))
-    if context.session.is_tls:
-        ports = tls_ports(cluster)
-        return [(member.endpoint.host, ports.get(member.node, 0)) for member in members]
-    return [(member.endpoint.host, member.client_port) for member in members]
+    session, ports = context.session, tls_ports(cluster)
+    return [
+        (
+            host_for_client(context.settings, member.endpoint.host, session.local_address),
+            ports.get(member.node, 0) if session.is_tls else member.client_port,
+        )
+        for member in filter(None, map(cluster_map.members.get, status.connected))
+    ]
 
 
 @command(

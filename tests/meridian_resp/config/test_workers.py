@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from meridian_resp.config.component_options import storage_options
+from meridian_resp.config.component_options import cluster_options, storage_options
 from meridian_resp.config.errors import StartError
 from meridian_resp.config.loading import load
 from meridian_resp.config.settings import Settings
-from meridian_resp.config.workers import become_worker, machines_needed
+from meridian_resp.config.workers import (
+    become_worker,
+    host_for_client,
+    local_addresses,
+    machines_needed,
+)
 
 
 def second_worker(options: str) -> Settings:
@@ -31,6 +36,25 @@ def test_seeds_name_the_first_worker_of_each_machine() -> None:
     assert (worker.cluster_replicas, worker.node_name) == (3, "db1-worker-2")
     assert machines_needed(worker.as_configured()) == 2
     assert not second_worker("--cluster-bootstrap yes").cluster_bootstrap
+
+
+@pytest.mark.parametrize(
+    ("options", "gossip", "shown"),
+    [
+        ("--bind *", "127.0.0.1", "10.0.0.7"),
+        ("--bind 10.0.0.7 --cluster-announce-ip 10.9.9.9", "127.0.0.1", "10.9.9.9"),
+        ("--bind * --gossip-bind 10.0.0.1", "10.0.0.1", "10.0.0.1"),
+        ("--bind 10.0.0.1 --cluster-secret long-enough-for-a-secret", "10.0.0.1", "10.0.0.1"),
+    ],
+)
+def test_workers_gossip_on_loopback_unless_others_may_join(
+    options: str, gossip: str, shown: str
+) -> None:
+    settings = load(["--workers", "2", "--requirepass", "x", *options.split()])
+    become_worker(settings, 2, addresses=local_addresses(settings), secret=b"random")
+    assert cluster_options(settings).announced.host == settings.gossip_bind == gossip
+    assert host_for_client(settings, gossip, "10.0.0.7:7401") == shown
+    assert host_for_client(settings, "127.0.0.2", "10.0.0.7:7401") == "127.0.0.2"
 
 
 def test_workers_divide_the_memory() -> None:
