@@ -9,13 +9,14 @@ from __future__ import annotations
 import enum
 import pickle
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
 import msgspec
 import trio
 
+from cluster.slots import SlotSet
 from meridian_resp.config.settings import Settings
 
 _LENGTH_BYTES: Final = 8
@@ -75,24 +76,44 @@ class Run(msgspec.Struct, tag=True):
 
 
 class Result(msgspec.Struct, tag=True):
-    """One worker's reply in RESP2. After a change, the first worker adds the new settings."""
+    """One worker's reply in RESP2.
+
+    Attributes:
+        settings: the new ones, from the first worker after a change.
+        slots: those whose keys the reply counts; None if it counts no keys.
+        slots_wanted: how many slots all workers must lead; 0 if the cluster has other nodes.
+    """
 
     call: int
     reply: bytes
     settings: bytes = b""
+    slots: str | None = None
+    slots_wanted: int = 0
 
 
 class Results(msgspec.Struct, tag=True):
-    """The replies to `Run` by worker, and the workers that are down or did not answer in time."""
+    """The replies to `Run` by worker, and the workers that are down or did not answer in time.
+
+    `is_miscounted`: the replies count the keys of some slot twice or not at all.
+    """
 
     call: int
     replies: dict[int, bytes]
     down: list[int] = []
     late: list[int] = []
+    is_miscounted: bool = False
 
 
 Message = Start | Stop | Report | Run | Result | Results
 _decode: Final = msgspec.msgpack.Decoder(Message).decode
+
+
+def is_miscounted(results: Collection[Result]) -> bool:
+    """Workers count at different moments, so a partition may move in between."""
+    slots = [SlotSet.parse(result.slots) for result in results if result.slots is not None]
+    counted = len(SlotSet.union(slots))
+    wanted = max([result.slots_wanted for result in results], default=0)
+    return counted != sum(map(len, slots)) or wanted not in (0, counted)
 
 
 def pack_settings(settings: Settings) -> bytes:

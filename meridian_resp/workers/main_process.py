@@ -50,6 +50,7 @@ from meridian_resp.workers.channel import (
     Start,
     State,
     Stop,
+    is_miscounted,
     pack_settings,
     unpack_settings,
 )
@@ -356,6 +357,12 @@ class MainProcess:
         first = replace(run, is_first=True)
         if not run.is_change:
             results = await self._collect(origin, origin.ask(first), run)
+            with trio.move_on_after(run.timeout_s / 2):
+                while results.is_miscounted and not (results.down or results.late):
+                    await trio.sleep(_POLL_S)
+                    run = replace(run, call=next(self._call_numbers))
+                    call = origin.ask(replace(run, is_first=True))
+                    results = await self._collect(origin, call, run)
         else:
             results = Results(0, {origin.number: _BUSY})
             with trio.move_on_after(run.timeout_s):
@@ -385,7 +392,8 @@ class MainProcess:
         replies = {number: call.result.reply for number, call in calls.items() if call.result}
         late = [number for number, call in calls.items() if not call.done.is_set()]
         down = set(self._numbers).difference(replies, late, self._retired)
-        return Results(0, replies, sorted(down), late)
+        answered = [call.result for call in calls.values() if call.result]
+        return Results(0, replies, sorted(down), late, is_miscounted(answered))
 
 
 async def _poll(condition: Callable[[], bool]) -> None:

@@ -14,13 +14,13 @@ from typing import Final
 import attrs
 import hiredis
 
-from cluster.slots import SlotSet
 from meridian_resp.commands.server.information import human
 from meridian_resp.config.workers import worker_name
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import OK, Reply, Verbatim, array, bulk, bulks, integer
 from meridian_resp.workers.channel import Results
 
+KEYSPACE_TITLE: Final = "# Keyspace"
 _NO_CLIENT: Final = b"-ERR No such client\r\n"
 #: Subcommands of CLUSTER that neither change a particular node nor read its keys.
 _CLUSTER_VIEWS: Final = frozenset({
@@ -76,6 +76,11 @@ class Rule:
         for number, one in failed.items():
             text = one[1:-2].decode("utf-8", "replace")
             raise CommandError(text if is_unanimous else f"UNKNOWN {worker_name(number)}: {text}")
+        if self.join is _information:
+            is_exact = not (results.is_miscounted or results.down or results.late)
+            return _information(replies, is_exact=is_exact)
+        if results.is_miscounted:
+            raise CommandError("TRYAGAIN Some keys are moving between workers, or have no leader")
         return self.join(replies)
 
 
@@ -117,15 +122,6 @@ def _sum(replies: list[bytes]) -> Reply:
     return integer(sum(int(reply[1:]) for reply in replies))
 
 
-def _keys(replies: list[bytes]) -> Reply:
-    keys, texts, totals = zip(*map(_items, replies), strict=True)
-    slots = [SlotSet.parse(text.decode()) for text in texts]
-    counted = len(SlotSet.union(slots))
-    if counted != sum(map(len, slots)) or max(map(int, totals)) not in (0, counted):
-        raise CommandError("TRYAGAIN Some keys are moving between workers, or have no leader")
-    return integer(sum(map(int, keys)))
-
-
 def _least(replies: list[bytes]) -> Reply:
     return integer(min(int(reply[1:]) for reply in replies))
 
@@ -147,7 +143,7 @@ def _subscribers(replies: list[bytes]) -> Reply:
     return array([integer(sum(map(int, it))) if at % 2 else bulk(it[0]) for at, it in columns])
 
 
-def _information(replies: list[bytes]) -> Reply:
+def _information(replies: list[bytes], *, is_exact: bool = True) -> Reply:
     sections: dict[str, dict[str, list[str]]] = {}
     for index, reply in enumerate(replies):
         whole = _text(reply).decode("utf-8", "surrogateescape")
@@ -161,6 +157,8 @@ def _information(replies: list[bytes]) -> Reply:
         sections["# Clients"]["blocked_clients"].append("-1")  # the client that waits for INFO
     if "# Server" in sections:
         sections["# Server"]["meridian_workers_answering"] = [str(len(replies))]
+        if KEYSPACE_TITLE in sections:  # clients expect only databases in that section
+            sections["# Server"]["meridian_keyspace_exact"] = [str(int(is_exact))]
     texts = [
         "\r\n".join([title, *(f"{name}:{_field(name, fields)}" for name in fields), ""])
         for title, fields in sections.items()
@@ -206,7 +204,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("pubsub|numsub", "pubsub|shardnumsub"), Rule(_subscribers)),
     "client|kill": Rule(_killed),
     "client|list": Rule(_lines),
-    "dbsize": Rule(_keys, needs_all=True),
+    "dbsize": Rule(_sum, needs_all=True),
     "lastsave": Rule(_least, needs_all=True),
     "save": Rule(_first, timeout_s=3600.0, needs_all=True),
     # Some client libraries send it on each new connection.

@@ -26,7 +26,7 @@ from meridian_resp.config.workers import (
     worker_name,
 )
 from meridian_resp.errors import CommandError
-from meridian_resp.protocol.replies import array, bulk, encode, error, integer
+from meridian_resp.protocol.replies import encode, error
 from meridian_resp.routing.replicas import count_stored_keys
 from meridian_resp.server.io import SocketListener
 from meridian_resp.session.outcomes import Later, Outcome, Slices, WaitForKeys
@@ -44,7 +44,7 @@ from meridian_resp.workers.channel import (
     read_start,
     unpack_settings,
 )
-from meridian_resp.workers.shared_commands import RULES, is_for_one_worker
+from meridian_resp.workers.shared_commands import KEYSPACE_TITLE, RULES, is_for_one_worker
 from storage import StorageError
 
 if TYPE_CHECKING:
@@ -285,8 +285,9 @@ class Worker:
         context.enter(self._session if call is None else call.session)
         runnable = self._node.runnables.by_full_name[run.name]
         try:
-            handler = self._count_keys if run.name == "dbsize" else runnable.spec.handler
-            outcome = handler(context, run.arguments)
+            if run.name == "dbsize" and self._state is State.LISTENING:
+                raise CommandError("CLUSTERDOWN Not all keys are served yet")
+            outcome = runnable.spec.handler(context, run.arguments)
         except Exception as failure:
             refusal = self._node.dispatcher.fail(runnable, failure)
             assert refusal is not None, "these commands load no data"
@@ -298,22 +299,18 @@ class Worker:
             return outcome
         settings = pack_settings(context.settings) if run.is_change and run.is_first else b""
         reply = bytes(encode(outcome, 2))  # msgspec refuses subclasses, such as LastingReply
+        if run.name == "dbsize" or (run.name == "info" and KEYSPACE_TITLE.encode() in reply):
+            return self._with_slots(run, reply)
         return Result(run.call, reply, settings)
 
-    def _count_keys(self, context: Context, arguments: list[bytes]) -> Outcome:
-        """Returns the number of keys, their slots, and how many slots all workers must lead.
-
-        The last number is 0 if the cluster has other nodes.
-        """
-        if self._state is State.LISTENING:
-            raise CommandError("CLUSTERDOWN Not all keys are served yet")
+    def _with_slots(self, run: Run, reply: bytes) -> Result:
         assert self._node.serving is not None
-        replicas, total = self._node.serving.replicas, 0
-        if (current := replicas.map) and len(current.members) <= context.settings.workers:
+        replicas, wanted = self._node.serving.replicas, 0
+        if (current := replicas.map) and len(current.members) <= self._node.settings.workers:
             machines = {member.machine for member in current.members.values()}
-            total = SLOT_COUNT - len(current.unassigned_slots()) if len(machines) == 1 else 0
+            wanted = SLOT_COUNT - len(current.unassigned_slots()) if len(machines) == 1 else 0
         slots = SlotSet.union(partition.slots for partition in replicas.served.values())
-        return array([integer(context.database.count), bulk(str(slots).encode()), integer(total)])
+        return Result(run.call, reply, slots=str(slots), slots_wanted=wanted)
 
     async def _answer(
         self, run: Run, outcomes: trio.MemoryReceiveChannel[Result | Slices | Later]

@@ -415,6 +415,8 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
                 for _ in range(20):
                     with suppress(redis.exceptions.TryAgainError):
                         assert client.dbsize() == len(KEYS)
+                    if (information := client.info())["meridian_keyspace_exact"]:
+                        assert information["db0"]["keys"] == len(KEYS)
                 return server.own_keys(2) > 100
 
             wait_until(has_share, 90, "the new worker has its share")

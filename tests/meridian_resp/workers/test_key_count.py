@@ -1,33 +1,74 @@
-"""DBSIZE on the shared port. Workers count at different moments, while partitions may move."""
+"""DBSIZE and INFO on the shared port. Workers count one by one, while partitions may move."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import Any
+
 import pytest
 
+from meridian_resp.config.loading import load
 from meridian_resp.errors import CommandError
-from meridian_resp.protocol.replies import Reply, array, bulk, integer
-from meridian_resp.workers.channel import Results
+from meridian_resp.protocol.replies import bulk, encode, integer
+from meridian_resp.workers.channel import Result, Results, Run
+from meridian_resp.workers.main_process import MainProcess, _Call
 from meridian_resp.workers.shared_commands import RULES
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-def dbsize(slots: list[bytes], total: int) -> Reply:
-    """Each worker has ten keys in its slots."""
-    replies = [array([integer(10), bulk(one), integer(total)]) for one in slots]
-    return RULES["dbsize"].reply(Results(0, dict(enumerate(replies, 1)), [], []))
+INFO = "# Server\r\nrun_id:a\r\n\r\n# Keyspace\r\ndb0:keys=%d\r\n"
+
+
+class CountingWorker:
+    """Has one key per slot. It leads other slots at each call, and then keeps the last ones."""
+
+    def __init__(self, number: int, slots: Iterable[range], wanted: int) -> None:
+        self.number, self.channel = number, self
+        self._slots, self._wanted = list(slots), wanted
+
+    def ask(self, run: Run) -> _Call:
+        slots = self._slots.pop(0) if self._slots[1:] else self._slots[0]
+        reply = bulk(INFO.encode() % len(slots)) if run.name == "info" else integer(len(slots))
+        result = Result(run.call, reply, b"", " ".join(map(str, slots)), self._wanted)
+        call = _Call(run, result=result)
+        call.done.set()
+        return call
+
+    def send(self, results: Results) -> None:
+        self.results = results
+
+
+async def ask(name: str, wanted: int, *slots: list[range]) -> bytes:
+    main, rule = MainProcess(load(["--workers", "2"]), []), RULES[name]
+    workers: Any = {n: CountingWorker(n, one, wanted) for n, one in enumerate(slots, 1)}
+    main._running = workers
+    await main._run_on_all(workers[1], Run(1, name, [], 1, rule.timeout_s, is_change=False))
+    return encode(rule.reply(workers[1].results), 2)
 
 
 @pytest.mark.parametrize(
-    ("slots", "total"), [([b"0-9", b"10-19"], 20), ([b"0-19", b""], 20), ([b"0-3", b"9"], 0)]
+    ("first", "second", "wanted"),
+    [
+        ([range(10)], [range(10, 20)], 20),
+        ([range(20)], [range(0)], 20),
+        ([range(10)], [range(50, 60)], 0),
+        ([range(10)], [range(15, 20)] * 5 + [range(10, 20)], 20),
+        ([range(15), range(10)], [range(10, 20)], 20),
+    ],
+    ids=["halves", "all on one", "other machines", "missing at first", "twice at first"],
 )
-def test_keys_are_added_up(slots: list[bytes], total: int) -> None:
-    assert dbsize(slots, total) == integer(20)
+async def test_keys_are_added_up(first: list[range], second: list[range], wanted: int) -> None:
+    assert await ask("dbsize", wanted, first, second) == integer(20)
+    information = await ask("info", wanted, first, second)
+    assert b"db0:keys=20\r" in information and b"meridian_keyspace_exact:1" in information
 
 
 @pytest.mark.parametrize(
-    ("slots", "total"),
-    [([b"0-9", b"10-14"], 20), ([b"0-14", b"10-19"], 20), ([b"0-9", b"5-14"], 20)],
+    ("first", "second"),
+    [(range(10), range(10, 15)), (range(15), range(10, 20)), (range(10), range(5, 15))],
     ids=["missing", "twice", "as many missing as twice"],
 )
-def test_each_slot_must_be_counted_once(slots: list[bytes], total: int) -> None:
+async def test_each_slot_must_be_counted_once(first: range, second: range) -> None:
     with pytest.raises(CommandError, match="TRYAGAIN"):
-        dbsize(slots, total)
+        await ask("dbsize", 20, [first], [second])
+    assert b"meridian_keyspace_exact:0" in await ask("info", 20, [first], [second])
