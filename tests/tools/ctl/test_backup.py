@@ -457,7 +457,9 @@ def test_all_damaged_keys_are_named_and_left_out_only_on_request(
         assert client.delete(*keys) == 2
         assert ctl(client, "backup", "--skip-damaged", tmp_path / "whole") == 0
     assert [key.name.decode() for key in read_manifest(str(backup)).damaged] == keys
+    assert [path.name for path in backup.glob("*.manifest")] == ["incomplete.manifest"]
     assert main(["verify", str(backup)]) == 3 and are_named()
+    (backup / "incomplete.manifest").rename(backup / MANIFEST)  # as earlier builds named it
     assert ctl(target, "restore", backup) == 1 and are_named()
     assert not target.dbsize()
     assert ctl(target, "restore", "--skip-damaged", backup) == 3 and are_named()

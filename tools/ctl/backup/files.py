@@ -1,6 +1,6 @@
 """The files of a backup: a manifest, and one part per partition; see docs/formats/backup.md.
 
-The manifest is written last, so a directory without one is an incomplete backup. Writing and
+The manifest is written last, so a directory without one is an unfinished backup. Writing and
 verifying check the records in the same way (`Contents`): what was written can be restored, except
 for the damaged keys that the manifest lists.
 """
@@ -29,6 +29,8 @@ from tools.ctl.output import Failure, Line, quoted, readable
 
 FORMAT: Final = 1
 MANIFEST: Final = "backup.manifest"
+#: The name if keys are damaged, so that no script or older tool takes the backup for complete.
+INCOMPLETE_MANIFEST: Final = "incomplete.manifest"
 PART_SUFFIX: Final = ".part"
 #: Limit for a backup, and for each of its parts.
 DAMAGED_MAX: Final = 100_000
@@ -118,7 +120,9 @@ def part_name(first_slot: int) -> str:
 def is_backup(directory: str) -> bool:
     """Returns whether a directory has files of a backup, complete or not."""
     names = os.listdir(directory) if os.path.isdir(directory) else ()
-    return any(name == MANIFEST or name.endswith(PART_SUFFIX) for name in names)
+    return any(
+        name in (MANIFEST, INCOMPLETE_MANIFEST) or name.endswith(PART_SUFFIX) for name in names
+    )
 
 
 def count_slots(slots: Slots) -> int:
@@ -140,7 +144,7 @@ def _last_line(body: bytes) -> bytes:
 def write_manifest(directory: str, manifest: Manifest) -> None:
     """Completes a backup whose parts are fsynced."""
     _check_coverage(manifest)
-    path = os.path.join(directory, MANIFEST)
+    path = os.path.join(directory, INCOMPLETE_MANIFEST if manifest.damaged else MANIFEST)
     with create(path + ".partial") as file:
         file.write(encode_manifest(manifest))
         file.flush()
@@ -152,21 +156,23 @@ def write_manifest(directory: str, manifest: Manifest) -> None:
 
 def read_manifest(directory: str) -> Manifest:
     """Raises Failure unless the manifest is intact and covers each slot once."""
+    is_incomplete = os.path.exists(os.path.join(directory, INCOMPLETE_MANIFEST))
+    name = INCOMPLETE_MANIFEST if is_incomplete else MANIFEST
     try:
-        with open(os.path.join(directory, MANIFEST), "rb") as file:
+        with open(os.path.join(directory, name), "rb") as file:
             data = file.read(_MANIFEST_BYTES_MAX)
     except FileNotFoundError:
         raise Failure(f"{directory} has no {MANIFEST}, so it is no complete backup") from None
     body = data[: -len(_last_line(b""))]
     if not body.startswith(_MAGIC) or data != body + _last_line(body):
-        raise Failure(f"{MANIFEST} is damaged: its checksum is wrong")
+        raise Failure(f"{name} is damaged: its checksum is wrong")
     version, _, document = body.removeprefix(_MAGIC).partition(b"\n")
     if version != b"%d" % FORMAT:
         raise Failure(f"the backup has format {quoted(version)}; this version reads {FORMAT}")
     try:
         manifest = msgspec.json.decode(document, type=Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Failure(f"{MANIFEST} is malformed: {error}") from None
+        raise Failure(f"{name} is malformed: {error}") from None
     _check_coverage(manifest)
     return manifest
 
