@@ -23,7 +23,7 @@ from tests.harness.cluster_processes import (
 from tests.harness.server_process import running
 from tests.process.test_cluster_moves import partitions
 from tests.tools.ctl.test_backup import Bank, back_up, fill_strings
-from tests.tools.ctl.test_transfer import client_of, contents, ctl, emptied, fill
+from tests.tools.ctl.transfers import client_of, contents, ctl, emptied, fill
 from tools.ctl.backup.files import read_manifest
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]

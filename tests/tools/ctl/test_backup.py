@@ -24,7 +24,7 @@ from storage.records import Record, encode_record, encode_string, encode_tombsto
 from tests.harness.cluster_processes import wait_until
 from tests.harness.documents import hex_example
 from tests.harness.server_process import running
-from tests.tools.ctl.test_transfer import (
+from tests.tools.ctl.transfers import (
     FUTURE_MS,
     LIBRARY,
     client_of,

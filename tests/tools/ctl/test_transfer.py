@@ -1,4 +1,4 @@
-"""`meridian-ctl import` and `export`, and MIGRATE under writes, with real servers."""
+"""`meridian-ctl import` and `export`, with real servers."""
 
 from __future__ import annotations
 
@@ -16,134 +16,28 @@ from typing import Any
 import pytest
 import redis
 
-from compat_tests.servers import Server, redis_program, redis_server
+from compat_tests.servers import redis_program
 from meridian_resp.transfer.psync import Backlog, LinkError, Source
-from tests.harness.cluster_processes import ClusterProcess, cluster_of, form, wait_until
-from tests.harness.server_process import Wire, running
+from tests.harness.cluster_processes import ClusterProcess, wait_until
 from tests.meridian_resp.transfer.test_payloads import NEWER_STREAM, PRODUCERS
 from tests.tools.ctl.test_rdb_files import file_of
-from tools.connection import encode_request
-from tools.ctl.__main__ import main
+from tests.tools.ctl.transfers import (
+    FUTURE_MS,
+    client_of,
+    contents,
+    ctl,
+    databases_of,
+    emptied,
+    fill,
+    port_of,
+    started_redis,
+    url_of,
+)
 from tools.ctl.output import Failure
 from tools.ctl.transfer.held_expiry import held, with_held_expiry
 from tools.ctl.transfer.source import parse_url
 
 pytestmark = pytest.mark.skipif(redis_program() is None, reason="redis-server is not installed")
-
-LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
-FUTURE_MS = 4_000_000_000_000
-
-
-def client_of(port: int, **options: Any) -> redis.Redis:
-    client = redis.Redis(port=port, protocol=2, single_connection_client=True, **options)
-    client.response_callbacks.clear()
-    return client
-
-
-@contextmanager
-def started_redis(directory: Path, *options: str) -> Iterator[Server]:
-    server = redis_server(directory, "--repl-diskless-sync-delay", "0", *options)
-    server.start()
-    try:
-        yield server
-    finally:
-        server.kill()
-
-
-@pytest.fixture
-def old(tmp_path: Path) -> Iterator[redis.Redis]:
-    """A Redis that saves to `tmp_path`."""
-    with started_redis(tmp_path) as server, client_of(server.address.port) as client:
-        yield client
-
-
-@pytest.fixture(scope="module")
-def single_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    with running(tmp_path_factory.mktemp("single"), "--loglevel", "notice") as server:
-        yield server.port
-
-
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[ClusterProcess]]:
-    with cluster_of(tmp_path_factory.mktemp("cluster"), 3) as started:
-        form(started)
-        yield started
-
-
-@contextmanager
-def emptied(port: int) -> Iterator[redis.Redis]:
-    with client_of(port) as client:
-        client.flushall()
-        client.function_flush()
-        yield client
-
-
-@pytest.fixture
-def single(single_port: int) -> Iterator[redis.Redis]:
-    with emptied(single_port) as client:
-        yield client
-
-
-@pytest.fixture(params=["single", "cluster"])
-def new(request: pytest.FixtureRequest, single_port: int) -> Iterator[redis.Redis]:
-    is_single = request.param == "single"
-    with emptied(single_port if is_single else request.getfixturevalue("nodes")[0].port) as client:
-        yield client
-
-
-def port_of(client: redis.Redis) -> int:
-    return client.connection_pool.connection_kwargs["port"]
-
-
-def url_of(client: redis.Redis) -> str:
-    return f"redis://127.0.0.1:{port_of(client)}"
-
-
-def ctl(server: redis.Redis, *arguments: object) -> int:
-    return main(["--server", f":{port_of(server)}", *map(str, arguments)])
-
-
-def databases_of(client: redis.Redis) -> tuple[int, ...]:
-    return (0,) if b"cluster_enabled:1" in client.info("cluster") else (0, 5)
-
-
-def fill(client: redis.Redis, databases: tuple[int, ...] = (0,)) -> None:
-    client.function_load(LIBRARY)
-    for database in reversed(databases):
-        client.select(database)
-        client.mset({f"text{n}": "abc" * n for n in range(60)} | {b"\0\xff": -70_000, 12: ""})
-        for count in (3, 1500):
-            client.rpush(f"list{count}", *range(count))
-            client.sadd(f"numbers{count}", *range(count))
-            client.sadd(f"set{count}", *[f"m{n}" for n in range(count)])
-            client.hset(f"hash{count}", mapping={f"f{n}": n for n in range(count)})
-            client.zadd(f"scores{count}", {f"m{n}": n / 4 for n in range(count)})
-        for n in range(1, 150):
-            client.xadd("stream", {"f": n}, f"{n}-1")
-        client.xdel("stream", "7-1")
-        client.xgroup_create("stream", "group", "0")
-        client.xreadgroup("group", "worker", {"stream": ">"}, 3)
-        for n, key in enumerate(("text1", "list3", "hash1500", "stream")):
-            client.pexpireat(key, FUTURE_MS + n)
-
-
-def contents(client: redis.Redis, databases: tuple[int, ...] = (0,)) -> dict[Any, Any]:
-    found: dict[Any, Any] = {"libraries": client.function_list(withcode=True)}
-    reads = {
-        b"string": "GET", b"list": "LRANGE 0 -1", b"set": "SORT_RO ALPHA", b"hash": "HGETALL",
-        b"zset": "ZRANGE 0 -1 WITHSCORES", b"stream": "XRANGE - +",
-    }  # fmt: skip
-    for database in reversed(databases):
-        client.select(database)
-        for key in client.keys("*"):
-            name, *arguments = reads[client.type(key)].split()
-            value = client.execute_command(name, key, *arguments)
-            if name == "HGETALL":
-                value = dict(zip(value[::2], value[1::2], strict=True))
-            if key == b"stream":
-                value = value, client.xpending(key, "group")
-            found[database, key] = value, client.pexpiretime(key)
-    return found
 
 
 # --- files ---
@@ -266,6 +160,16 @@ def test_a_node_that_redirects_is_refused(nodes: list[ClusterProcess], tmp_path:
         code = ctl(node, "export", tmp_path / "dump.rdb")
         node.config_set("cluster-redirects", "no")
     assert (code, list(tmp_path.iterdir())) == (1, [])
+
+
+def test_an_export_names_a_missing_permission(
+    tmp_path: Path, single: redis.Redis, capsys: pytest.CaptureFixture[str]
+) -> None:
+    single.set("secret", 1)
+    single.execute_command("ACL SETUSER backup on >word ~public* +@all")
+    assert ctl(single, "--user", "backup", "--password", "word", "export", tmp_path / "f") == 1
+    assert "NOPERM" in capsys.readouterr().err
+    assert not any(tmp_path.iterdir())
 
 
 # --- a running Redis ---
@@ -538,99 +442,3 @@ def test_times_of_older_and_newer_versions_of_redis() -> None:
     for given in ("EVALSHA abc 0", "HPEXPIREAT k 1 FIELDS 1 f", "RESTORE k 0 \x18", "EXPIRE k"):
         with pytest.raises(Failure):
             with_held_expiry(given.encode().split(), 1000)
-
-
-# --- MIGRATE ---
-
-
-@contextmanager
-def migrating(source: redis.Redis, words: str, timeout_ms: int = 20_000) -> Iterator[tuple]:
-    """Yields the client of MIGRATE and the target's socket, which has received the key `last`."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(20)
-        with Wire(("127.0.0.1", port_of(source))) as client:
-            port = listener.getsockname()[1]
-            request = ["MIGRATE", "127.0.0.1", port, "", 0, timeout_ms, "KEYS", *words.split()]
-            client.socket.sendall(encode_request(*request))
-            with listener.accept()[0] as target, target.makefile("rb") as requests:
-                assert b"SELECT\r\n" in requests
-                target.sendall(b"+OK\r\n")
-                assert any(line.endswith(b"last\r\n") for line in requests)
-                yield client, target
-
-
-@pytest.mark.parametrize("tag", ["{a}", "{b}", "{c}"])
-def test_a_write_during_migrate_is_kept(new: redis.Redis, tag: str) -> None:
-    keys = text, items, _, last = [tag + name for name in ("text", "list", "expiry", "last")]
-    new.mset(dict.fromkeys([text, keys[2], last], 1))
-    new.rpush(items, *range(2000))
-    with migrating(new, " ".join(keys)) as (client, target):
-        assert (new.incr(text), new.lset(items, 5, "x"), new.expire(keys[2], 99)) == (2, b"OK", 1)
-        target.sendall(b"+OK\r\n" * 4)
-        assert client.reply().startswith(f"-TRYAGAIN The key '{text}' was copied".encode())
-    assert [new.exists(key) for key in keys] == [1, 1, 1, 0]
-    assert (new.get(text), new.lindex(items, 5)) == (b"2", b"x")
-
-
-@pytest.mark.parametrize("answer", [b"", b"+QUEUED\r\n", b"+OK", b"x" * 9000])
-def test_migrate_deletes_only_acknowledged_keys(single: redis.Redis, answer: bytes) -> None:
-    single.mset({"first": 1, "last": 2})
-    with migrating(single, "first last", 300) as (client, target):
-        target.sendall(b"+OK\r\n" + answer)
-        assert client.reply() == b"-IOERR error or timeout reading to target instance"
-    assert single.keys() == [b"last"]
-
-
-def test_migrate_deletes_nothing_during_a_pause(single: redis.Redis) -> None:
-    single.set("last", 1)
-    with migrating(single, "last") as (client, target):
-        single.client_pause(20_000, all=False)
-        target.sendall(b"+OK\r\n")
-        reply = client.reply()
-        single.client_unpause()
-    assert (reply[:9], single.exists("last")) == (b"-TRYAGAIN", 1)
-
-
-def test_migrate_logs_in(old: redis.Redis, new: redis.Redis) -> None:
-    old.execute_command("ACL SETUSER mover on >word ~* +@all")
-    old.config_set("requirepass", "secret")
-    new.mset({"a": 1, "b": 2})
-
-    def migrate(key: str, database: int, options: str) -> bytes:
-        with Wire(("127.0.0.1", port_of(new))) as wire:
-            return wire.ask(
-                f"MIGRATE 127.0.0.1 {port_of(old)} {key} {database} 9000 {options}".strip()
-            )
-
-    assert b"error: NOAUTH" in migrate("a", 0, "")
-    assert b"error: WRONGPASS" in migrate("a", 0, "AUTH wrong")
-    assert b"error: ERR DB index" in migrate("a", 99, "AUTH secret")
-    assert migrate("a", 0, "AUTH secret") == migrate("b", 0, "AUTH2 mover word") == b"+OK"
-    assert (old.mget("a", "b"), new.exists("a", "b")) == ([b"1", b"2"], 0)
-
-
-def test_migrate_is_refused_where_it_cannot_wait(single: redis.Redis) -> None:
-    single.set("key", 1)
-    with pytest.raises(redis.ResponseError, match="not allowed in a transaction or script"):
-        single.pipeline().migrate("127.0.0.1", 1, "key", 0, 100).execute()
-    with pytest.raises(redis.ResponseError, match="not allowed in a transaction or script"):
-        single.eval("return redis.call('migrate', '127.0.0.1', 1, 'key', 0, 100)", 0)
-
-
-def test_cluster_import_of_redis_cli(old: redis.Redis, nodes: list[ClusterProcess]) -> None:
-    old.mset({f"key{n}": n for n in range(50)})
-    expected = contents(old)
-    command = ["redis-cli", "--cluster", "import", f"127.0.0.1:{nodes[0].port}", "--cluster-from"]
-    with emptied(nodes[2].port) as new:
-        subprocess.run([*command, f"127.0.0.1:{port_of(old)}"], check=True, timeout=60)
-        assert (contents(new), old.dbsize()) == (expected, 0)
-
-
-def test_an_export_names_a_missing_permission(
-    tmp_path: Path, single: redis.Redis, capsys: pytest.CaptureFixture[str]
-) -> None:
-    single.set("secret", 1)
-    single.execute_command("ACL SETUSER backup on >word ~public* +@all")
-    assert ctl(single, "--user", "backup", "--password", "word", "export", tmp_path / "f") == 1
-    assert "NOPERM" in capsys.readouterr().err
-    assert not any(tmp_path.iterdir())
