@@ -34,6 +34,7 @@ from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import ONE, ZERO, Reply, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Slices
+from meridian_resp.session.primary_port import LinkState
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.transfer.restored import ElementCheck, checked_value
 from storage.errors import CorruptionError
@@ -62,6 +63,10 @@ BACKUP_PROTOCOL: Final = 5
 BACKUP_COMMANDS: Final = frozenset(
     f"meridian|{name}"
     for name in ("backup-open", "backup-read", "restore-key", "restore-elements")
+)
+OUTDATED_REPLICA: Final = (
+    "This replica has no link to its primary, so its data may be old or missing. Wait for"
+    " master_link_status:up, or promote it with REPLICAOF NO ONE"
 )
 #: The elements of an abandoned draft keep their disk space for this time.
 _DRAFT_LIFE_MS: Final = 24 * 3600 * 1000
@@ -124,6 +129,9 @@ def checked_slot(context: Context, arguments: list[bytes]) -> int:
 def backup_open(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN BACKUP-OPEN slot."""
     checked_slot(context, arguments)
+    link = context.server.primary.status()
+    if link is not None and link.state is not LinkState.CONNECTED:
+        raise CommandError(f"NOMASTERLINK {OUTDATED_REPLICA}")
     return Later(partial(context.server.backups.open, context.session, context.database.log))
 
 

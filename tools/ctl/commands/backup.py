@@ -141,6 +141,7 @@ def _target(options: argparse.Namespace, manifest: Manifest) -> Iterator[Server]
     checking_s = max([part.counts.records for part in manifest.parts]) / 10_000
     with connect(options, timeout_s=TIMEOUT_S + checking_s) as connection:
         server = Server(connection, Pace())
+        server.require_primary()
         check_fit(manifest, server)
         if not options.replace:
             if server.used_databases():

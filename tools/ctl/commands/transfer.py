@@ -191,6 +191,7 @@ def _server(options: argparse.Namespace) -> Iterator[Server]:
 @contextmanager
 def _target(options: argparse.Namespace) -> Iterator[Server]:
     with _server(options) as server:
+        server.require_primary()
         if not options.replace and server.used_databases():
             hint = "--follow needs an empty one" if options.follow else "--replace allows that"
             raise Failure(f"the server already has keys; {hint}. Nothing was imported")

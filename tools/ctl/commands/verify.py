@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING
 
 from cluster.journal.journal import DIRECTORY_NAME
 from cluster.journal.state_directory import check_state
+from meridian_resp.config.workers import worker_name
+from meridian_resp.workers.directories import workers_in
 from storage.batch_format import decode_batch
 from storage.entry_format import EntryKind, decode_effects, decode_header, decode_payload
 from storage.errors import StorageError
@@ -52,6 +54,9 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
     if is_backup(options.directory):
         yield from run_verify(options.directory)
         return
+    if numbers := workers_in(options.directory):
+        paths = [os.path.join(options.directory, worker_name(number)) for number in numbers]
+        raise Failure(f"each worker has its own data directory; verify {', '.join(paths)}")
     files = open_directory(options.directory)
     kinds = {parsed[0] for name in files.names() if (parsed := parse_name(name)) is not None}
     if not kinds & {FileKind.CURRENT, FileKind.SEGMENT, FileKind.TABLE}:

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
+from meridian_resp.transfer.backups import OUTDATED_REPLICA
 from meridian_resp.transfer.psync import LinkError
 from meridian_resp.transfer.rdb import RdbError
 from storage import StorageError
@@ -88,6 +89,16 @@ class Server:
     def call(self, *request: bytes | str | int) -> Answer:
         """Like `repeat`, for one request. Raises ErrorReply for any error."""
         return checked(self.repeat([request])[0])
+
+    def require_primary(self) -> None:
+        """A writable replica would accept the keys, and lose them with its next snapshot."""
+        if "master_link_status" in self.connection.info("replication"):
+            raise Failure(f"{self.connection.address} is a replica; use its primary")
+
+    def require_current(self) -> None:
+        """Raises Failure for a replica without a link."""
+        if self.connection.info("replication").get("master_link_status") == "down":
+            raise Failure(OUTDATED_REPLICA)
 
     def evicted_keys(self) -> int:
         """Returns the number of evictions. In a cluster, it counts only those of this node."""

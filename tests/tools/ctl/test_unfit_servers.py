@@ -1,0 +1,65 @@
+"""The tools that copy data report what a server or file cannot give them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+import redis
+
+from compat_tests.ports import free_port
+from tests.harness.cluster_processes import wait_until
+from tests.harness.server_process import PATIENCE_S, running
+from tests.tools.ctl.transfers import LIBRARY, client_of, ctl, port_of
+from tools.ctl.__main__ import main
+
+Capture = pytest.CaptureFixture[str]
+DOCUMENT = Path(__file__).parents[3] / "docs" / "backup.md"
+
+
+def test_a_replica_is_read_only_with_its_link_and_never_written(
+    single: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    single.set("key", 1)
+    options = "--replicaof", f"127.0.0.1 {free_port()}", "--replica-read-only", "no"
+    with running(tmp_path / "data", *options) as server, client_of(server.port) as replica:
+        for command in ("backup", "export"):
+            assert ctl(replica, command, tmp_path / command) == 1
+            assert "REPLICAOF NO ONE" in capsys.readouterr().err
+        replica.replicaof("127.0.0.1", port_of(single))
+        wait_until(lambda: b"link_status:up" in replica.info("replication"), PATIENCE_S, "a link")
+        for command, loading in (("backup", "restore"), ("export", "import")):
+            assert ctl(replica, command, tmp_path / command) == 0
+            assert " 1 key," in capsys.readouterr().out
+            assert ctl(replica, loading, "--replace", tmp_path / command) == 1
+            assert "is a replica" in capsys.readouterr().err
+
+
+def test_an_export_says_that_it_lacks_the_indexes(
+    single: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    assert ctl(single, "export", tmp_path / "without") == 0
+    assert "note" not in capsys.readouterr().out
+    single.execute_command("FT.CREATE books SCHEMA title TEXT")
+    assert ctl(single, "export", tmp_path / "with") == 0
+    assert 'leaves out "books"' in capsys.readouterr().out
+
+
+def test_the_documented_permissions_suffice_for_indexes(
+    single: redis.Redis, tmp_path: Path
+) -> None:
+    single.function_load(LIBRARY)
+    single.execute_command("FT.CREATE books SCHEMA title TEXT")
+    single.execute_command("FT.ALIASADD novels books")
+    assert ctl(single, "backup", tmp_path / "b") == 0
+    (text,) = re.findall(r"\* A user needs (.*?)\n\n", DOCUMENT.read_text(), re.DOTALL)
+    single.execute_command("ACL SETUSER loader on >word " + " ".join(re.findall("`(.*?)`", text)))
+    login = "--user", "loader", "--password", "word"
+    assert ctl(single, *login, "restore", "--replace", tmp_path / "b") == 0
+
+
+def test_verify_names_the_directories_of_workers(tmp_path: Path, capsys: Capture) -> None:
+    (tmp_path / "worker-1").mkdir()
+    assert main(["verify", str(tmp_path)]) == 1
+    assert str(tmp_path / "worker-1") in capsys.readouterr().err
