@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import io
+import itertools
 import re
+import socket
 from pathlib import Path
 
 import pytest
@@ -11,8 +14,15 @@ import redis
 from compat_tests.ports import free_port
 from tests.harness.cluster_processes import wait_until
 from tests.harness.server_process import PATIENCE_S, running
+from tests.tools.ctl.test_rdb_files import file_of
 from tests.tools.ctl.transfers import LIBRARY, client_of, ctl, port_of
+from tools.connection import Address, Connection
 from tools.ctl.__main__ import main
+from tools.ctl.backup.fetching import Fetching
+from tools.ctl.output import Failure
+from tools.ctl.progress import Pace
+from tools.ctl.transfer.server import Server
+from tools.ctl.transfer.snapshots import Import
 
 Capture = pytest.CaptureFixture[str]
 DOCUMENT = Path(__file__).parents[3] / "docs" / "backup.md"
@@ -63,3 +73,28 @@ def test_verify_names_the_directories_of_workers(tmp_path: Path, capsys: Capture
     (tmp_path / "worker-1").mkdir()
     assert main(["verify", str(tmp_path)]) == 1
     assert str(tmp_path / "worker-1") in capsys.readouterr().err
+
+
+def test_an_import_is_not_idle_while_it_reads_its_file(single: redis.Redis) -> None:
+    """A server with the option `timeout` would close the connection."""
+    expired = b"".join([b"\xfc" + bytes(8) + b"\0\1%c\1v" % name for name in b"abc"])
+    with Connection(Address(port=port_of(single))) as connection:
+        pace = Pace(clock=itertools.count(0, 10).__next__)
+        work = Import(Server(connection, pace), io.BytesIO(file_of(expired)))
+        for step in (work.check, work.run):
+            single.config_resetstat()
+            list(step())
+            assert b"cmdstat_ping:calls=3," in single.info("commandstats")
+
+
+def test_a_backup_gives_up_at_once_if_the_server_never_answers(tmp_path: Path) -> None:
+    """That is what a TLS port does if `--tls` is missing."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def connect() -> Connection:
+            connection = Connection(Address(port=listener.getsockname()[1]))
+            listener.accept()[0].close()
+            return connection
+
+        with pytest.raises(Failure, match="--tls"):
+            next(Fetching(connect, str(tmp_path), Pace(), 0).run())

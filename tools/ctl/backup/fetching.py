@@ -100,6 +100,8 @@ class Fetching:
             except (ConnectionLost, ErrorReply) as error:
                 if isinstance(error, ErrorReply) and not is_passing(error):
                     raise
+                if isinstance(error, ConnectionLost) and not (self._first or attempts):
+                    raise Failure(f"{error}. If this is a TLS port, pass --tls") from error
                 self._disconnect()
                 if deadline is None:
                     deadline = self._pace.clock() + RETRY_S

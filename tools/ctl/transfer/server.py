@@ -90,6 +90,10 @@ class Server:
         """Like `repeat`, for one request. Raises ErrorReply for any error."""
         return checked(self.repeat([request])[0])
 
+    def keep_alive(self) -> None:
+        """A server with the option `timeout` closes idle connections."""
+        self.call("PING")
+
     def require_primary(self) -> None:
         """A writable replica would accept the keys, and lose them with its next snapshot."""
         if "master_link_status" in self.connection.info("replication"):

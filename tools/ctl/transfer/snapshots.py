@@ -47,6 +47,7 @@ class Import:
             elif not isinstance(item, Library) and len(notes) < _NOTES_MAX:
                 notes.add(f"the import leaves out {item.description}")
             if self._ticker.is_due():
+                self._server.keep_alive()
                 yield _progress("checking the file", "check", reader, self._total)
         if not reader.has_checksum:
             notes.add(
@@ -72,6 +73,7 @@ class Import:
             elif isinstance(item, Library):
                 yield from self._load(item)
             if self._ticker.is_due():
+                self._server.keep_alive()
                 yield _progress("importing", "import", reader, self._keys)
         yield from self._flush()
         text = f"imported {self._keys} of {plural(self._total, 'key')}"
