@@ -53,7 +53,7 @@ def test_an_export_says_that_it_lacks_the_indexes(
     assert "note" not in capsys.readouterr().out
     single.execute_command("FT.CREATE books SCHEMA title TEXT")
     assert ctl(single, "export", tmp_path / "with") == 0
-    assert 'leaves out "books"' in capsys.readouterr().out
+    assert "leaves out the search indexes" in capsys.readouterr().out
 
 
 def test_the_documented_permissions_suffice_for_indexes(

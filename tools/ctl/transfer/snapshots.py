@@ -179,10 +179,8 @@ def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
     writer, ticker, count = RdbWriter(file), Ticker(server.pace), 0
     has_documents = False
     server.require_current()
-    (indexes,) = server.repeat([("FT._LIST",)])  # an error for some users and older servers
-    if isinstance(indexes, list) and indexes:
-        names = ", ".join([quoted(as_bytes(name)) for name in indexes])
-        note = f"an RDB file has no search indexes, so the export leaves out {names}"
+    if server.connection.info("memory").get("search_number_of_indexes", "0") != "0":
+        note = "the export leaves out the search indexes; `meridian-ctl backup` includes them"
         yield Line(f"note: {note}", {"event": "note", "text": note})
     writer.add_libraries(as_bytes(server.call("FUNCTION", "DUMP")))
     for database in server.used_databases():
