@@ -14,6 +14,8 @@ from sortedcontainers import SortedList
 #: Maximum number of items in the index. Each takes about 100 bytes.
 ITEMS_MAX: Final = 2_000_000
 BUCKET_MS: Final = 100
+#: Later than any bucket.
+_NEVER: Final = 1 << 63
 
 
 class ExpiryIndex:
@@ -24,8 +26,8 @@ class ExpiryIndex:
         self._buckets: dict[int, list[tuple[int, bytes]]] = {}
         self._order = SortedList()
         self._size = 0
-        #: The earliest bucket that lacks items; None if none does.
-        self._first_incomplete: int | None = None
+        #: The earliest bucket that lacks items.
+        self._first_incomplete = _NEVER
 
     def __len__(self) -> int:
         return self._size
@@ -35,9 +37,7 @@ class ExpiryIndex:
         bucket = expire_at_ms // BUCKET_MS
         if self._size >= self._items_max:
             last = self._order[-1]
-            dropped = max(bucket, last)
-            if self._first_incomplete is None or dropped < self._first_incomplete:
-                self._first_incomplete = dropped
+            self._first_incomplete = min(self._first_incomplete, max(bucket, last))
             if bucket >= last:
                 return
             self._take(last, 1)
@@ -49,15 +49,15 @@ class ExpiryIndex:
         self._size += 1
 
     def needs_sweep(self, now_ms: int) -> bool:
-        """Returns whether keys are missing that are due, or for which there is room."""
-        first = self._first_incomplete
-        if first is None:
-            return False
-        return first < now_ms // BUCKET_MS or self._size <= self._items_max // 2
+        """Returns whether keys are missing that are due next, or for which there is room."""
+        if self._first_incomplete < now_ms // BUCKET_MS and not self.has_due(now_ms):
+            return True
+        return self._first_incomplete != _NEVER and self._size <= self._items_max // 2
 
-    def begin_sweep(self) -> None:
-        """Must be called before all keys are added again."""
-        self._first_incomplete = None
+    def begin_sweep(self) -> int:
+        """Returns a time. The caller must add again all keys that expire then or later."""
+        first, self._first_incomplete = self._first_incomplete, _NEVER
+        return first * BUCKET_MS
 
     def ask_for_sweep(self) -> None:
         """Notes that keys with unknown expiries are missing."""

@@ -171,8 +171,8 @@ def _prepare(store: Store, start: bytes) -> Generator[None, None, None]:
         yield
 
 
-def walk_expiring(database: Database) -> Generator[None, None, None]:
-    """Adds every key with an expiry or with expiring fields to its index, in slices."""
+def walk_expiring(database: Database, from_ms: int = 0) -> Generator[None, None, None]:
+    """Indexes, in slices, the keys that expire from `from_ms` on or have expiring fields."""
     state = database.state
     start: bytes | None = b""
     while start is not None:
@@ -189,7 +189,7 @@ def walk_expiring(database: Database) -> Generator[None, None, None]:
                 user_key = user_key_of(key)
                 if has_expiring_fields(record):
                     state.field_index.add(expiry_of(record) or 0, keyspace_id, user_key)
-                if expire_at_ms := key_expiry_of(record):
+                if (expire_at_ms := key_expiry_of(record)) and expire_at_ms >= from_ms:
                     state.expiry_index.add(expire_at_ms, keyspace_id, user_key)
             if passed >= SLICE_RECORDS:
                 start = after_prefix(key)

@@ -54,7 +54,8 @@ class Expiry:
         self._reactor = reactor
         self._settings = settings
         self._monotonic = monotonic
-        self._sweep: Generator[None, None, None] | None = self._sweep_all()
+        self._sweep: Generator[None, None, None] | None = None
+        keyspace.expiry_index.ask_for_sweep()
         #: Set by DEBUG SET-ACTIVE-EXPIRE.
         self.is_active = True
         #: Seconds spent in cycles since the start.
@@ -125,7 +126,8 @@ class Expiry:
         if self._engine.refusal is not None:
             # The log could not be written, so the deletions were undone. The keys are no longer in
             # the expiry index, and a new sweep must add them again.
-            self._sweep = self._sweep_all()
+            self._sweep = None
+            keyspace.expiry_index.ask_for_sweep()
         return has_more
 
     def _forget_due(self) -> bool:
@@ -215,8 +217,8 @@ class Expiry:
         return self._sweep is not None
 
     def _sweep_all(self) -> Generator[None, None, None]:
-        self._keyspace.expiry_index.begin_sweep()
+        from_ms = self._keyspace.expiry_index.begin_sweep()
         self._keyspace.state.field_index.begin_sweep()
         for database in self._keyspace.databases:
             if database.expiring:
-                yield from walk_expiring(database)
+                yield from walk_expiring(database, from_ms)

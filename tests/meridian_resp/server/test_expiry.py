@@ -92,6 +92,19 @@ async def test_an_index_full_of_later_expiries_delays_no_key(
         assert keys_left(server) == 0
 
 
+async def test_a_sweep_adds_no_key_that_the_index_has_kept(autojump_clock: object) -> None:
+    """Duplicates would fill the room, so the sweep would have to be repeated more often."""
+    async with serving() as server:
+        index = server.node.keyspace.expiry_index
+        index._items_max = 10
+        client = LiveClient(server.io.connect())
+        await trio.sleep(1)
+        await client.ask(*[f"SET key:{n} v EX {1 if n < 5 else 100 + n}" for n in range(15)])
+        await trio.sleep(4)
+        kept = [key for _, _, key in iter(index.take_first, None)]
+        assert kept == [b"key:%d" % n for n in range(5, 15)]
+
+
 async def test_debug_can_switch_active_expiry_off(autojump_clock: object) -> None:
     async with serving() as server:
         client = LiveClient(server.io.connect())
