@@ -109,8 +109,11 @@ def main(settings: Settings, assignment: Assignment | None = None) -> int:
             code = trio.run(run, settings, table, supervisor, assignment)
     except* (StorageError, OSError, ClusterError) as group:
         for cause in _causes(group):
-            logger.critical("Meridian cannot run: %s", _text(cause))
-            supervisor.status(f"Cannot run: {_text(cause)}")
+            text = _text(cause)
+            if isinstance(cause, OSError) and cause.errno in (errno.ENOSPC, errno.EDQUOT):
+                text += f". Make room on the disk of {settings.dir}, then start again"
+            logger.critical("Meridian cannot run: %s", text)
+            supervisor.status(f"Cannot run: {text}")
     return code
 
 

@@ -89,8 +89,8 @@ class JournalWriter:
         self._failures += 1
         if not self._pause_s:
             logger.error(
-                "The cluster journal could not be written: %s. This node does not vote until a "
-                "retry succeeds",
+                "The cluster journal could not be written: %s. Until a retry succeeds, this node"
+                " does not vote or become a leader. Make room on its disk, or repair the disk",
                 failure,
             )
         self._pause_s = min(max(2 * self._pause_s, RETRY_MIN_S), RETRY_MAX_S)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gc
 import logging
 import resource
@@ -207,3 +208,14 @@ def test_a_directory_that_cannot_be_opened(
     told = capsys.readouterr().out
     assert f"Meridian cannot run: cannot create the directory of dir: {path}: File exists" in told
     assert "Traceback" not in told
+
+
+def test_a_full_disk_at_the_start(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run(*_: object) -> int:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(app, "run", run)
+    assert app.main(Settings(dir=str(tmp_path))) == 1
+    assert f"on device. Make room on the disk of {tmp_path}, then" in capsys.readouterr().out

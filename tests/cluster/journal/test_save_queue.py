@@ -60,3 +60,4 @@ async def test_failed_writes_pause_longer_each_time_and_lose_nothing(
     after_crash = open_state(files.crash_clone(Random(1), "dropped"), Random(2))
     assert after_crash.records[:-1] == (A, B, C)
     assert [entry.levelname for entry in caplog.records] == ["ERROR", "WARNING"]
+    assert "Make room" in caplog.text
