@@ -109,7 +109,7 @@ class FunctionLibraries:
     # --- descriptions ---
 
     def codes(self) -> list[bytes]:
-        return list(self.store.sources().values())
+        return list(self.store.all_sources().values())
 
     def counts(self) -> tuple[int, int]:
         sources = self.store.sources()

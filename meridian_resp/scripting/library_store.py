@@ -39,6 +39,7 @@ logger = logging.getLogger(__name__)
 _ATTEMPTS_MAX: Final = 50
 _RETRY_S: Final = 1.0
 _NO_MAP: Final = "CLUSTERDOWN This node does not have the current cluster map yet"
+_SHARING: Final = "TRYAGAIN The functions or indexes of this node are not in the cluster map yet"
 
 
 @attrs.frozen
@@ -115,6 +116,21 @@ class LibraryStore:
             self._settings = current.settings
             self._shared = self._subject.select(libraries.libraries_of(current))
         return self._shared
+
+    @property
+    def is_sharing(self) -> bool:
+        """Whether `sources` lacks own libraries that the map is about to get."""
+        port, own = self._server.cluster, self._own.entries
+        current = None if port is None else port.map()
+        if current is None or current.protocol < self._subject.protocol:
+            return False
+        return bool(own) and own is not self._added
+
+    def all_sources(self) -> Sources:
+        """Like `sources`, for a copy of the data. Raises CommandError if some are missing."""
+        if self.is_sharing:
+            raise CommandError(_SHARING)
+        return self.sources()
 
     def change(self, edit: Edit, reply: bytes) -> bytes | Later:
         """Changes the libraries and returns the reply. `edit` may be called several times."""

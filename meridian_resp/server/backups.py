@@ -132,8 +132,8 @@ class Backups:
         elif cluster_map is None:
             raise CommandError("CLUSTERDOWN This node has left its cluster")
         else:
-            ids, libraries = [tables.keyspace], dict(self._libraries.sources())
-            indexes = dict(self._indexes.sources())
+            ids, libraries = [tables.keyspace], dict(self._libraries.all_sources())
+            indexes = dict(self._indexes.all_sources())
         return Opened(
             identifier=context.random.getrandbits(63),
             cluster="" if cluster_map is None else str(cluster_map.cluster),

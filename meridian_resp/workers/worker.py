@@ -198,6 +198,8 @@ class Worker:
             node.serving.replicas.map is None
             or node.serving.routing.leaderless
             or current.unassigned_slots()
+            or node.functions.store.is_sharing
+            or node.search.store.is_sharing
         ):
             return State.READY
         return State.LISTENING

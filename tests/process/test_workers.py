@@ -23,6 +23,7 @@ from compat_tests.ports import free_port_range
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.cluster_processes import PATIENT, wait_until
 from tests.harness.server_process import PATIENCE_S, ServerProcess, Wire, launch, running
+from tests.tools.ctl.transfers import LIBRARY
 from tools.ctl.__main__ import main as ctl
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -403,11 +404,14 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
     with running(server.directory) as single:
         with redis.Redis("127.0.0.1", single.port) as client:
             assert client.mset(KEYS)
+            client.function_load(LIBRARY)
         assert single.stop() == 0
     server.directory.rename(tmp_path / "old")
     server.directory.mkdir()
     (tmp_path / "old").rename(server.directory / "worker-1")
     with server.running(2) as main:
+        with Wire(("127.0.0.1", server.port + 10)) as wire:
+            assert wire.ask("FCALL one 0") == b":1"
         server.check_keys()
         with server.client() as client:
 

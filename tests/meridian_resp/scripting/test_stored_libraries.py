@@ -5,11 +5,14 @@ from __future__ import annotations
 import errno
 from contextlib import suppress
 
+import pytest
 import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
 from cluster.metadata.commands import ChangeLibraries
+from cluster.metadata.libraries import INDEXES_PROTOCOL
+from cluster.requests import RequestRefused
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at
 from tests.harness.joined_servers import joined
@@ -73,3 +76,28 @@ async def test_a_joining_node_with_a_failing_disk_shares_its_libraries_once(
         port.set_map(replace(servers.map, protocol=2))
         await trio.sleep(3)
         assert sum(isinstance(asked, ChangeLibraries) for asked in port.asked) == 1
+
+
+@pytest.mark.parametrize(
+    ("change", "copy"),
+    [
+        (load(1), "FUNCTION DUMP"),
+        (load(1), "MERIDIAN BACKUP-OPEN 0"),
+        ("FT.CREATE books SCHEMA title TEXT", "MERIDIAN BACKUP-OPEN 0"),
+    ],
+    ids=["export", "backup", "backup of an index"],
+)
+async def test_no_copy_lacks_what_is_on_its_way_to_the_map(
+    autojump_clock: Clock, change: str | bytes, copy: str
+) -> None:
+    async with joined() as servers:
+        port, current = servers[1].cluster, replace(servers.map, protocol=INDEXES_PROTOCOL)
+        port.set_map(None)
+        assert await servers.ask(1, change) in ("f", "OK")
+        answer, port.answer = port.answer, lambda _: RequestRefused("no leader")
+        servers.set_map(current)
+        await servers.settle()
+        assert (await servers.ask(1, copy)).startswith("TRYAGAIN The functions or indexes")
+        port.answer = answer
+        await trio.sleep(3)
+        assert '"libraries"' in await servers.ask(1, "MERIDIAN BACKUP-OPEN 0")

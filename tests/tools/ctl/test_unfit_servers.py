@@ -22,7 +22,7 @@ from tools.ctl.backup.fetching import Fetching
 from tools.ctl.output import Failure
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.server import Server
-from tools.ctl.transfer.snapshots import Import
+from tools.ctl.transfer.snapshots import Import, export
 
 Capture = pytest.CaptureFixture[str]
 DOCUMENT = Path(__file__).parents[3] / "docs" / "backup.md"
@@ -54,6 +54,19 @@ def test_an_export_says_that_it_lacks_the_indexes(
     single.execute_command("FT.CREATE books SCHEMA title TEXT")
     assert ctl(single, "export", tmp_path / "with") == 0
     assert "leaves out the search indexes" in capsys.readouterr().out
+
+
+def test_an_export_asks_for_functions_when_the_node_serves_keys(single: redis.Redis) -> None:
+    """A node that is about to join has no functions. Its SCAN waits for the cluster map."""
+
+    class Joining(Server):
+        def used_databases(self) -> list[int]:
+            single.function_load(LIBRARY)
+            return []
+
+    with Connection(Address(port=port_of(single))) as connection:
+        list(export(Joining(connection, Pace()), file := io.BytesIO()))
+    assert b"register_function" in file.getvalue()
 
 
 def test_the_documented_permissions_suffice_for_indexes(

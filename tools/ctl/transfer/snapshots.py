@@ -179,11 +179,12 @@ def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
     writer, ticker, count = RdbWriter(file), Ticker(server.pace), 0
     has_documents = False
     server.require_current()
+    databases = server.used_databases()  # first, because it waits for the cluster map
+    writer.add_libraries(as_bytes(server.call("FUNCTION", "DUMP")))
     if server.connection.info("memory").get("search_number_of_indexes", "0") != "0":
         note = "the export leaves out the search indexes; `meridian-ctl backup` includes them"
         yield Line(f"note: {note}", {"event": "note", "text": note})
-    writer.add_libraries(as_bytes(server.call("FUNCTION", "DUMP")))
-    for database in server.used_databases():
+    for database in databases:
         for names in server.scan(database):
             for key in _dump(server, database, names):
                 writer.add(key)
