@@ -7,6 +7,8 @@ import itertools
 import re
 import socket
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 import redis
@@ -21,6 +23,7 @@ from tools.ctl.__main__ import main
 from tools.ctl.backup.fetching import Fetching
 from tools.ctl.output import Failure
 from tools.ctl.progress import Pace
+from tools.ctl.transfer.following import Following
 from tools.ctl.transfer.server import Server
 from tools.ctl.transfer.snapshots import Import, export
 
@@ -98,6 +101,18 @@ def test_an_import_is_not_idle_while_it_reads_its_file(single: redis.Redis) -> N
             single.config_resetstat()
             list(step())
             assert b"cmdstat_ping:calls=3," in single.info("commandstats")
+
+
+def test_an_import_is_not_idle_while_redis_is_quiet(single: redis.Redis) -> None:
+    quiet: Any = SimpleNamespace(
+        offset=0, applied=0, received=0, acknowledge=lambda _: None, take=lambda _: b""
+    )
+    with Connection(Address(port=port_of(single))) as connection:
+        server = Server(connection, Pace(clock=itertools.count(0, 10).__next__))
+        lines = Following(server, quiet, quiet, Import(server, io.BytesIO())).run(lambda: False)
+        single.config_resetstat()
+        list(itertools.islice(lines, 3))
+        assert b"cmdstat_ping:calls=3," in single.info("commandstats")
 
 
 def test_a_backup_gives_up_at_once_if_the_server_never_answers(tmp_path: Path) -> None:

@@ -87,6 +87,7 @@ class Following:
                 except LinkError as error:
                     self.interruption, end = str(error), backlog.received
             if ticker.is_due():
+                self._server.keep_alive()
                 yield self._progress()
         yield Line(
             f"applied {plural(self._count, 'command')}, up to offset {backlog.applied}",
