@@ -10,16 +10,16 @@ import attrs
 from meridian_resp.errors import CommandError
 from meridian_resp.search import arguments
 from meridian_resp.search.rows import Row
-from meridian_resp.search.schema import Schema
 
 _CURSORS_MAX: Final = 128
 
 
 @attrs.define(eq=False)
 class Cursor:
-    """`rows` are in reverse order. `count` is the default for the next read."""
+    """Only `user` may use it. `rows` are in reverse order. `count` is that of the next read."""
 
-    schema: Schema
+    user: str
+    prefixes: tuple[bytes, ...]
     rows: list[Row]
     total: int
     count: int
@@ -39,8 +39,9 @@ class Cursors:
             if now_ms - cursor.used_at_ms > cursor.idle_ms:
                 self.close(cursor)
 
-    def find(self, identifier: int) -> Cursor | None:
-        return self._open.get(identifier)
+    def find(self, identifier: int, user: str) -> Cursor | None:
+        cursor = self._open.get(identifier)
+        return cursor if cursor is not None and cursor.user == user else None
 
     def close(self, cursor: Cursor) -> None:
         self._open.pop(cursor.identifier, None)

@@ -55,6 +55,14 @@ class Definition:
             raise CommandError(f"ERR The definition of the index {shown(self.name)} is malformed")
         return parse_schema(self.stored.arguments)
 
+    @cached_property
+    def prefixes(self) -> tuple[bytes, ...]:
+        """For permissions. A definition that cannot be parsed might cover any key."""
+        try:
+            return self.schema.prefixes
+        except CommandError:
+            return (b"",)
+
 
 @attrs.frozen
 class _Failure:

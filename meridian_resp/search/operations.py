@@ -7,7 +7,7 @@ leaders of all partitions, with the digest of the definition in place of the nam
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -24,7 +24,7 @@ from meridian_resp.search.indexes import Definition, Indexes
 from meridian_resp.search.information import Status, describe, status_of
 from meridian_resp.search.requests import parse_request
 from meridian_resp.search.rows import encode_rows
-from meridian_resp.search.schema import Schema, parse_schema
+from meridian_resp.search.schema import parse_schema
 from meridian_resp.session.outcomes import Later, Outcome, Slices
 
 if TYPE_CHECKING:
@@ -98,16 +98,25 @@ class Operations:
             )
         if found is None:
             raise CommandError(unknown)
-        if self._context.session.permissions is not None:
-            self._check_access(found.schema, access)
+        self._check_access(found.prefixes, access)
         return found
 
-    def _check_access(self, schema: Schema, access: int = READ) -> None:
+    def _has_access(self, prefixes: Sequence[bytes], access: int = READ) -> bool:
         """As in Redis 8, a user needs access to every key that could be in the index."""
         permissions, (name, arguments) = self._context.session.permissions, self._command
         spec = self._context.commands.originals[name]
-        if permissions and not permissions.covers(spec, arguments, schema.prefixes, access):
+        return permissions is None or permissions.covers(spec, arguments, prefixes, access)
+
+    def _check_access(self, prefixes: Sequence[bytes], access: int = READ) -> None:
+        if not self._has_access(prefixes, access):
             raise CommandError(_NO_PERMISSION)
+
+    @property
+    def _user(self) -> str:
+        """The session of a script has the permissions of its client, but not its name."""
+        context = self._context
+        permissions = context.session.permissions
+        return permissions.user if permissions else (context.script_client or context.session).user
 
     def _change(self, edit: Callable[[dict[str, bytes]], object]) -> bytes | Later:
         """`edit` changes a copy of the definitions. In a cluster it may run several times."""
@@ -123,7 +132,7 @@ class Operations:
     def _create(self, arguments: list[bytes]) -> Outcome:
         name, source = arguments[1], Stored(tuple(arguments[2:])).encode()
         check_sizes({_text(name): source})
-        self._check_access(parse_schema(arguments[2:]))
+        self._check_access(parse_schema(arguments[2:]).prefixes)
 
         def edit(sources: dict[str, bytes]) -> None:
             if _text(name) in sources or _owner_of(name, sources) is not None:
@@ -182,7 +191,8 @@ class Operations:
         return self._change(edit)
 
     def _list(self, arguments: list[bytes]) -> Outcome:
-        return SetReply([bulk(name) for name in sorted(self._indexes.definitions())])
+        found = sorted(self._indexes.definitions().items())
+        return SetReply([bulk(name) for name, one in found if self._has_access(one.prefixes)])
 
     def _drop(self, arguments: list[bytes]) -> Outcome:
         options = [word.upper() for word in arguments[2:] if word]  # redis-py 5 sends ""
@@ -334,7 +344,7 @@ class Operations:
         is_first_request = self._is_for_partition and arguments[1] == definition.digest
         if is_first_request:
             budget.bytes_max //= _FIRST_REQUEST_SHARES
-        until_ms = request.timeout_ms and context.now_ms + request.timeout_ms
+        until_ms, user = request.timeout_ms and context.now_ms + request.timeout_ms, self._user
 
         def find_rows(database: Database) -> Steps[list[Part]]:
             index = yield from self._indexes.catch_up(definition, database, waiting)
@@ -354,8 +364,8 @@ class Operations:
                     if budget.spend(2 + len(row.values)):
                         yield
                 cursor = Cursor(
-                    request.schema, rows[::-1], total, request.cursor_rows, request.cursor_idle_ms,
-                    size,
+                    user, request.schema.prefixes, rows[::-1], total, request.cursor_rows,
+                    request.cursor_idle_ms, size,
                 )  # fmt: skip
                 return (yield from self._read_cursor(cursor, protocol, budget))
             has_scores = is_search and request.has_scores
@@ -391,10 +401,10 @@ class Operations:
         if action not in ("READ", "DEL"):
             raise CommandError("Unknown subcommand")
         given.take("the index")
-        cursor = self._cursors.find(given.integer("the cursor"))
+        cursor = self._cursors.find(given.integer("the cursor"), self._user)
         if cursor is None:
             raise CommandError("Cursor not found" if action == "READ" else "Cursor does not exist")
-        self._check_access(cursor.schema)
+        self._check_access(cursor.prefixes)
         count = given.integer("COUNT", 1) if given.accept(b"COUNT") else cursor.count
         if given:
             raise CommandError(SYNTAX)

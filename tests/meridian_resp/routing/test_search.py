@@ -15,6 +15,7 @@ from trio.abc import Clock
 from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import change_libraries
 from meridian_resp.search import arguments, operations
+from meridian_resp.search.indexes import Definition
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.searching import Searcher, pairs, vector
@@ -186,6 +187,25 @@ async def test_a_joining_node_shares_its_indexes(
     indexed[4].cluster.set_map(indexed.map)
     await trio.sleep(3)
     assert await indexed.ask(1, "FT.SEARCH own @n:{1} NOCONTENT") == [1, A]
+
+
+@pytest.mark.parametrize("node", [1, 4])
+async def test_a_script_cannot_pass_for_a_request_to_a_partition_or_for_another_user(
+    indexed: JoinedServers, autojump_clock: Clock, node: int
+) -> None:
+    """Node 1 leads the key of the script, and has a cursor of the default user."""
+    _, cursor = await indexed.ask(1, f"HSET {B} n 2", "FT.AGGREGATE i * WITHCURSOR COUNT 1")
+    source = indexed[1].node.search.store.sources()["i"]
+    digest, client = Definition(b"i", source).digest, indexed.connect(node)
+    await client.ask(f"ACL SETUSER u on nopass +@all ~{{{A}}}*", "AUTH u any")
+    script = "EVAL", "return redis.pcall(unpack(ARGV))", 1, f"{{{A}}}own"
+    for command, refusal in [
+        (("FT.SEARCH", digest, "*"), ("NOPERM", "No such index")),
+        (("FT.SEARCH", "i", "*"), ("NOPERM", "TRYAGAIN")),
+        (("FT.CURSOR", "READ", "i", cursor), "Cursor not found"),
+    ]:
+        assert (await client.ask(request(*script, *command))).startswith(refusal)
+    assert await client.ask(request(*script, "FT._LIST")) == []
 
 
 async def test_refusals(indexed: JoinedServers, autojump_clock: Clock) -> None:

@@ -98,17 +98,44 @@ def test_changes_that_cannot_be_logged_are_undone() -> None:
 )  # fmt: skip
 def test_a_user_needs_all_keys_of_an_index(rules: str, may_read: bool, may_delete: bool) -> None:
     client = filled(2)
-    client.ask(CREATE, "FT.ALIASADD a i", f"ACL SETUSER u on nopass +@all {rules}")
+    client.ask(CREATE, "FT.ALIASADD a i", "ACL SETUSER u on nopass +@all ~*", "AUTH u any")
     cursor = client.ask("FT.AGGREGATE i * WITHCURSOR COUNT 1")[1]
-    client.ask("AUTH u any")
+    client.ask(f"ACL SETUSER u reset on nopass +@all {rules}")
+    assert client.ask("FT._LIST") == ["i"] * may_read
     for command in [
         "FT.SEARCH a *", "FT.AGGREGATE i *", "FT.INFO i", f"FT.CURSOR READ other {cursor}",
-        "FT.ALIASDEL a", "FT.CREATE j PREFIX 1 d: SCHEMA t TEXT",
+        "FT.ALIASADD b i", "FT.ALIASUPDATE a i", "FT.ALIASDEL a", "FT.ALTER i SCHEMA ADD g TAG",
+        "FT.CREATE j PREFIX 1 d: SCHEMA t TEXT", f"FT.DROPINDEX {'j' if may_read else 'i'}",
         """EVAL 'return redis.call("FT.SEARCH", "i", "*")' 0""",
     ]:  # fmt: skip
         assert ("NOPERM" not in client.ask(command)) == may_read, command
     assert client.ask("FT.CREATE k PREFIX 2 d: e: SCHEMA t TEXT") != "OK" or rules == "%R~*"
     assert (client.ask("FT.DROPINDEX i DD") == "OK") == may_delete
+
+
+@pytest.mark.parametrize("rules", ["~*", "~d:*", "~other*"])
+def test_a_cursor_belongs_to_its_user(rules: str) -> None:
+    client = filled(4)
+    client.ask(
+        CREATE, f"ACL SETUSER u on nopass +@all {rules}", "ACL SETUSER v on nopass +@all ~*"
+    )
+    cursor = client.ask("AUTH v any", "FT.AGGREGATE i * LOAD 1 n WITHCURSOR COUNT 1")[1]
+    read = f"FT.CURSOR READ i {cursor}"
+    in_script = f"""EVAL 'return redis.pcall("FT.CURSOR", "READ", "i", "{cursor}")' 0"""
+    assert client.ask("AUTH u any", read) == "Cursor not found"
+    assert "Cursor not found" in client.ask(in_script)
+    assert client.ask(f"FT.CURSOR DEL i {cursor}") == "Cursor does not exist"
+    again = Searcher(client.server)
+    assert again.ask("AUTH v any", read)[0] == [4, ["n", "1"]]
+    assert again.ask(in_script)[0] == [4, ["n", "2"]]
+
+
+def test_an_alias_cannot_be_taken_from_a_forbidden_index() -> None:
+    client = filled(1)
+    client.ask(CREATE, "FT.ALIASADD a i", "ACL SETUSER u on nopass +@all ~own:*", "AUTH u any")
+    assert client.ask("FT.CREATE own PREFIX 1 own: SCHEMA n TAG", "FT._LIST") == ["own"]
+    assert client.ask("FT.ALIASUPDATE a own").startswith("NOPERM")
+    assert client.ask("FT.SEARCH own * INKEYS 1 d:0") == [0]
 
 
 def test_a_query_waits_for_the_build_while_others_are_served(
