@@ -52,6 +52,7 @@ EXEC_WITHOUT_MULTI: Final = "ERR EXEC without MULTI"
 DISCARD_WITHOUT_MULTI: Final = "ERR DISCARD without MULTI"
 WATCH_IN_MULTI: Final = "ERR WATCH inside MULTI is not allowed"
 NOT_IN_MULTI: Final = "ERR Command not allowed inside a transaction"
+MALFORMED_REPLY: Final = "ERR Another node has sent a malformed reply"
 
 COPY_IN_CLUSTERS: Final = "ERR Copying to another database is not allowed in cluster mode"
 

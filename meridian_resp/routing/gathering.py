@@ -14,7 +14,7 @@ import trio
 from cluster.metadata.values import ERA
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.commands.keyspace import check_flush_arguments, scan_cursor, scan_options
-from meridian_resp.errors import CommandError, wrong_arguments
+from meridian_resp.errors import MALFORMED_REPLY, CommandError, wrong_arguments
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
     OK,
@@ -60,7 +60,6 @@ _RETRY_S: Final = 0.1
 _ATTEMPTS_MAX: Final = 50
 #: KEYS checks this many keys of a reply between two checkpoints.
 _SLICE_KEYS: Final = 1000
-_MALFORMED: Final = "ERR Another node has sent a malformed reply"
 _MALFORMED_WRITE: Final = "UNKNOWN Another node has sent a malformed reply"
 _PARTLY_FLUSHED: Final = "UNKNOWN Some keys may be left, because a partition is being split"
 
@@ -262,7 +261,7 @@ class Gathering:
             (reply,) = await ask([partitions[number]], command)
             head = _SCAN_HEAD.match(reply)
             if head is None or int(head[1]) != len(head[2]):
-                raise CommandError(_MALFORMED)
+                raise CommandError(MALFORMED_REPLY)
             keys = [one.partition(b"\r\n")[2][:-2] for one in _strings(reply[head.end() :])]
             # The leader's scan continues into the other slot ranges of its partition.
             found += [key for key in keys if slot_of(key) <= last]
@@ -344,7 +343,7 @@ async def _contents(ask: Ask, partitions: list[MapPartition], command: list[byte
     for partition, first in zip(partitions, await ask(partitions, command), strict=True):
         (reply,) = await ask([partition], again) if first == EMPTY_ARRAY else [first]
         if reply == EMPTY_ARRAY:
-            raise CommandError(_MALFORMED)
+            raise CommandError(MALFORMED_REPLY)
         memory.hold(len(reply))
         for item in _strings(reply):
             found.append(item.partition(b"\r\n")[2][:-2])
@@ -388,7 +387,7 @@ def _join(spec: CommandSpec, slots: list[int], replies: dict[int, bytes]) -> byt
             return OK
     elif all(map(_COUNT.fullmatch, replies.values())):
         return integer(sum([int(reply[1:]) for reply in replies.values()]))
-    raise CommandError(_MALFORMED_WRITE if spec.flags & WRITING else _MALFORMED)
+    raise CommandError(_MALFORMED_WRITE if spec.flags & WRITING else MALFORMED_REPLY)
 
 
 def _strings(reply: bytes, *, allows_null: bool = False) -> Iterator[bytes]:
@@ -399,17 +398,17 @@ def _strings(reply: bytes, *, allows_null: bool = False) -> Iterator[bytes]:
     """
     head = _ARRAY_HEAD.match(reply)
     if head is None:
-        raise CommandError(_MALFORMED)
+        raise CommandError(MALFORMED_REPLY)
     end = head.end()
     for _ in range(int(head[1])):
         item = _STRING_HEAD.match(reply, end)
         if item is None or not (item[1] or allows_null):
-            raise CommandError(_MALFORMED)
+            raise CommandError(MALFORMED_REPLY)
         start, end = item.span()
         if item[1]:
             end += int(item[1]) + 2
             if reply[end - 2 : end] != b"\r\n":
-                raise CommandError(_MALFORMED)
+                raise CommandError(MALFORMED_REPLY)
         yield reply[start:end]
     if end != len(reply):
-        raise CommandError(_MALFORMED)
+        raise CommandError(MALFORMED_REPLY)

@@ -2,12 +2,13 @@
 
 The matches and their order come from a snapshot of the index. Fields that the index lacks are read
 from the keys afterwards. If a key has changed by then, it is checked against the query again, so a
-result never has content that does not match.
+result never has content that does not match. If it no longer matches, or now has a later position,
+the next match is added too. So no unchanged document is missing before the last one of a page.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -45,14 +46,32 @@ class Part(msgspec.Struct, array_like=True, gc=False):
     skipped: int = 0
 
 
-def collect(request: Request, index: Index, budget: Budget, is_whole: bool) -> Steps[list[Part]]:
-    """Returns the rows that may be in the result. `is_whole`: there are no other partitions."""
+def collect(
+    request: Request, current: Callable[[], Steps[Index]], budget: Budget, is_whole: bool
+) -> Steps[list[Part]]:
+    """Returns the rows that may be in the result.
+
+    Args:
+        current: returns the index when it has all earlier changes.
+        is_whole: there are no other partitions.
+    """
+    for spare in (_SPARE_ROWS, _ALL_ROWS):
+        parts = yield from _collect(request, (yield from current()), budget, is_whole, spare)
+        if parts:
+            break
+    return parts
+
+
+def _collect(
+    request: Request, index: Index, budget: Budget, is_whole: bool, spare: int
+) -> Steps[list[Part]]:
+    """Returns nothing if more than `spare` rows of the page have changed meanwhile."""
     query, page = request.query, request.page
     wanted, skipped = _ALL_ROWS if query.nearest is None else query.count, 0
     if request.is_search and (query.nearest is None or _is_by_distance(request)):
         wanted = min(wanted, page.offset + page.limit) if page.limit else 0
         skipped = page.offset if is_whole and query.nearest is None else 0
-    snapshot, ranking = Snapshot(query, index.table, request.keys), Ranking(wanted + _SPARE_ROWS)
+    snapshot, ranking = Snapshot(query, index.table, request.keys), Ranking(wanted + spare)
     parts, size = [Part([], 0, skipped)], 0
     for run, records in snapshot.chunks(budget):
         found = yield from _matches(request, run, records)
@@ -65,8 +84,8 @@ def collect(request: Request, index: Index, budget: Budget, is_whole: bool) -> S
             len(records) // 4 + (len(found) * (3 + len(request.indexed)) if wanted else 0)
         ):
             yield
-    count = 0
-    for _, _, row, record in ranking.drain():
+    count, has_all = 0, parts[0].matches <= wanted + spare
+    for order, _, row, record in ranking.drain():
         if count >= wanted:
             break
         if count >= skipped:
@@ -80,10 +99,10 @@ def collect(request: Request, index: Index, budget: Budget, is_whole: bool) -> S
             parts[-1].rows.append(row)
             size += (row_bytes := row.size_bytes)
             budget.hold(row_bytes - ROW_BYTES)
-        count += 1
+        count += _order(request, row, True) <= order
         if budget.spend(3 if count <= skipped else 8 + len(row.values)):
             yield
-    return parts
+    return parts if has_all or count >= wanted else []
 
 
 def combine(

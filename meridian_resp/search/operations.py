@@ -8,12 +8,13 @@ leaders of all partitions, with the digest of the definition in place of the nam
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
 from meridian_resp.config.users import READ, WRITE
-from meridian_resp.errors import SYNTAX, CommandError
+from meridian_resp.errors import MALFORMED_REPLY, SYNTAX, CommandError
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.replies import OK, Parts, Reply, SetReply, bulk, integer
 from meridian_resp.search.arguments import Arguments, Budget, TooLarge, shown, unsupported
@@ -51,7 +52,6 @@ _ARGUMENTS_MAX: Final = 16384
 _INFO_SLICES: Final = 50
 _UNKNOWN_INDEX: Final = "Unknown index name"
 _NO_PERMISSION: Final = "NOPERM this user has no permissions to access all keys of the index"
-_MALFORMED: Final = "ERR Another node has sent a malformed reply"
 
 
 class Operations:
@@ -301,7 +301,7 @@ class Operations:
                 try:
                     results.append(result := msgspec.msgpack.decode(data, type=kind))
                 except (msgspec.DecodeError, RecursionError):
-                    raise CommandError(_MALFORMED) from None
+                    raise CommandError(MALFORMED_REPLY) from None
                 if isinstance(result, Part):
                     memory.hold(sum([row.size_bytes for row in result.rows]))
                 await context.server.sleep(0)
@@ -347,9 +347,9 @@ class Operations:
         until_ms, user = request.timeout_ms and context.now_ms + request.timeout_ms, self._user
 
         def find_rows(database: Database) -> Steps[list[Part]]:
-            index = yield from self._indexes.catch_up(definition, database, waiting)
+            current = partial(self._indexes.catch_up, definition, database, waiting)
             try:
-                return (yield from collect(request, index, budget, self._ask is None))
+                return (yield from collect(request, current, budget, self._ask is None))
             except TooLarge:
                 if is_first_request:
                     return []

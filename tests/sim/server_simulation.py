@@ -416,7 +416,7 @@ class World:
             rule.active = False
 
 
-def _slow_down_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+def slow_down_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets each slice take virtual time, so that other tasks run in the middle of a command."""
     tick = Reactor.tick
 
@@ -477,7 +477,7 @@ def run_seed(
             use_small_limits(monkeypatch)
             monkeypatch.setattr("meridian_resp.keyspace.element_access.BUCKET_KEYS", 2)
             monkeypatch.setattr("meridian_resp.keyspace.element_access.FILLED_AT_ONCE", 40)
-            _slow_down_slices(monkeypatch)
+            slow_down_slices(monkeypatch)
         if is_on_disk:
             keep_on_disk(monkeypatch)
         try:

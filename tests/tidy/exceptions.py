@@ -30,6 +30,7 @@ SLEEPS: Mapping[str, str] = {
     "tests/sim/collection_client.py": "waits in virtual time",
     "tests/sim/datacenter_servers.py": "waits in virtual time",
     "tests/meridian_resp/routing/test_datacenters.py": "its fixture waits in virtual time",
+    "tests/sim/search_simulation.py": "waits in virtual time",
     "tests/sim/server_simulation.py": "waits in virtual time",
     "compat_tests/both.py": "polls what a server shows of its own time, with a deadline",
     "compat_tests/servers.py": "polls a starting process until it answers, with a deadline",

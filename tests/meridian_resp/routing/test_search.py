@@ -16,12 +16,14 @@ from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import change_libraries
 from meridian_resp.search import arguments, operations
 from meridian_resp.search.indexes import Definition
+from tests.harness.effort import effort
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.searching import Searcher, pairs, vector
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import follow
 from tests.sim.replication.maps import Maps
+from tests.sim.search_simulation import run_history
 
 A, B, C = KEYS.values()
 CREATE = "FT.CREATE i SCHEMA n NUMERIC g TAG v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
@@ -152,6 +154,12 @@ async def test_each_document_counts_once_while_its_partition_moves_away_and_back
             assert indexed[numbers[0]].node.search.size_bytes
             assert not indexed[empty].node.search.size_bytes
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", effort([4, 7], range(60)))
+def test_no_document_is_missing_or_repeated_under_random_faults(seed: int) -> None:
+    assert run_history(seed)["results"]
 
 
 async def test_the_limit_of_a_result_applies_to_all_partitions_together(

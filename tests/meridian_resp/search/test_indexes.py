@@ -6,10 +6,11 @@ import errno
 import subprocess
 import sys
 from contextlib import suppress
+from typing import Any
 
 import pytest
 
-from meridian_resp.search import arguments, operations
+from meridian_resp.search import arguments, execution, operations
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at
 from tests.harness.searching import Searcher, pairs
@@ -181,6 +182,26 @@ def test_a_key_may_be_deleted_at_any_point_of_its_indexing(
         for _ in range(ticks):
             client.server.tick()
         assert client.ask("DEL d:1", "FT.SEARCH i * NOCONTENT") == [0]
+
+
+@pytest.mark.parametrize("change", ["DEL d:{}", "HSET d:{} n 99"])
+def test_a_page_has_the_unchanged_documents_although_better_ones_change(
+    change: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Between the ranking and the reading of the page, more keys change than it has in reserve."""
+    client = filled(8)
+    other, read = Searcher(client.server), execution.read
+    client.ask(CREATE, "FT.INFO i")
+
+    def read_late(*given: Any) -> Any:
+        monkeypatch.setattr(execution, "read", read)
+        other.send(*[change.format(number) for number in range(5)])
+        yield from [None] * 3
+        return (yield from read(*given))
+
+    monkeypatch.setattr(execution, "_SPARE_ROWS", 2)
+    monkeypatch.setattr(execution, "read", read_late)
+    assert client.ask("FT.SEARCH i * SORTBY n LIMIT 0 2")[1::2] == ["d:5", "d:6"]
 
 
 def test_memory_is_limited() -> None:
