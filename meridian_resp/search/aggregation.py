@@ -14,7 +14,7 @@ from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.search.arguments import Arguments, Budget, shown, unsupported
 from meridian_resp.search.expressions import Expression, number_in
 from meridian_resp.search.records import Value
-from meridian_resp.search.rows import ROW_BYTES, Ranking, Row, position, value_bytes
+from meridian_resp.search.rows import ROW_BYTES, Items, Ranking, Row, position, value_bytes
 
 _OF_NUMBERS: Final = frozenset({"SUM", "AVG", "MIN", "MAX", "STDDEV", "QUANTILE"})
 _OF_DISTINCT: Final = frozenset({"COUNT_DISTINCT", "COUNT_DISTINCTISH", "TOLIST"})
@@ -48,7 +48,8 @@ class Apply:
                 row.values[self.name] = value
             if self.name is not None or value:
                 kept.append(row)
-            if budget.spend(2 * expression.tokens + size // 256):
+            parts = len(value) if isinstance(value, list) else 0
+            if budget.spend(2 * expression.tokens + size // 256 + parts):
                 yield
         return kept
 
@@ -99,20 +100,45 @@ class Reducer:
             order = [(self.by, self.is_descending)] if self.by else []
             (first,) = yield from Arrange(order, 0, 1).run(rows, budget)
             return first.values.get(self.source)
-        distinct: dict[bytes | float, None] = {}
+        if self.function in _OF_DISTINCT:
+            items = yield from self._distinct(rows, budget)
+            return items if self.function == "TOLIST" else float(len(items))
         numbers: list[float] = []
         for row in rows:
-            value = row.values.get(self.source)
-            if self.function in _OF_DISTINCT:
-                if value is not None:
-                    distinct.update(dict.fromkeys(value if isinstance(value, list) else [value]))
-            elif (number := number_in(value)) is not None:
+            if (number := number_in(row.values.get(self.source))) is not None:
                 numbers.append(number)
-            if budget.spend(2 + (len(value) if isinstance(value, list) else 0)):
+            if budget.spend(2):
                 yield
-        if self.function in _OF_NUMBERS:
-            return self._of_numbers(numbers)
-        return list(distinct) if self.function == "TOLIST" else float(len(distinct))
+        if self.function == "QUANTILE" and numbers:
+            return (yield from self._quantile(numbers, budget))
+        return self._of_numbers(numbers)
+
+    def _distinct(self, rows: list[Row], budget: Budget) -> Steps[Items]:
+        items, seen = Items(), set()
+        for row in rows:
+            value = row.values.get(self.source)
+            for one in value if isinstance(value, list) else (value,):
+                if one is not None and one not in seen:
+                    seen.add(one)
+                    items.append(one)
+                    items.size_bytes += value_bytes(one)
+                if budget.spend(2):
+                    yield
+        return items
+
+    def _quantile(self, numbers: list[float], budget: Budget) -> Steps[float]:
+        rank = max(math.ceil(self.share * len(numbers)), 1)
+        ranking = Ranking(rank)
+        for start in range(0, len(numbers), _SORTED_AT_ONCE):
+            ranking.add(zip(numbers[start : start + _SORTED_AT_ONCE]))
+            if budget.spend(_SORTED_AT_ONCE):
+                yield
+        ordered = ranking.drain()
+        for _ in range(rank - 1):
+            next(ordered)
+            if budget.spend():
+                yield
+        return float(next(ordered)[0])
 
     def _of_numbers(self, numbers: list[float]) -> float:
         if self.function == "MIN":
@@ -121,8 +147,6 @@ class Reducer:
             return max(numbers, default=-math.inf)
         if not numbers:
             return 0.0 if self.function == "STDDEV" else math.nan
-        if self.function == "QUANTILE":
-            return sorted(numbers)[max(math.ceil(self.share * len(numbers)) - 1, 0)]
         total = sum(numbers)
         if self.function != "STDDEV":
             return total if self.function == "SUM" else total / len(numbers)

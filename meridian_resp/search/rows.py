@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from meridian_resp.keyspace.jobs import Steps
-from meridian_resp.protocol import replies
-from meridian_resp.protocol.replies import EMPTY_ARRAY, Array, Double, Map, Parts, Reply, bulk
+from meridian_resp.protocol.replies import Double, Parts, bulk, encode
 from meridian_resp.search.arguments import Budget
 from meridian_resp.search.expressions import text_of
 from meridian_resp.search.records import Value
@@ -49,7 +48,15 @@ class Row(msgspec.Struct, array_like=True, gc=False):
         return ROW_BYTES + len(self.key) + sum(map(value_bytes, values))
 
 
+class Items(list[bytes | float]):
+    """A list that may be too long to add up its memory at once."""
+
+    size_bytes = _VALUE_BYTES
+
+
 def value_bytes(value: Value) -> int:
+    if isinstance(value, Items):
+        return value.size_bytes
     if isinstance(value, list):
         return _VALUE_BYTES + sum(map(value_bytes, value))
     return _VALUE_BYTES + (len(value) if isinstance(value, bytes) else 0)
@@ -96,16 +103,6 @@ def _drain(run: list[Entry]) -> Iterator[Entry]:
         yield run.pop()
 
 
-def _value_reply(value: Value) -> Reply:
-    if isinstance(value, list):
-        return Array([_value_reply(one) for one in value])
-    return None if value is None else bulk(text_of(value))
-
-
-def _values_reply(values: Mapping[bytes, Value]) -> Reply:
-    return Map([(bulk(name), _value_reply(value)) for name, value in values.items()])
-
-
 def encode_rows(
     rows: Sequence[Row],
     total: int,
@@ -118,22 +115,14 @@ def encode_rows(
     """Returns the reply of FT.SEARCH, or without `has_keys` that of FT.AGGREGATE."""
     pieces, piece, count = [b""], bytearray(), 0
     for row in rows:
-        items: list[tuple[Reply, Reply]] = [(b"+id\r\n", bulk(row.key))] if has_keys else []
-        if has_scores:
-            items.append((b"+score\r\n", Double(row.score)))
-        if (values := row.content if has_keys else row.values) is not None:
-            items.append((b"+extra_attributes\r\n", _values_reply(values)))
-        if protocol >= 3:
-            encoded = replies.encode(Map([*items, (b"+values\r\n", EMPTY_ARRAY)]), 3)
-        else:
-            encoded = b"".join([replies.encode(item, 2) for _, item in items])
-        piece += encoded
-        count += len(items)
-        if len(piece) >= _PIECE_BYTES:
-            pieces.append(bytes(piece))
-            piece.clear()
-        if budget.spend(8 + 3 * len(values or ()) + len(encoded) // 1024):
-            yield
+        count += has_keys + has_scores + (row.content is not None or not has_keys)
+        for encoded in _encoded(row, protocol, has_keys=has_keys, has_scores=has_scores):
+            piece += encoded
+            if len(piece) >= _PIECE_BYTES:
+                pieces.append(bytes(piece))
+                piece.clear()
+            if budget.spend(3 + len(encoded) // 1024):
+                yield
     if protocol >= 3:
         pieces[0] = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n" % len(
             rows
@@ -142,3 +131,24 @@ def encode_rows(
     else:
         pieces[0] = b"*%d\r\n:%d\r\n" % (count + 1, total)
     return Parts([*pieces, bytes(piece)])
+
+
+def _encoded(row: Row, protocol: int, *, has_keys: bool, has_scores: bool) -> Iterator[bytes]:
+    """Yields a row value by value. In RESP3 it is a map, in RESP2 only the values of that map."""
+    values, is_map = row.content if has_keys else row.values, protocol >= 3
+    head = b"%%%d\r\n" % (1 + has_keys + has_scores + (values is not None)) * is_map
+    if has_keys:
+        head += b"+id\r\n" * is_map + bulk(row.key)
+    if has_scores:
+        head += b"+score\r\n" * is_map + encode(Double(row.score), protocol)
+    if values is not None:
+        size = len(values)
+        head += b"+extra_attributes\r\n%%%d\r\n" % size if is_map else b"*%d\r\n" % (2 * size)
+    yield head
+    for name, value in (values or {}).items():
+        if isinstance(value, list):
+            yield bulk(name) + b"*%d\r\n" % len(value)
+            yield from (bulk(text_of(one)) for one in value)
+        else:
+            yield bulk(name) + encode(None if value is None else bulk(text_of(value)), protocol)
+    yield b"+values\r\n*0\r\n" * is_map

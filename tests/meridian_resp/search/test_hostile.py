@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+import sys
 import tracemalloc
+from itertools import count
 
 import pytest
 
@@ -51,6 +53,28 @@ def test_the_groups_of_a_row_are_made_in_slices(client: Searcher) -> None:
         assert tracemalloc.get_traced_memory()[1] < 1 << 20
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("rest", ["", "WITHCURSOR", "GROUPBY 0 REDUCE TOLIST 1 all AS all"])
+def test_a_long_list_is_processed_in_slices(client: Searcher, rest: str) -> None:
+    """Counts the calls of functions in each tick."""
+    words = [",".join(f"{row}-{number}" for number in range(1000)) for row in range(10)]
+    client.ask(*[["HSET", f"l{row}", "n", 2, "l", text] for row, text in enumerate(words)])
+    client.ask("FT.INFO i")
+    client.send(
+        "FT.AGGREGATE i '@n:[2 2]' LOAD 1 l APPLY split(@l) AS l GROUPBY 0 "
+        f"REDUCE TOLIST 1 l AS all FILTER exists(@all) {rest}"
+    )
+    while not (replies := client.take()):
+        calls = count()
+        sys.setprofile(lambda _, event, __, calls=calls: event == "call" and next(calls))
+        try:
+            client.server.tick()
+        finally:
+            sys.setprofile(None)
+        assert next(calls) < 5000
+    _, (_, found) = replies[0][0] if rest == "WITHCURSOR" else replies[0]
+    assert found == ",".join(words).split(",")
 
 
 def test_an_empty_index_is_small_whatever_its_schema(client: Searcher) -> None:
