@@ -605,9 +605,16 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "json",
         "JSON.*, ACL CAT",
         "has these commands and the category json only with the module RedisJSON",
-        "has them built in, with a few [differences](json.md#differences-from-redisjson). INFO "
-        "and HELLO list no module",
+        "has them built in, with a few [differences](json.md#differences-from-redisjson)",
         "Clients send the commands, or look them up with COMMAND INFO.",
+    ),
+    KnownDifference(
+        "modules",
+        "MODULE, INFO modules",
+        "loads modules and lists them, also in HELLO",
+        "loads none. MODULE LIST and INFO name the built-in search and ReJSON, with the versions "
+        "of Redis Stack 7.4. HELLO names none",
+        "Libraries look for these two before they use them.",
     ),
     KnownDifference(
         "search",

@@ -29,6 +29,7 @@ MODULES: Final = (
     "server.introspection",
     "server.latency",
     "server.memory",
+    "server.modules",
     "server.monitor",
     "server.persistence",
     "server.server",

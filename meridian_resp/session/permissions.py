@@ -29,10 +29,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.registry import CommandSpec, CommandTable
 
 #: Commands of Redis 7.0 that Meridian lacks. Rules and `rename-command` may name them.
-ABSENT_COMMANDS: Final = """
-failover module module|help module|list module|load module|loadex
-module|unload pfdebug pfselftest
-"""
+ABSENT_COMMANDS: Final = "failover module|load module|loadex module|unload pfdebug pfselftest"
 #: The arguments that are channels. Unsubscribing is always allowed.
 _CHANNELS: Final = {
     "publish": slice(1, 2), "spublish": slice(1, 2),
@@ -240,7 +237,7 @@ def parse_permissions(line: bytes) -> Permissions:
 
 def rule_names(table: CommandTable[CommandSpec]) -> dict[str, bool]:
     """Returns the names that rules may contain; see `RuleParser.names`."""
-    names = {name: name == "module" for name in (*ABSENT_COMMANDS.split(), *CATEGORY_ORDER)}
+    names = dict.fromkeys((*ABSENT_COMMANDS.split(), *CATEGORY_ORDER), False)
     for spec in table.originals.values():
         names.update({one.full_name: bool(one.subcommands) for one in (spec, *spec.subcommands)})
     return names

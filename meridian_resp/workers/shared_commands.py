@@ -170,6 +170,8 @@ def _field(name: str, fields: Mapping[str, list[str]]) -> str:
     values = fields[name]
     if name in _WORST:
         return _WORST[name](values)
+    if name == "module":  # the only name with several lines
+        return "\r\nmodule:".join(values)
     if name.endswith("_human"):
         return human(int(_total(fields[name.removesuffix("_human")])))
     if not name.startswith(_SUMS) or "=" not in values[0]:

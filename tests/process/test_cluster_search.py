@@ -136,6 +136,8 @@ def test_workers(tmp_path: Path) -> None:
     server = Server(tmp_path)
     with server.running(2, *PATIENT):
         fill(server.port)
+        with redis.Redis(port=server.port) as client:
+            assert [one["name"] for one in client.info()["modules"]] == ["search", "ReJSON"]
         assert [ask(server.port + 10 * worker, *SEARCH) for worker in (1, 2)] == [FOUND] * 2
     with server.running(2, *PATIENT):
         assert ask(server.port, *SEARCH) == FOUND

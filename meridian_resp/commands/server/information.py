@@ -14,6 +14,7 @@ import attrs
 
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.arguments import shown
+from meridian_resp.commands.server.modules import BUILT_IN
 from meridian_resp.commands.server.server import replicas_of
 from meridian_resp.config.choices import Supervision
 from meridian_resp.protocol.replies import Reply, Verbatim
@@ -366,8 +367,9 @@ def _cpu(state: InfoState) -> Fields:
     ]
 
 
-def _nothing(state: InfoState) -> Fields:
-    return []
+def _modules(state: InfoState) -> Fields:
+    rest = "api=1,filters=0,usedby=[],using=[],options=[built-in]"
+    return [("module", f"name={name},ver={version},{rest}") for name, version in BUILT_IN.items()]
 
 
 def _commandstats(state: InfoState) -> Fields:
@@ -441,7 +443,7 @@ SECTIONS: Final[Mapping[str, tuple[str, Callable[[InfoState], Fields]]]] = {
     "stats": ("Stats", _stats),
     "replication": ("Replication", _replication),
     "cpu": ("CPU", _cpu),
-    "modules": ("Modules", _nothing),
+    "modules": ("Modules", _modules),
     "commandstats": ("Commandstats", _commandstats),
     "errorstats": ("Errorstats", _errorstats),
     "latencystats": ("Latencystats", _latencystats),

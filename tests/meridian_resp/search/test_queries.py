@@ -150,6 +150,13 @@ def test_information(shop: Searcher) -> None:
     assert "search_number_of_indexes:1\r" in shop.ask("INFO memory")
 
 
+def test_libraries_find_the_modules(shop: Searcher) -> None:
+    listed = {one["name"]: one["ver"] for one in map(pairs, shop.ask("MODULE LIST"))}
+    assert listed == {"search": 21000, "ReJSON": 20800}
+    assert "\nmodule:name=ReJSON,ver=20800," in shop.ask("INFO")
+    assert shop.ask("MODULE LOAD x.so").startswith("ERR unknown subcommand")
+
+
 def test_json_values() -> None:
     client = Searcher()
     client.ask(

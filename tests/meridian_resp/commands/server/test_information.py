@@ -107,7 +107,8 @@ def fields(section: str, **changes: Any) -> dict[str, str]:
 
 def test_sections_are_separated_by_a_blank_line() -> None:
     text = information_text(STATE, ["cluster", "foo", "modules"])
-    assert text == "# Modules\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n"
+    assert text.startswith("# Modules\r\nmodule:name=search,ver=21000,")
+    assert text.endswith("]\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n")
     assert information_text(STATE, ["foo"]) == ""
 
 
@@ -116,7 +117,7 @@ def test_every_line_is_a_name_and_a_value(section: str) -> None:
     text = information_text(STATE, [section])
     lines = text.split("\r\n")[1:-1]
     names = [line.partition(":")[0] for line in lines]
-    assert len(names) == len(set(names))
+    assert len(names) == len(set(names)) or set(names) == {"module"}
     assert all(line.index(":") > 0 for line in lines)
     assert "None" not in text
 
