@@ -43,6 +43,7 @@ class Section(enum.Enum):
     DURABILITY = "Data directory and durability"
     STORAGE = "Storage engine"
     MEMORY = "Memory and eviction"
+    SEARCH = "Search indexes"
     CONSISTENCY = "Consistency"
     CLUSTER = "Cluster"
     REPLICA = "Replicas of a single server"

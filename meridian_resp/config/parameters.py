@@ -37,7 +37,6 @@ from meridian_resp.config.parameter import (
     row,
     switch,
 )
-from meridian_resp.config.process_parameters import ProcessParameters
 from meridian_resp.config.redis_values import (
     BufferLimit,
     BufferLimits,
@@ -49,6 +48,7 @@ from meridian_resp.config.redis_values import (
     SavePoint,
     SavePointsType,
 )
+from meridian_resp.config.search_parameters import SearchParameters
 from meridian_resp.config.values import (
     INT32_MAX,
     INT64_MAX,
@@ -77,7 +77,7 @@ _ENCODING_UNUSED = "Meridian has its own encodings"
 
 
 @attrs.define(eq=False, kw_only=True)
-class Parameters(ProcessParameters):
+class Parameters(SearchParameters):
     """All options as typed attributes. They use `__slots__`, so reading one is fast."""
 
     # Network
@@ -370,8 +370,6 @@ class Parameters(ProcessParameters):
         "cache-size-mb", 256, 1, 1 << 20, Section.MEMORY,
         "Memory for values that are kept decoded, so that reading them needs no storage engine.",
         unit="MB")
-    search_memory_mb: int = integer("search-memory-mb", 512, 1, 1 << 20, Section.MEMORY,
-        "Memory for all search indexes. Beyond it, queries of the largest one fail.", unit="MB")
     maxmemory_bytes: int = memory(
         "maxmemory", 0, 0, Section.MEMORY,
         "Memory limit for keys and values. With a limit, all data is kept in memory and"

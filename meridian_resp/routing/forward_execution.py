@@ -56,7 +56,9 @@ _HARMLESS: Final = frozenset(
 #: Commands that each leader executes for its partition.
 FOR_PARTITIONS: Final = frozenset({"flushall", "flushdb", "keys", "randomkey", "scan"})
 #: The same, but their handlers ask the partitions (search/operations.py).
-FOR_INDEXES: Final = frozenset({"ft.aggregate", "ft.dropindex", "ft.info", "ft.search"})
+FOR_INDEXES: Final = frozenset(
+    {"ft.aggregate", "ft.dropindex", "ft.info", "ft.search", "ft.tagvals"}
+)
 WAS_SPLIT: Final = "TRYAGAIN The partition is being split"
 NOT_READY: Final = "NOQUORUM the leader is still waiting for a majority; nothing was done"
 MALFORMED: Final = "ERR The forwarded request is malformed"

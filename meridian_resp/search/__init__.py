@@ -1,6 +1,7 @@
 """Secondary indexes over hashes and JSON documents, with the FT commands; see docs/search.md.
 
-A server without indexes imports only `arguments`, `commands`, `service` and `definitions`.
+A server without indexes imports only `arguments`, `commands`, `configuration`, `definitions` and
+`service`.
 
 | module | content |
 | --- | --- |
@@ -16,4 +17,4 @@ from __future__ import annotations
 from typing import Final
 
 #: Modules of this package that declare commands.
-MODULES: Final = ("commands",)
+MODULES: Final = ("commands", "configuration")

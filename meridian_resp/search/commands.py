@@ -97,6 +97,15 @@ def info(context: Context, arguments: list[bytes]) -> Outcome:
     return context.server.search.execute("ft.info", arguments)
 
 
+@_command(
+    "FT.TAGVALS", arity=3, flags=Flag.READONLY | Flag.LONG,
+    summary="Returns the distinct tags of an attribute.",
+    complexity="O(N) where N is the number of tags", arguments=[_INDEX, Argument("field_name")],
+)  # fmt: skip
+def tagvals(context: Context, arguments: list[bytes]) -> Outcome:
+    return context.server.search.execute("ft.tagvals", arguments)
+
+
 @_query("FT.SEARCH", summary="Returns the documents that match a query.")
 def search(context: Context, arguments: list[bytes]) -> Outcome:
     return context.server.search.execute("ft.search", arguments)

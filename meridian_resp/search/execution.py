@@ -8,20 +8,23 @@ the next match is added too. So no unchanged document is missing before the last
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable, Sequence
-from itertools import islice
-from typing import Final
+from itertools import groupby, islice
+from typing import Final, TypeAlias
 
 import msgspec
 
 from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.protocol.replies import Parts, bulk
 from meridian_resp.search.aggregation import Arrange
 from meridian_resp.search.arguments import Budget
 from meridian_resp.search.index import Index, read
 from meridian_resp.search.query import Run, Snapshot
 from meridian_resp.search.records import Content, Record, Value, as_text, extract
 from meridian_resp.search.requests import KEY, SCORE, Request
-from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position
+from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position, value_bytes
+from meridian_resp.search.schema import Field
 from meridian_resp.search.words import lower
 from meridian_resp.types.json.texts import is_number
 
@@ -30,7 +33,11 @@ _SPARE_ROWS: Final = 100
 _ALL_ROWS: Final = 1 << 40
 #: Limits of a part.
 _PART_ROWS: Final = 200
+_PART_TAGS: Final = 2000
 _PART_BYTES: Final = 1 << 20
+
+#: Returns the index when it has all earlier changes.
+Current: TypeAlias = Callable[[], Steps[Index]]
 
 
 class Part(msgspec.Struct, array_like=True, gc=False):
@@ -47,19 +54,13 @@ class Part(msgspec.Struct, array_like=True, gc=False):
 
 
 def collect(
-    request: Request, current: Callable[[], Steps[Index]], budget: Budget, is_whole: bool
+    request: Request, current: Current, budget: Budget, is_whole: bool
 ) -> Steps[list[Part]]:
-    """Returns the rows that may be in the result.
-
-    Args:
-        current: returns the index when it has all earlier changes.
-        is_whole: there are no other partitions.
-    """
-    for spare in (_SPARE_ROWS, _ALL_ROWS):
-        parts = yield from _collect(request, (yield from current()), budget, is_whole, spare)
-        if parts:
-            break
-    return parts
+    """Returns the rows that may be in the result. `is_whole`: there are no other partitions."""
+    parts = yield from _collect(request, (yield from current()), budget, is_whole, _SPARE_ROWS)
+    if parts:
+        return parts
+    return (yield from _collect(request, (yield from current()), budget, is_whole, _ALL_ROWS))
 
 
 def _collect(
@@ -125,6 +126,38 @@ def combine(
         rows = yield from stage.run(rows, budget)
         total = total if isinstance(stage, Arrange) else len(rows)
     return rows, total
+
+
+def collect_tags(field: Field, current: Current, budget: Budget) -> Steps[list[list[bytes]]]:
+    """Returns the tags of an attribute in order, as at least one list."""
+    postings = (yield from current()).table.postings.get(field.place)
+    lists: list[list[bytes]] = [[]]
+    size = 0
+    for tag in [] if postings is None else list(postings.order):
+        if len(lists[-1]) >= _PART_TAGS or size >= _PART_BYTES:
+            lists.append([])
+            size = 0
+        lists[-1].append(tag)
+        size += len(tag)
+        budget.hold(value_bytes(tag))
+        if budget.spend():
+            yield
+    return lists
+
+
+def combine_tags(lists: list[list[bytes]], protocol: int, budget: Budget) -> Steps[Parts]:
+    """Returns the reply of FT.TAGVALS."""
+    pieces: list[bytes] = []
+    piece, count = bytearray(), 0
+    for tag, _ in groupby(heapq.merge(*lists)):
+        piece += bulk(tag)
+        count += 1
+        if budget.spend(3 + len(tag) // 1024):
+            pieces.append(bytes(piece))
+            piece.clear()
+            yield
+    head = (b"~%d\r\n" if protocol >= 3 else b"*%d\r\n") % count
+    return Parts([one for one in (head, *pieces, bytes(piece)) if one])
 
 
 def _is_by_distance(request: Request) -> bool:

@@ -20,12 +20,19 @@ from meridian_resp.protocol.replies import OK, Parts, Reply, SetReply, bulk, int
 from meridian_resp.search.arguments import Arguments, Budget, TooLarge, shown, unsupported
 from meridian_resp.search.cursors import Cursor, Cursors
 from meridian_resp.search.definitions import Stored, check_sizes, decode_stored
-from meridian_resp.search.execution import Part, collect, combine
+from meridian_resp.search.execution import (
+    Current,
+    Part,
+    collect,
+    collect_tags,
+    combine,
+    combine_tags,
+)
 from meridian_resp.search.indexes import Definition, Indexes
 from meridian_resp.search.information import Status, describe, status_of
 from meridian_resp.search.requests import parse_request
 from meridian_resp.search.rows import encode_rows
-from meridian_resp.search.schema import parse_schema
+from meridian_resp.search.schema import Type, parse_schema
 from meridian_resp.session.outcomes import Later, Outcome, Slices
 
 if TYPE_CHECKING:
@@ -69,7 +76,7 @@ class Operations:
         self._command: tuple[str, list[bytes]] = "", []
 
     def execute(self, name: str, arguments: list[bytes]) -> Outcome:
-        if len(arguments) > _ARGUMENTS_MAX:
+        if len(arguments) > _ARGUMENTS_MAX + 4 * self._is_for_partition:  # see `_query`
             raise CommandError(f"ERR An FT command may have at most {_ARGUMENTS_MAX} arguments")
         if self._context.database.index and name != "ft._list":
             raise CommandError(
@@ -81,7 +88,7 @@ class Operations:
             "ft.create": self._create, "ft.alter": self._alter, "ft.dropindex": self._drop,
             "ft.aliasadd": self._alias, "ft.aliasupdate": self._alias, "ft.aliasdel": self._alias,
             "ft._list": self._list, "ft.info": self._info, "ft.search": self._query,
-            "ft.aggregate": self._query, "ft.cursor": self._cursor,
+            "ft.aggregate": self._query, "ft.cursor": self._cursor, "ft.tagvals": self._tags,
         }[name]  # fmt: skip
         return handler(arguments)
 
@@ -335,25 +342,50 @@ class Operations:
 
         return self._cover(definition, local, Status, finish)
 
-    def _query(self, arguments: list[bytes]) -> Outcome:
-        definition = self._find(arguments[1], f"No such index {shown(arguments[1])}")
-        is_search, context = self._command[0] == "ft.search", self._context
-        request = parse_request(definition.schema, arguments[2:], is_search=is_search)
-        protocol, waiting = context.session.protocol, self._budget(_UNLIMITED)
-        budget = waiting if context.server.is_in_transaction else self._budget(STEPS_MAX)
-        is_first_request = self._is_for_partition and arguments[1] == definition.digest
+    def _reader(
+        self, definition: Definition, read: Callable[[Current, Budget], Steps[list[T]]]
+    ) -> tuple[Callable[[Database], Steps[list[T]]], Budget]:
+        """Returns `local` for `_cover`, and the budget that it shares with `finish`."""
+        waiting = self._budget(_UNLIMITED)
+        budget = waiting if self._context.server.is_in_transaction else self._budget(STEPS_MAX)
+        is_first_request = self._is_for_partition and self._command[1][1] == definition.digest
         if is_first_request:
             budget.bytes_max //= _FIRST_REQUEST_SHARES
-        until_ms, user = request.timeout_ms and context.now_ms + request.timeout_ms, self._user
 
-        def find_rows(database: Database) -> Steps[list[Part]]:
+        def local(database: Database) -> Steps[list[T]]:
             current = partial(self._indexes.catch_up, definition, database, waiting)
             try:
-                return (yield from collect(request, current, budget, self._ask is None))
+                return (yield from read(current, budget))
             except TooLarge:
                 if is_first_request:
                     return []
                 raise
+
+        return local, budget
+
+    def _tags(self, arguments: list[bytes]) -> Outcome:
+        definition, protocol = self._find(arguments[1]), self._context.session.protocol
+        field = definition.schema.fields.get(arguments[2])
+        if field is None or field.type is not Type.TAG:
+            raise CommandError("No such field" if field is None else "Not a tag field")
+        local, budget = self._reader(definition, partial(collect_tags, field))
+        finish = partial(combine_tags, protocol=protocol, budget=budget)
+        return self._cover(definition, local, list[bytes], finish)
+
+    def _query(self, arguments: list[bytes]) -> Outcome:
+        definition = self._find(arguments[1], f"No such index {shown(arguments[1])}")
+        is_search, context = self._command[0] == "ft.search", self._context
+        if not self._is_for_partition:  # the defaults of the client's node apply to all leaders
+            dialect = b"DIALECT", b"%d" % context.settings.search_default_dialect
+            timeout = b"TIMEOUT", b"%d" % context.settings.search_timeout_ms
+            arguments = [*arguments[:3], *dialect, *timeout, *arguments[3:]]
+            self._command = self._command[0], arguments
+        request = parse_request(definition.schema, arguments[2:], is_search=is_search)
+        until_ms, user = request.timeout_ms and context.now_ms + request.timeout_ms, self._user
+        protocol, is_whole = context.session.protocol, self._ask is None
+        find_rows, budget = self._reader(
+            definition, lambda current, budget: collect(request, current, budget, is_whole)
+        )
 
         def finish(parts: list[Part]) -> Steps[Reply]:
             rows, total = yield from combine(request, parts, budget)

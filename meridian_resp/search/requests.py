@@ -26,7 +26,6 @@ from meridian_resp.types.json.paths import Path, parse_path
 
 KEY: Final = b"__key"
 SCORE: Final = b"__score"
-_RESULTS_MAX: Final = 1_000_000
 _STAGES_MAX: Final = 64
 _PATH_BYTES_MAX: Final = 32 << 10
 _EXPRESSION_BYTES_MAX: Final = 64 << 10
@@ -171,7 +170,7 @@ class _Parser:
             self._request.loads.append(Load(name, source, parse_path(source)))
 
     def _parse_limit(self, arrange: Arrange) -> None:
-        arrange.offset = self._arguments.integer("LIMIT", 0, _RESULTS_MAX)
+        arrange.offset = self._arguments.integer("LIMIT", 0, (1 << 31) - 1)
         arrange.limit = self._arguments.integer("LIMIT", 0, (1 << 31) - 1)
 
     # --- FT.SEARCH ---

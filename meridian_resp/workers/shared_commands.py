@@ -204,6 +204,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("client|unblock", "latency|reset", "pubsub|numpat"), Rule(_sum)),
     **dict.fromkeys(("pubsub|channels", "pubsub|shardchannels"), Rule(_union)),
     **dict.fromkeys(("pubsub|numsub", "pubsub|shardnumsub"), Rule(_subscribers)),
+    "ft.config|set": _CHANGE,
     "client|kill": Rule(_killed),
     "client|list": Rule(_lines),
     "dbsize": Rule(_sum, needs_all=True),

@@ -138,7 +138,10 @@ def test_workers(tmp_path: Path) -> None:
         fill(server.port)
         with redis.Redis(port=server.port) as client:
             assert [one["name"] for one in client.info()["modules"]] == ["search", "ReJSON"]
-        assert [ask(server.port + 10 * worker, *SEARCH) for worker in (1, 2)] == [FOUND] * 2
+        ask(server.port, "FT.CONFIG", "SET", "TIMEOUT", 90000)
+        for port in (server.port + 10, server.port + 20):
+            assert ask(port, *SEARCH) == FOUND
+            assert ask(port, "FT.CONFIG", "GET", "TIMEOUT") == [[b"TIMEOUT", b"90000"]]
     with server.running(2, *PATIENT):
         assert ask(server.port, *SEARCH) == FOUND
         ask(server.port, "SET", "d:string", 1)

@@ -99,7 +99,7 @@ def test_an_empty_secret_differs_from_any_other() -> None:
     ("theirs", "reason"),
     [
         (identity_of(2, cluster_name="other"), Refusal.CLUSTER_NAME),
-        (identity_of(2, protocol_min=8, protocol_max=9), Refusal.VERSION),
+        (identity_of(2, protocol_min=254, protocol_max=255), Refusal.VERSION),
         (OURS, Refusal.OWN_ID),
         (identity_of(1, generation=Generation(1, 5)), Refusal.DUPLICATE_ID),
         (identity_of(1, generation=Generation(2, 1001)), Refusal.DUPLICATE_ID),

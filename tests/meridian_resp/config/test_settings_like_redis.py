@@ -37,6 +37,7 @@ NAMES = [
         "cache-size-mb", "consistency-default", "cluster-redirects", "cluster-forward-timeout",
         "port", "bind", "cluster-announce-ip", "write-quorum", "read-quorum",
         "transfer-throughput-mb", "repair-interval", "transaction-size-max-bytes", "tls-port",
+        "search-memory-mb", "search-timeout", "search-default-dialect",
         "repl-json", "repl-field-expiry", "primaryauth", "primaryuser", "replica-backlog-max",
         "tls-replication", "replica-announce-ip", "slave-announce-ip",
     }

@@ -68,6 +68,10 @@ async def test_results_are_those_of_a_single_server(
         expected = single.ask(command)
         assert expected[0] in range(1, 702)
         assert await indexed.ask(number % 4 + 1, request(*command)) == expected, query
+    assert await indexed.ask(4, "FT.TAGVALS i g") == list("0123456")
+    either = request("FT.SEARCH", "i", "@g:{1} @g:{2} | @g:{3}", "LIMIT", 0, 0)
+    assert await indexed.ask(1, "FT.CONFIG SET DEFAULT_DIALECT 2", either) == [100]
+    assert await indexed.ask(2, either) == [0]
     assert pairs(await indexed.ask(2, "FT.INFO i"))["num_docs"] == 701
     assert await indexed.ask(3, "SET kept 1", "FT.DROPINDEX i DD") == "OK"
     assert await indexed.connect(4).pipeline("KEYS *", "FT._LIST") == [["kept"], []]

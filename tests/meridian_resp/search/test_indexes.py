@@ -106,6 +106,7 @@ def test_a_user_needs_all_keys_of_an_index(rules: str, may_read: bool, may_delet
     for command in [
         "FT.SEARCH a *", "FT.AGGREGATE i *", "FT.INFO i", f"FT.CURSOR READ other {cursor}",
         "FT.ALIASADD b i", "FT.ALIASUPDATE a i", "FT.ALIASDEL a", "FT.ALTER i SCHEMA ADD g TAG",
+        "FT.TAGVALS i g",
         "FT.CREATE j PREFIX 1 d: SCHEMA t TEXT", f"FT.DROPINDEX {'j' if may_read else 'i'}",
         """EVAL 'return redis.call("FT.SEARCH", "i", "*")' 0""",
     ]:  # fmt: skip
@@ -248,7 +249,7 @@ def test_a_server_without_indexes_imports_little() -> None:
     )
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     modules = [name.split(".")[-1] for name in imported]
-    assert modules == ["arguments", "commands", "definitions", "service"]
+    assert modules == ["arguments", "commands", "configuration", "definitions", "service"]
 
 
 def test_steady_writes_do_not_starve_the_first_scan() -> None:

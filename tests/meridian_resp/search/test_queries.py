@@ -150,6 +150,23 @@ def test_information(shop: Searcher) -> None:
     assert "search_number_of_indexes:1\r" in shop.ask("INFO memory")
 
 
+def test_tag_values(shop: Searcher) -> None:
+    found = shop.pipeline(*[f"FT.TAGVALS i {name}" for name in ("tags", "code", "hidden", "v")])
+    assert found == [["new york", "sport", "winter"], ["", "X-1", "x-1"], [], "Not a tag field"]
+
+
+def test_configuration() -> None:
+    client, query = Searcher(), "FT.SEARCH i '@t:{a} @t:{b} | @t:{c}' NOCONTENT"
+    assert client.ask("FT.CREATE i SCHEMA t TAG", "HSET k t c", query) == [0]
+    assert client.ask("FT.CONFIG SET default_dialect 2", query) == [1, "k"]
+    assert client.ask(f"{query} DIALECT 1") == [0]
+    assert client.ask("CONFIG SET search-timeout 9", "FT.CONFIG GET timeout") == [["TIMEOUT", "9"]]
+    assert client.ask("FT.CONFIG SET MAXSEARCHRESULTS -1") == "OK"
+    for refused in ("MAXSEARCHRESULTS 5", "TIMEOUT null", "NOGC true", "DEFAULT_DIALECT 5"):
+        assert isinstance(client.ask(f"FT.CONFIG SET {refused}"), Error)
+    assert client.ask("HELLO 3", "FT.CONFIG GET *")["DEFAULT_DIALECT"] == "2"
+
+
 def test_libraries_find_the_modules(shop: Searcher) -> None:
     listed = {one["name"]: one["ver"] for one in map(pairs, shop.ask("MODULE LIST"))}
     assert listed == {"search": 21000, "ReJSON": 20800}
