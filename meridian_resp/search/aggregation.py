@@ -12,8 +12,7 @@ import attrs
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.search.arguments import Arguments, Budget, shown, unsupported
-from meridian_resp.search.expressions import Expression, number_in
-from meridian_resp.search.records import Value
+from meridian_resp.search.expressions import Expression, Value, number_in
 from meridian_resp.search.rows import ROW_BYTES, Items, Ranking, Row, position, value_bytes
 
 _OF_NUMBERS: Final = frozenset({"SUM", "AVG", "MIN", "MAX", "STDDEV", "QUANTILE"})
@@ -49,7 +48,7 @@ class Apply:
             if self.name is not None or value:
                 kept.append(row)
             parts = len(value) if isinstance(value, list) else 0
-            if budget.spend(2 * expression.tokens + size // 256 + parts):
+            if budget.spend(expression.steps + size // 256 + parts):
                 yield
         return kept
 

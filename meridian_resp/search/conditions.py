@@ -9,12 +9,12 @@ from typing import Final
 
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.glob import matcher
+from meridian_resp.search.points import LATITUDE_MAX, distance_m
 from meridian_resp.search.query import Check, Node, Not, Pattern
-from meridian_resp.search.records import LATITUDE_MAX, Cell
+from meridian_resp.search.records import Cell
 from meridian_resp.search.schema import Field
 
 _METERS: Final = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
-_EARTH_RADIUS_M: Final = 6372797.560856
 _FUZZY_BYTES_MAX: Final = 64
 _BRACKET: Final = re.compile(rb"(\\.)|\[", re.DOTALL)
 
@@ -55,16 +55,7 @@ def around(field: Field, longitude: float, latitude: float, radius: float, unit:
     if abs(longitude) > 180 or abs(latitude) > LATITUDE_MAX or radius <= 0:
         raise CommandError("Invalid GeoFilter lat/lon or radius")
     center, meters = (longitude, latitude), radius * _METERS[unit.lower()]
-    return Check(field, lambda cell: any(_meters(center, one) <= meters for one in cell.terms))
-
-
-def _meters(first: tuple[float, float], second: tuple[float, float]) -> float:
-    """The haversine formula."""
-    x1, y1, x2, y2 = map(math.radians, (*first, *second))
-    share = (
-        math.sin((y2 - y1) / 2) ** 2 + math.cos(y1) * math.cos(y2) * math.sin((x2 - x1) / 2) ** 2
-    )
-    return 2 * _EARTH_RADIUS_M * math.asin(min(math.sqrt(share), 1))
+    return Check(field, lambda cell: any(distance_m(center, one) <= meters for one in cell.terms))
 
 
 def affixed(fields: Sequence[Field], text: bytes, is_suffix: bool, is_prefix: bool) -> Pattern:

@@ -19,9 +19,10 @@ from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.replies import Parts, bulk
 from meridian_resp.search.aggregation import Arrange
 from meridian_resp.search.arguments import Budget
+from meridian_resp.search.expressions import Value
 from meridian_resp.search.index import Index, read
 from meridian_resp.search.query import Run, Snapshot
-from meridian_resp.search.records import Content, Record, Value, as_text, extract
+from meridian_resp.search.records import Content, Record, as_text, extract
 from meridian_resp.search.requests import KEY, SCORE, Request
 from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position, value_bytes
 from meridian_resp.search.schema import Field

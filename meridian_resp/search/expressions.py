@@ -6,16 +6,19 @@ import math
 import operator
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeAlias
 
 import attrs
 
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.numbers import parse_double
+from meridian_resp.search import dates
 from meridian_resp.search.arguments import shown, unsupported
-from meridian_resp.search.records import Value
+from meridian_resp.search.points import distance_m, point
 from meridian_resp.search.words import lower, unescape
 
+#: A value in a row of a result.
+Value: TypeAlias = bytes | float | list[bytes | float] | None
 Values = Mapping[bytes, Value]
 _Function = Callable[[Values], Value]
 
@@ -114,6 +117,27 @@ def _upper(text: bytes) -> bytes:
     return text.decode("utf-8", "surrogateescape").upper().encode("utf-8", "surrogateescape")
 
 
+def _distance(*values: Value) -> float:
+    """Each of the two points is one text or two numbers."""
+    left, points = [None, *reversed(values)], []
+    try:
+        while len(left) > 1:
+            longitude = number_in(first := left.pop())
+            if longitude is None and isinstance(first, bytes):
+                points.append(point(first))
+            elif longitude is None or (latitude := number_in(left.pop())) is None:
+                return math.nan
+            else:
+                points.append((longitude, latitude))
+        return round(distance_m(*points), 2) if len(points) == 2 else math.nan
+    except ValueError:
+        return math.nan
+
+
+def _date_part(name: bytes) -> Callable[[Value], Value]:
+    return lambda one: dates.part_of(name, number_in(one))
+
+
 #: By name: the least and the most arguments, and the function.
 _FUNCTIONS: Final[Mapping[bytes, tuple[int, int, Callable[..., Value]]]] = {
     b"lower": (1, 1, lambda one: lower(one) if isinstance(one, bytes) else None),
@@ -125,7 +149,13 @@ _FUNCTIONS: Final[Mapping[bytes, tuple[int, int, Callable[..., Value]]]] = {
     b"substr": (3, 3, _substring),
     b"format": (1, _TOKENS_MAX, _format),
     b"split": (1, 3, _split),
+    b"geodistance": (2, 4, _distance),
+    b"timefmt": (1, 2, lambda one, how=b"%FT%TZ": dates.format_time(number_in(one), text_of(how))),
+    b"parsetime": (2, 2, lambda one, how: dates.parse_time(text_of(one), text_of(how))),
+    **{name: (1, 1, _date_part(name)) for name in dates.PARTS},
 }
+#: Steps of the functions that take much longer than others.
+_STEPS: Final = {b"geodistance": 10, b"timefmt": 10, b"parsetime": 50}
 
 
 @attrs.frozen
@@ -139,7 +169,7 @@ class Expression:
 
     evaluate: _Function
     names: list[bytes]
-    tokens: int
+    steps: int
     size_bytes: int
     levels: int
 
@@ -150,7 +180,8 @@ def parse_expression(text: bytes) -> Expression:
         raise CommandError("ERR The expression is too long")
     names = [unescape(token[1:]) for token in tokens if token.startswith(b"@")]
     parser = _Parser(tokens)
-    return Expression(parser.parse(), names, len(tokens), len(text), parser.levels)
+    steps = sum([_STEPS.get(token.lower(), 2) for token in tokens])
+    return Expression(parser.parse(), names, steps, len(text), parser.levels)
 
 
 class _Parser:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import math
-import re
 import struct
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -14,6 +13,8 @@ from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.numbers import parse_double
 from meridian_resp.search.arguments import Budget, shown
+from meridian_resp.search.expressions import Value
+from meridian_resp.search.points import point
 from meridian_resp.search.schema import VECTOR_CODES, Field, Schema, Type, VectorOptions
 from meridian_resp.search.words import with_stem, words_of
 from meridian_resp.types.json.paths import Path
@@ -22,13 +23,8 @@ from meridian_resp.types.json.texts import Json, encode, is_number
 from meridian_resp.types.json.value import Document
 from meridian_resp.types.json.work import BYTES_PER_STEP
 
-#: A value in a row of a result.
-Value: TypeAlias = bytes | float | list[bytes | float] | None
-
 #: Separates the words of two elements of an array, so that no phrase contains both.
 GAP: Final = b" "
-LATITUDE_MAX: Final = 85.05112878
-_POINT: Final = re.compile(rb"\s*([^\s,]{1,64})[\s,]+([^\s,]{1,64})\s*")
 _RECORD_BYTES_MAX: Final = 256 << 20
 #: Estimated memory besides the contents, measured with CPython 3.11.
 _RECORD_BYTES: Final = 250
@@ -215,17 +211,6 @@ def _number(value: Json) -> float:
     if number is None or not is_number(number):
         raise ValueError
     return float(number)
-
-
-def point(text: bytes) -> tuple[float, float]:
-    """Parses "longitude,latitude". Raises ValueError."""
-    found = _POINT.fullmatch(text)
-    if found is None:
-        raise ValueError
-    longitude, latitude = _number(found[1]), _number(found[2])
-    if abs(longitude) > 180 or abs(latitude) > LATITUDE_MAX:
-        raise ValueError
-    return longitude, latitude
 
 
 def _vector(options: VectorOptions, value: Json) -> bytes:

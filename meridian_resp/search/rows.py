@@ -11,8 +11,7 @@ import msgspec
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.replies import Double, Parts, bulk, encode
 from meridian_resp.search.arguments import Budget
-from meridian_resp.search.expressions import text_of
-from meridian_resp.search.records import Value
+from meridian_resp.search.expressions import Value, text_of
 
 #: Estimated memory of a row, and of one of its values, besides the contents.
 ROW_BYTES: Final = 400

@@ -237,7 +237,7 @@ def test_aggregation(shop: Searcher, stages: str, rows: list[str]) -> None:
     [
         ("APPLY @price AS x", "consider using EXISTS"), ("APPLY '1 +' AS x", "Syntax error"),
         ("FILTER @other", "not loaded"), ("GROUPBY 0 SORTBY 1 @price", "not loaded"),
-        ("APPLY day(1) AS x", "not supported"), ("GROUPBY 0 REDUCE HLL 0", "not supported"),
+        ("APPLY week(1) AS x", "not supported"), ("GROUPBY 0 REDUCE HLL 0", "not supported"),
         pytest.param("FILTER " + "(" * 500, "levels", id="nested"),
         pytest.param(
             "APPLY 1 AS x" + " APPLY \"format('%s%s', @x, @x)\" AS x" * 40, "at most", id="doubled"
@@ -246,6 +246,29 @@ def test_aggregation(shop: Searcher, stages: str, rows: list[str]) -> None:
 )  # fmt: skip
 def test_errors_of_aggregation(shop: Searcher, stages: str, error: str) -> None:
     assert error in shop.ask(f"FT.AGGREGATE i * {stages}")
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        ("timefmt(@t)", "2024-02-29T13:05:09Z"),
+        ("timefmt(@t, '%a %d.%m. %s %%s')", "Thu 29.02. 1709211909 %s"),
+        ("timefmt(minute(@t))", "2024-02-29T13:05:00Z"), ("timefmt(hour(@t), '%T')", "13:00:00"),
+        ("timefmt(day(@t))", "2024-02-29T00:00:00Z"),
+        ("timefmt(month(@t))", "2024-02-01T00:00:00Z"),
+        ("year(@t)", "2024"), ("monthofyear(@t)", "1"), ("dayofyear(@t)", "59"),
+        ("dayofmonth(@t)", "29"), ("dayofweek(@t)", "4"), ("day(-1)", None), ("year('x')", None),
+        ("timefmt(1e99)", None), ("timefmt(1/0)", None), ("timefmt(0, '%999999999Y')", None),
+        ("parsetime(timefmt(@t), '%FT%TZ')", "1709211909"),
+        ("parsetime('1970-01-02 and more', '%F')", "86400"), ("parsetime('x', '%Y')", None),
+        ("parsetime('1 1', '%d %d')", None), ("geodistance(@place, 13.4, 52.6)", "11122.63"),
+        ("geodistance('13.4,52.6', @place)", "11122.63"), ("geodistance(1, 2, 3)", "nan"),
+        ("geodistance('x', @place)", "nan"),
+    ],
+)  # fmt: skip
+def test_dates_and_places(shop: Searcher, expression: str, expected: str | None) -> None:
+    stages = "APPLY", "1709211909.5", "AS", "t", "APPLY", expression, "AS", "x"
+    assert shop.ask(["FT.AGGREGATE", "i", "shoes", *stages])[1][-1] == expected
 
 
 def test_cursors(shop: Searcher) -> None:
