@@ -21,11 +21,12 @@ from meridian_resp.search.aggregation import Arrange
 from meridian_resp.search.arguments import Budget
 from meridian_resp.search.expressions import Value
 from meridian_resp.search.index import Index, read
-from meridian_resp.search.query import Run, Snapshot
+from meridian_resp.search.query import Run
 from meridian_resp.search.records import Content, Record, as_text, extract
 from meridian_resp.search.requests import KEY, SCORE, Request
 from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position, value_bytes
 from meridian_resp.search.schema import Field
+from meridian_resp.search.snapshot import Snapshot
 from meridian_resp.search.words import lower
 from meridian_resp.types.json.texts import is_number
 
@@ -199,7 +200,7 @@ def _matches(request: Request, run: Run, records: list[Record]) -> Steps[list[Re
 
 
 def _entry(request: Request, run: Run, record: Record, score: float) -> Entry:
-    key, score = record.key, score * request.schema.score
+    key = record.key
     values: dict[bytes, Value] = {}
     for name, distances in run.distances.items():
         if key in distances:
@@ -235,8 +236,7 @@ def _complete(
             record = yield from extract(index.schema, row.key, content, budget)
             if record.problem or not (yield from _matches(request, run, [record])):
                 return None
-            score, row = row.score, _entry(request, run, record, row.score)[2]
-            row.score = score
+            row = _entry(request, run, record, row.score)[2]
     if not request.has_content:
         return row
     target = row.values

@@ -8,8 +8,7 @@ in one slice, and is not affected by later changes of the table.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterator, Sequence
-from itertools import chain
+from collections.abc import Callable, Collection, Sequence
 from typing import Final, TypeAlias, Union
 
 import attrs
@@ -24,15 +23,7 @@ from meridian_resp.search.words import with_stem
 
 #: Terms that the ranges and prefixes of a query may look up. The others check all records.
 _EXPANSIONS_MAX: Final = 2000
-#: Limits of the records that are filtered together.
-_CHUNK_RECORDS: Final = 200
-_CHUNK_BYTES: Final = 256 << 10
-#: Checking a record takes a step for this much of its memory.
-_BYTES_PER_STEP: Final = 1024
 _REMEMBERED_MAX: Final = 1000
-#: The parameters of BM25.
-_K1: Final = 1.2
-_B: Final = 0.75
 
 Candidates: TypeAlias = list[Collection[bytes]] | None
 
@@ -226,7 +217,7 @@ class All:
 
     def candidates(self, plan: Plan) -> Candidates:
         known = [one for part in self.parts if (one := part.candidates(plan)) is not None]
-        return min(known, key=_size, default=None)
+        return min(known, key=size_of, default=None)
 
     def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
         for part in self.parts:
@@ -263,12 +254,41 @@ class Not:
         return [record for record in records if record.key not in keys]
 
 
-Node = Union[Check, Words, Pattern, Near, All, Either, Not]
+@attrs.frozen(eq=False)
+class Maybe:
+    """Matches every record. Its part only counts for the score."""
+
+    part: Node
+
+    def candidates(self, plan: Plan) -> Candidates:
+        return None
+
+    def filter(self, run: Run, records: list[Record]) -> Steps[list[Record]]:
+        yield from ()
+        return records
+
+
+Node = Union[Check, Words, Pattern, Near, All, Either, Not, Maybe]
 EVERYTHING: Final = All(())
 NOTHING: Final = Either(())
 
 
-def _size(candidates: list[Collection[bytes]]) -> int:
+def matching_parts(
+    node: Node, run: Run, records: list[Record]
+) -> Steps[list[tuple[Node, list[Record]]]]:
+    """Takes records that match a node; returns its parts, each with those that match the part."""
+    if isinstance(node, All):
+        return [(part, records) for part in node.parts]
+    if not isinstance(node, (Either, Maybe)):
+        return []
+    found = []
+    for part in node.parts if isinstance(node, Either) else [node.part]:
+        if matches := (yield from part.filter(run, records)):
+            found.append((part, matches))
+    return found
+
+
+def size_of(candidates: list[Collection[bytes]]) -> int:
     return sum(map(len, candidates))
 
 
@@ -291,50 +311,3 @@ class Query:
     nearest: Near | None = None
     count: int = 0
     distance_names: list[bytes] = attrs.Factory(list)
-
-
-class Snapshot:
-    """The candidates of a query and the statistics for its scores, at one point in time."""
-
-    def __init__(self, query: Query, table: Table, keys: Collection[bytes] | None) -> None:
-        plan, records = Plan(table), table.records
-        found = query.root.candidates(plan) if keys is None else [keys]
-        if found is None or (keys is None and _size(found) >= len(records)):
-            self._records = list(records.values())
-        else:
-            distinct = found[0] if len(found) == 1 else set(chain.from_iterable(found))
-            self._records = list(filter(None, map(records.get, distinct)))
-        self._query = query
-        self._total = max(len(records), 1)
-        self._length = max(table.length, 1) / self._total
-        #: For each scored word, about how many records have it.
-        self._spread = {
-            words: min(max(_size(words.candidates(plan) or []), 1), self._total)
-            for words in query.scored
-        }
-
-    def chunks(self, budget: Budget) -> Iterator[tuple[Run, list[Record]]]:
-        chunk: list[Record] = []
-        size = 0
-        while self._records:
-            chunk.append(self._records.pop())
-            size += chunk[-1].size_bytes
-            if len(chunk) >= _CHUNK_RECORDS or size >= _CHUNK_BYTES or not self._records:
-                yield Run(budget, len(chunk) // 2 + size // _BYTES_PER_STEP + 1), chunk
-                chunk, size = [], 0
-
-    def scores(self, run: Run, records: list[Record], scorer: str) -> Steps[dict[bytes, float]]:
-        """Returns by key the scores that are not 0."""
-        scores: dict[bytes, float] = {}
-        lengths = {record.key: record.length for record in records} if self._spread else {}
-        for words, spread in self._spread.items() if records else ():
-            weight = self._query.scored[words]
-            for key, count in (yield from words.count(run, records)).items():
-                if scorer == "BM25STD":
-                    rarity = math.log(1 + (self._total - spread + 0.5) / (spread + 0.5))
-                    damping = _K1 * (1 - _B + _B * lengths[key] / self._length)
-                    score = rarity * count * (_K1 + 1) / (count + damping)
-                else:
-                    score = math.log2(1 + self._total / spread) * count / max(lengths[key], 1)
-                scores[key] = scores.get(key, 0) + weight * score
-        return scores

@@ -54,6 +54,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):
         cells: one for each attribute; None if it is missing.
         due_ms: when the key or one of its fields expires; 0 for never.
         length: number of words.
+        score: multiplies the scores of queries.
         problem: if not empty, why the key is not indexed.
     """
 
@@ -62,6 +63,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):
     due_ms: int
     size_bytes: int
     length: int = 0
+    score: float = 1.0
     problem: str = ""
 
 
@@ -126,7 +128,7 @@ def extract(
             raise CommandError(f"ERR The key {shown(key)} needs over {_RECORD_BYTES_MAX >> 20} MB")
         if budget.spend(6):
             yield
-    return Record(key, tuple(cells), content.due_ms, size, length)
+    return Record(key, tuple(cells), content.due_ms, size, length, schema.score)
 
 
 def _cell_bytes(field: Field, cell: Cell) -> int:

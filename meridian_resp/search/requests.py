@@ -21,6 +21,7 @@ from meridian_resp.search.arguments import Arguments, shown, unsupported
 from meridian_resp.search.expressions import parse_expression
 from meridian_resp.search.query import All, Node, Query
 from meridian_resp.search.schema import FIELDS_MAX, Field, Schema, Type
+from meridian_resp.search.snapshot import SCORERS
 from meridian_resp.search.syntax import parse_query
 from meridian_resp.types.json.paths import Path, parse_path
 
@@ -142,7 +143,7 @@ class _Parser:
                 raise unsupported("A LANGUAGE other than that of the index")
         elif option == "SCORER":
             request.scorer = arguments.word(option)
-            if request.scorer not in ("BM25STD", "TFIDF", "TFIDF.DOCNORM"):
+            if request.scorer not in SCORERS:
                 raise unsupported(f"The scorer {request.scorer}")
         elif option == "TIMEOUT":
             request.timeout_ms = arguments.integer(option)

@@ -22,6 +22,7 @@ from meridian_resp.search.query import (
     All,
     Check,
     Either,
+    Maybe,
     Near,
     Node,
     Not,
@@ -213,7 +214,8 @@ class _Parser:
             node = self._group(fields)
             self._expect(b")")
         elif self._accept(b"~"):
-            node = inner(fields) and EVERYTHING
+            node = inner(fields)
+            node = node and Maybe(node)
         elif not _TERM.match(self._text, self._at) and self._accept(b"-"):
             node = inner(fields)
             node = node and Not(node)

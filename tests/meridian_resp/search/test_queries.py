@@ -94,7 +94,7 @@ def test_dialect_1_has_other_precedences(shop: Searcher, query: str, keys: str) 
         ("*=>[KNN 1 @v $v AS price]", "", "already exists"),
         ("(a b)=>{$slop: 1}", "", "not supported"), ("*", "SLOP 1", "not supported"),
         ("*", "HIGHLIGHT", "not supported"), ("*", "DIALECT 3", "not supported"),
-        ("*", "SCORER DISMAX", "not supported"), ("*", "LANGUAGE german", "not supported"),
+        ("*", "SCORER HAMMING", "not supported"), ("*", "LANGUAGE german", "not supported"),
         ("*", "WHAT", "Unknown argument"), ("*", "SORTBY other", "not loaded nor in schema"),
         ("*", "LIMIT 0 -1", "Bad arguments"), ("*", "RETURN 5 a", "Bad arguments"),
         pytest.param("(" * 5000, "", "levels", id="nested"),
@@ -126,6 +126,19 @@ def test_order_and_options(shop: Searcher) -> None:
     assert shop.keys("*", "FILTER", "price", "(10", "+inf") == "b"
     assert shop.keys("*", "GEOFILTER", "place", 2, 49, 50, "km") == "b"
     assert shop.ask("FT.SEARCH i red LIMIT 0 0") == [2]
+
+
+@pytest.mark.parametrize(
+    ("query", "scorer", "scores"),
+    [
+        ("boots | red", "DISMAX", [6, 1]), ("red ~boots", "DISMAX", [7, 1]),
+        ("red | (shoe boots)", "DISMAX", [1, 1]), ("red @tags:{s*}", "DISMAX", [1, 1]),
+        ("red", "DOCSCORE", [1, 1]), ("boots", "BM25", [1.11225]),
+    ],
+)  # fmt: skip
+def test_scorers(shop: Searcher, query: str, scorer: str, scores: list[float]) -> None:
+    found = shop.keys(query, "WITHSCORES", "SCORER", scorer).split()
+    assert list(map(float, found[1::2])) == pytest.approx(scores, abs=0.0001)
 
 
 def test_replies_in_both_protocols(shop: Searcher) -> None:
