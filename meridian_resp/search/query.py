@@ -7,7 +7,9 @@ in one slice, and is not affected by later changes of the table.
 
 from __future__ import annotations
 
+import heapq
 import math
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, TypeAlias, Union
 
@@ -24,6 +26,9 @@ from meridian_resp.search.words import with_stem
 #: Terms that the ranges and prefixes of a query may look up. The others check all records.
 _EXPANSIONS_MAX: Final = 2000
 _REMEMBERED_MAX: Final = 1000
+_WORDS_AT_ONCE: Final = 4000
+#: From the last word of an element of an array to the first word of the next, as in RediSearch.
+_GAP_WORDS: Final = 100
 
 Candidates: TypeAlias = list[Collection[bytes]] | None
 
@@ -119,6 +124,17 @@ class Words:
                 yield
         return counts
 
+    def hits(self, field: Field, cell: Cell, budget: Budget) -> Steps[list[int]]:
+        """Returns the indexes of the matching terms. The words of a phrase count on their own."""
+        wanted, found = set(self._terms(field)), []
+        terms = cell.stems if self.language and field.language else cell.terms
+        for start in range(0, len(terms), _WORDS_AT_ONCE):
+            some = terms[start : start + _WORDS_AT_ONCE]
+            found += [at for at, term in enumerate(some, start) if term in wanted]
+            if budget.spend(3 + len(some) // 16):
+                yield
+        return found
+
     def _terms(self, field: Field) -> tuple[bytes, ...]:
         if self.language and field.language:
             return (with_stem(self.words[0], self.language)[1],)
@@ -166,25 +182,30 @@ class Pattern:
     def count(self, run: Run, records: list[Record]) -> Steps[dict[bytes, float]]:
         """See `Words.count`."""
         counts: dict[bytes, float] = {}
-        results, spend = self._results, run.budget.spend
         for field in self.fields:
             for record in records:
                 cell = record.cells[field.place]
-                for term in () if cell is None else cell.terms:
-                    steps, result = 1, results.get(term)
-                    if result is None:
-                        is_gap = term is GAP and cell is not None and bool(cell.stems)
-                        result = not is_gap and bool(self.passes(term))
-                        steps = self.cost * (1 + len(term) // 16)
-                        if len(results) < _REMEMBERED_MAX:
-                            results[term] = result
-                    if result:
-                        counts[record.key] = counts.get(record.key, 0) + field.weight
-                    if spend(steps):
-                        yield
-            if spend(run.steps):
+                if cell is not None and (found := (yield from self.hits(field, cell, run.budget))):
+                    counts[record.key] = counts.get(record.key, 0) + len(found) * field.weight
+            if run.budget.spend(run.steps):
                 yield
         return counts
+
+    def hits(self, field: Field, cell: Cell, budget: Budget) -> Steps[list[int]]:
+        """See `Words.hits`."""
+        results, found = self._results, []
+        for at, term in enumerate(cell.terms):
+            steps, result = 1, results.get(term)
+            if result is None:
+                result = not (term is GAP and cell.stems) and bool(self.passes(term))
+                steps = self.cost * (1 + len(term) // 16)
+                if len(results) < _REMEMBERED_MAX:
+                    results[term] = result
+            if result:
+                found.append(at)
+            if budget.spend(steps):
+                yield
+        return found
 
 
 @attrs.define(eq=False)
@@ -209,11 +230,18 @@ class Near:
         return [record for record in records if record.key in found]
 
 
-@attrs.frozen(eq=False)
+@attrs.define(eq=False)
 class All:
-    """Matches if all parts do. Without parts, it matches every record."""
+    """Matches if all parts do. Without parts, it matches every record.
+
+    Attributes:
+        slop: at most this many other words may be between the words of the parts, in total.
+        is_ordered: these words must be in the order of the parts.
+    """
 
     parts: Sequence[Node]
+    slop: float = math.inf
+    is_ordered: bool = False
 
     def candidates(self, plan: Plan) -> Candidates:
         known = [one for part in self.parts if (one := part.candidates(plan)) is not None]
@@ -223,7 +251,19 @@ class All:
         for part in self.parts:
             if records:
                 records = yield from part.filter(run, records)
-        return records
+        if not records or (self.slop == math.inf and not self.is_ordered):
+            return records
+        close, is_close = [], _is_close_in_order if self.is_ordered else _is_close
+        by_part = []
+        for part in self.parts:
+            by_part.append((yield from _positions(part, run, records)))
+        for record in records:
+            lists = [found for one in by_part if (found := one.get(record.key))]
+            if len(lists) < 2 or (yield from is_close(lists, self.slop, run.budget)):
+                close.append(record)
+            if run.budget.spend(len(by_part)):
+                yield
+        return close
 
 
 @attrs.frozen(eq=False)
@@ -286,6 +326,70 @@ def matching_parts(
         if matches := (yield from part.filter(run, records)):
             found.append((part, matches))
     return found
+
+
+def _positions(node: Node, run: Run, records: list[Record]) -> Steps[dict[bytes, list[int]]]:
+    """Takes records that match a node; returns by key the positions of its words, in order."""
+    found: dict[bytes, list[int]] = {}
+    if isinstance(node, (Words, Pattern)):
+        for record in records:
+            found[record.key] = yield from _positions_in(record, node, run.budget)
+    for part, matches in (yield from matching_parts(node, run, records)):
+        for key, more in (yield from _positions(part, run, matches)).items():
+            found[key] = sorted(found.get(key, []) + more)
+            if run.budget.spend(1 + len(found[key]) // 16):
+                yield
+    return found
+
+
+def _positions_in(record: Record, node: Words | Pattern, budget: Budget) -> Steps[list[int]]:
+    """As in RediSearch, positions skip stop words, and continue from one attribute to the next."""
+    fields, found, start = {field.place: field for field in node.fields}, [], 0
+    for place, cell in enumerate(record.cells):
+        if cell is None or not cell.stems:
+            continue
+        hits = (yield from node.hits(fields[place], cell, budget)) if place in fields else []
+        last = 0
+        for at in (*hits, len(cell.terms)):
+            start += (_GAP_WORDS - 2) * cell.terms[last:at].count(GAP)
+            found.append(start + at)
+            if budget.spend(1 + (at - last) // 32):
+                yield
+            last = at
+        start = found.pop()
+    if budget.spend(2 + len(record.cells) // 8):
+        yield
+    return found
+
+
+def _is_close(lists: list[list[int]], slop: float, budget: Budget) -> Steps[bool]:
+    """Moves a window that has one position of each list from the start to the end."""
+    window = sorted([(one[0], number, 0) for number, one in enumerate(lists)])
+    last = window[-1][0]
+    while True:
+        first, number, at = window[0]
+        if first < last <= first + len(lists) - 1 + slop:
+            return True
+        if at + 1 == len(lists[number]):
+            return False
+        heapq.heapreplace(window, (lists[number][at + 1], number, at + 1))
+        last = max(last, lists[number][at + 1])
+        if budget.spend(2):
+            yield
+
+
+def _is_close_in_order(lists: list[list[int]], slop: float, budget: Budget) -> Steps[bool]:
+    for first in lists[0]:
+        last = first
+        for later in lists[1:]:
+            if last > later[-1]:
+                return False
+            last = later[bisect_left(later, last)]
+        if last <= first + len(lists) - 1 + slop:
+            return True
+        if budget.spend(len(lists)):
+            yield
+    return False
 
 
 def size_of(candidates: list[Collection[bytes]]) -> int:

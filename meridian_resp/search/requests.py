@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -22,7 +23,7 @@ from meridian_resp.search.expressions import parse_expression
 from meridian_resp.search.query import All, Node, Query
 from meridian_resp.search.schema import FIELDS_MAX, Field, Schema, Type
 from meridian_resp.search.snapshot import SCORERS
-from meridian_resp.search.syntax import parse_query
+from meridian_resp.search.syntax import QueryOptions, parse_query
 from meridian_resp.types.json.paths import Path, parse_path
 
 KEY: Final = b"__key"
@@ -33,8 +34,8 @@ _EXPRESSION_BYTES_MAX: Final = 64 << 10
 _CURSOR_ROWS: Final = 1000
 _CURSOR_IDLE_MS_MAX: Final = 300_000
 _MISSING_OPTIONS: Final = frozenset({
-    "EXPANDER", "EXPLAINSCORE", "FORMAT", "HIGHLIGHT", "INORDER", "NOSTOPWORDS", "PAYLOAD", "SLOP",
-    "SUMMARIZE", "WITHPAYLOADS", "WITHSORTKEYS",
+    "EXPANDER", "EXPLAINSCORE", "FORMAT", "HIGHLIGHT", "NOSTOPWORDS", "PAYLOAD", "SUMMARIZE",
+    "WITHPAYLOADS", "WITHSORTKEYS",
 })  # fmt: skip
 
 
@@ -89,14 +90,12 @@ class _Parser:
         self._request = request
         self._schema = request.schema
         self._arguments = arguments
-        self._parameters: dict[bytes, bytes] = {}
-        self._dialect = 1
-        self._language = request.schema.language
-        self._fields = [
+        texts = [
             field
             for field in request.schema.fields.values()
             if field.type is Type.TEXT and b"NOINDEX" not in field.flags
         ]
+        self._options = QueryOptions(request.schema.language, texts)
         self._filters: list[Node] = []
         #: Of RETURN or LOAD: by the name in the result, what was asked for.
         self._wanted: dict[bytes, bytes] | None = None
@@ -114,9 +113,7 @@ class _Parser:
                 raise CommandError(f"Unknown argument `{option}`")
             if len(request.stages) + len(self._filters) > _STAGES_MAX:
                 raise CommandError(f"ERR A request may have at most {_STAGES_MAX} steps")
-        query = request.query = parse_query(
-            text, self._schema, self._parameters, self._dialect, self._language, self._fields
-        )
+        query = request.query = parse_query(text, self._schema, self._options)
         if self._filters:
             query.root = All([query.root, *self._filters])
         if request.is_search:
@@ -126,18 +123,23 @@ class _Parser:
         return request
 
     def _common_option(self, option: str) -> bool:
-        request, arguments = self._request, self._arguments
+        request, arguments, options = self._request, self._arguments, self._options
         if option == "PARAMS":
             items = arguments.counted(option)
-            self._parameters = dict(zip(items[::2], items[1::2], strict=False))
-            if len(items) != 2 * len(self._parameters):
+            options.parameters = dict(zip(items[::2], items[1::2], strict=False))
+            if len(items) != 2 * len(options.parameters):
                 raise CommandError("Parameters must be specified in distinct PARAM VALUE pairs")
         elif option == "DIALECT":
-            self._dialect = arguments.integer(option, 1, 4)
-            if self._dialect > 2:
-                raise unsupported(f"DIALECT {self._dialect}")
+            options.dialect = arguments.integer(option, 1, 4)
+            if options.dialect > 2:
+                raise unsupported(f"DIALECT {options.dialect}")
+        elif option == "SLOP":
+            slop = arguments.integer(option, -1)
+            options.slop = math.inf if slop < 0 else slop
+        elif option == "INORDER":
+            options.is_ordered = True
         elif option == "VERBATIM":
-            self._language = ""
+            options.language = ""
         elif option == "LANGUAGE":
             if arguments.word(option).lower() != self._schema.language:
                 raise unsupported("A LANGUAGE other than that of the index")
@@ -194,7 +196,8 @@ class _Parser:
             request.keys = set(arguments.counted(option))
         elif option == "INFIELDS":
             names = dict.fromkeys(arguments.counted(option))
-            self._fields = [self._field(name, Type.TEXT) for name in names] or self._fields
+            fields = [self._field(name, Type.TEXT) for name in names]
+            self._options.fields = fields or self._options.fields
         elif option == "FILTER":
             field = self._field(arguments.take(option), Type.NUMERIC)
             self._filters.append(conditions.between(field, self._bound(), self._bound()))

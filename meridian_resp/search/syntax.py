@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, NoReturn
+
+import attrs
 
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.numbers import parse_double, parse_int64
@@ -69,38 +72,42 @@ _END: Final = re.compile(rb"[)|]|=>|\Z")
 _TUNING: Final = (b"ef_runtime", b"epsilon", b"hybrid_policy", b"batch_size")
 
 
-def parse_query(
-    text: bytes, schema: Schema, parameters: Mapping[bytes, bytes], dialect: int, language: str,
-    fields: Sequence[Field],
-) -> Query:  # fmt: skip
-    """Raises CommandError.
+@attrs.define
+class QueryOptions:
+    """The options of a request that change the meaning of its query.
 
-    Args:
+    Attributes:
         language: for the stems of words; empty for no stemming.
         fields: where words without `@field:` are searched.
+        slop, is_ordered: the defaults for `All`.
     """
-    return _Parser(text, schema, parameters, dialect, language).parse(fields)
+
+    language: str
+    fields: Sequence[Field]
+    parameters: Mapping[bytes, bytes] = attrs.Factory(dict)
+    dialect: int = 1
+    slop: float = math.inf
+    is_ordered: bool = False
 
 
-def _combined(kind: type[All | Either], parts: Sequence[Node | None]) -> Node | None:
+def parse_query(text: bytes, schema: Schema, options: QueryOptions) -> Query:
+    """Raises CommandError."""
+    return _Parser(text, schema, options).parse(options.fields)
+
+
+def _combined(kind: Callable[[list[Node]], Node], parts: Sequence[Node | None]) -> Node | None:
     left = [part for part in parts if part is not None]
     return kind(left) if len(left) > 1 else next(iter(left), None)
 
 
 class _Parser:
-    def __init__(
-        self,
-        text: bytes,
-        schema: Schema,
-        parameters: Mapping[bytes, bytes],
-        dialect: int,
-        language: str,
-    ) -> None:
+    def __init__(self, text: bytes, schema: Schema, options: QueryOptions) -> None:
         self._text = text
         self._schema = schema
-        self._parameters = parameters
-        self._is_old = dialect == 1
-        self._language = language
+        self._parameters = options.parameters
+        self._is_old = options.dialect == 1
+        self._language = options.language
+        self._all = partial(All, slop=options.slop, is_ordered=options.is_ordered)
         self._query = Query()
         self._at = self._nesting = self._cost = 0
         self._size = len(text)
@@ -191,7 +198,7 @@ class _Parser:
         parts = [parse(fields)]
         while not self._is_at_end():
             parts.append(parse(fields))
-        return _combined(All, parts)
+        return _combined(self._all, parts)
 
     def _alternatives(self, fields: Sequence[Field]) -> Node | None:
         parse = self._operand if self._is_old else self._sequence
@@ -246,11 +253,23 @@ class _Parser:
                 self._spend(len(scored) // 16)
                 for words in list(scored)[first_scored:]:
                     scored[words] = min(scored[words] * weight, 1e9)
+            elif name in (b"slop", b"inorder") and not isinstance(node, (Either, Not, Maybe)):
+                self._proximity(node, name, value)
             elif isinstance(node, Near) and name == b"yield_distance_as":
                 self._name_distance(node, value)
             elif not (isinstance(node, Near) and name in _TUNING):
                 raise unsupported(f"The attribute ${shown(name)} at this place")
             self._accept(b";")
+
+    def _proximity(self, node: Node | None, name: bytes, value: bytes) -> None:
+        """Only a sequence has distances between its words. An exact phrase stays exact."""
+        target = node if isinstance(node, All) and node.parts else All(())
+        if name == b"inorder" and value.lower() in (b"true", b"1", b"false", b"0"):
+            target.is_ordered |= value.lower() in (b"true", b"1")
+        elif name == b"slop" and (slop := parse_int64(value)) is not None and slop >= -1:
+            target.slop = target.slop if slop < 0 else slop
+        else:
+            self._fail(f"Invalid value for `{shown(name)}`")
 
     # --- text ---
 
@@ -289,7 +308,10 @@ class _Parser:
             self._spend(_OPERAND_COST)
             words.append(lower(self._value(self._need(_TERM)[0])))
         left = [word for word in words if word not in self._schema.stop_words]
-        return _combined(All, [self._scored(Words(fields, (w,), self._language)) for w in left])
+        return _combined(self._all, [self._word(fields, word) for word in left])
+
+    def _word(self, fields: Sequence[Field], word: bytes) -> Node:
+        return self._scored(Words(fields, (word,), self._language))
 
     def _scored(self, node: Words | Pattern) -> Node:
         self._spend(len(node.fields) * (len(node.words) if isinstance(node, Words) else 1) // 4)

@@ -92,7 +92,7 @@ def test_dialect_1_has_other_precedences(shop: Searcher, query: str, keys: str) 
         ("$missing", "", "No such parameter"), ("ismissing(@price)", "", "INDEXMISSING"),
         ('@tags:{""}', "", "INDEXEMPTY"), ("*=>[KNN 1 @v $n]", "", "blob size (2)"),
         ("*=>[KNN 1 @v $v AS price]", "", "already exists"),
-        ("(a b)=>{$slop: 1}", "", "not supported"), ("*", "SLOP 1", "not supported"),
+        ("(x|y)=>{$slop: 1}", "", "not supported"), ("(x y)=>{$slop: z}", "", "Invalid value"),
         ("*", "HIGHLIGHT", "not supported"), ("*", "DIALECT 3", "not supported"),
         ("*", "SCORER HAMMING", "not supported"), ("*", "LANGUAGE german", "not supported"),
         ("*", "WHAT", "Unknown argument"), ("*", "SORTBY other", "not loaded nor in schema"),
@@ -139,6 +139,36 @@ def test_order_and_options(shop: Searcher) -> None:
 def test_scorers(shop: Searcher, query: str, scorer: str, scores: list[float]) -> None:
     found = shop.keys(query, "WITHSCORES", "SCORER", scorer).split()
     assert list(map(float, found[1::2])) == pytest.approx(scores, abs=0.0001)
+
+
+@pytest.mark.parametrize(
+    ("query", "options", "keys"),
+    [
+        ("one two", "SLOP 0", "near reverse split"), ("one two", "SLOP 0 INORDER", "near split"),
+        ("one two", "SLOP 1", "near reverse split"),
+        ("one two", "SLOP 2", "far near reverse split"),
+        ("one two", "INORDER", "array far near split"),
+        ("one two", "SLOP 98 INORDER", "far near split"),
+        ("(one two)=>{$slop: 0; $inorder: true}", "SLOP 9", "near split"),
+        ("@t:(one two)=>{$slop: 0}", "", "near reverse"),
+        ("on* (two | three)", "SLOP 0 INORDER", "near split"),
+        ("one (red | two) -five @g:{x}", "SLOP 0 INORDER", "far near"),
+        ("one blue two", "SLOP 1", "far"), ("one blue two", "SLOP 0", ""),
+        ("one ~red", "SLOP 0 INORDER", "array far near split"),
+    ],
+)  # fmt: skip
+def test_distances_between_words(query: str, options: str, keys: str) -> None:
+    client = Searcher()
+    documents = {
+        "near": {"t": "one red red red one and the two", "g": "x"},
+        "reverse": {"t": "red two one"}, "far": {"t": "one red blue two", "g": "x"},
+        "split": {"t": "one", "u": "two"}, "array": {"t": ["one", "two"]},
+    }  # fmt: skip
+    client.ask(
+        "FT.CREATE i ON JSON SCHEMA $.t AS t TEXT $.g AS g TAG $.u AS u TEXT",
+        *[["JSON.SET", key, "$", json.dumps(one)] for key, one in documents.items()],
+    )
+    assert sorted(client.keys(query, *options.split()).split()) == keys.split()
 
 
 def test_replies_in_both_protocols(shop: Searcher) -> None:
