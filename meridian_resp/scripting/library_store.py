@@ -50,12 +50,14 @@ class Subject:
         prefix: of its names in the map; empty, or a word and a space.
         protocol: the first version whose map may have such entries.
         refusal: the error in a cluster with an older version.
+        protocol_of: returns the first version for an entry, if some need a later one.
     """
 
     noun: str
     prefix: str
     protocol: int
     refusal: str
+    protocol_of: Callable[[bytes], int] | None = None
 
     def select(self, entries: Sources) -> dict[str, bytes]:
         """Returns its own entries of the map, without the prefix."""
@@ -69,10 +71,6 @@ class Subject:
 FUNCTIONS: Final = Subject(
     "library", "", libraries.PROTOCOL,
     "ERR Functions are available when all nodes of the cluster are upgraded",
-)  # fmt: skip
-INDEXES: Final = Subject(
-    "index", libraries.INDEX_PREFIX, libraries.INDEXES_PROTOCOL,
-    "ERR Indexes are available when all nodes of the cluster are upgraded",
 )  # fmt: skip
 
 
@@ -176,6 +174,14 @@ class LibraryStore:
                 if after:
                     raise CommandError(self._subject.refusal)
                 return current.epoch
+            protocol_of = self._subject.protocol_of
+            if protocol_of and any(
+                current.protocol < protocol_of(code) for _, code in after.items() - before.items()
+            ):
+                raise CommandError(
+                    f"ERR This {self._subject.noun} has an option that is available when all "
+                    "nodes of the cluster are upgraded"
+                )
             entries, prefix = libraries.libraries_of(current), self._subject.prefix
             changed = entries | {prefix + name: b"" for name in before}
             changed |= {prefix + name: code for name, code in after.items()}

@@ -18,8 +18,6 @@ from meridian_resp.search.rows import ROW_BYTES, Items, Ranking, Row, position, 
 _OF_NUMBERS: Final = frozenset({"SUM", "AVG", "MIN", "MAX", "STDDEV", "QUANTILE"})
 _OF_DISTINCT: Final = frozenset({"COUNT_DISTINCT", "COUNT_DISTINCTISH", "TOLIST"})
 _SORTED_AT_ONCE: Final = 200
-#: An expression is evaluated for a row without a pause.
-_EVALUATED_BYTES_MAX: Final = 16 << 20
 #: What SORTBY keeps without MAX and LIMIT, as in RediSearch.
 _SORTED_BY_DEFAULT: Final = 10
 
@@ -38,9 +36,7 @@ class Apply:
         kept, expression = [], self.expression
         for row in rows:
             size = sum([value_bytes(row.values.get(name)) for name in expression.names])
-            size = (size + expression.size_bytes) * expression.levels
-            if size > _EVALUATED_BYTES_MAX:
-                raise CommandError("ERR An expression would process too much text for one row")
+            size = expression.work_bytes(size)
             value = expression.evaluate(row.values)
             if self.name is not None:
                 budget.hold(value_bytes(value))

@@ -23,9 +23,9 @@ from meridian_resp.search.expressions import Value
 from meridian_resp.search.index import Index, read
 from meridian_resp.search.query import Run
 from meridian_resp.search.records import Content, Record, as_text, extract
-from meridian_resp.search.requests import KEY, SCORE, Request
+from meridian_resp.search.requests import SCORE, Request
 from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position, value_bytes
-from meridian_resp.search.schema import Field
+from meridian_resp.search.schema import KEY, Field
 from meridian_resp.search.snapshot import Snapshot
 from meridian_resp.search.words import lower
 from meridian_resp.types.json.texts import is_number
@@ -260,6 +260,7 @@ def _load(
                 yield
     if request.loads_all:
         whole = {b"$": content.text} if request.schema.is_json else content.fields
-        target.update({name: value for name, value in whole.items() if name not in target})
+        hidden = request.schema.score_field and request.schema.score_field.identifier
+        target.update({n: value for n, value in whole.items() if n not in target and n != hidden})
     if budget.spend(20 + len(content.fields)):
         yield

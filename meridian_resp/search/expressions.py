@@ -27,6 +27,8 @@ _TOKENS_MAX: Final = 1024
 _PARTS_MAX: Final = 4096
 _NESTING_MAX: Final = 64
 _TEXT_BYTES_MAX: Final = 1 << 20
+#: An expression is evaluated for a row without a pause.
+_EVALUATED_BYTES_MAX: Final = 16 << 20
 _TOKEN: Final = re.compile(
     rb"""\s*+(@(?:[\w\x80-\xff]|\\.)++|\d++(?:\.\d++)?(?:[eE][+-]?\d++)?|\w++"""
     rb"""|"(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'|[<>=!]=|&&|\|\||\S)""",
@@ -164,14 +166,21 @@ class Expression:
 
     Attributes:
         names: the properties that it reads, once for each use.
-        levels: its nesting. Each level may process all bytes of the properties and of its text.
+        levels: its nesting.
     """
 
     evaluate: _Function
     names: list[bytes]
     steps: int
-    size_bytes: int
+    text: bytes
     levels: int
+
+    def work_bytes(self, properties_bytes: int) -> int:
+        """Each level may process all properties and the text. Raises CommandError."""
+        size = (properties_bytes + len(self.text)) * self.levels
+        if size > _EVALUATED_BYTES_MAX:
+            raise CommandError("ERR An expression would process too much text for one row")
+        return size
 
 
 def parse_expression(text: bytes) -> Expression:
@@ -181,7 +190,7 @@ def parse_expression(text: bytes) -> Expression:
     names = [unescape(token[1:]) for token in tokens if token.startswith(b"@")]
     parser = _Parser(tokens)
     steps = sum([_STEPS.get(token.lower(), 2) for token in tokens])
-    return Expression(parser.parse(), names, steps, len(text), parser.levels)
+    return Expression(parser.parse(), names, steps, text, parser.levels)
 
 
 class _Parser:

@@ -21,7 +21,7 @@ from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.keyspace.scanning import SLICE_RECORDS, walk_in_slices
 from meridian_resp.keyspace.values import Entry
 from meridian_resp.search.arguments import Budget
-from meridian_resp.search.records import Content, Record, extract
+from meridian_resp.search.records import FILTERED, Content, Record, extract
 from meridian_resp.search.table import Table
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.json.value import Document
@@ -190,6 +190,8 @@ class Index:
         if content is not None:
             steps_max = _STEPS_MAX + _STEPS_PER_BYTE * content.size_bytes
             record = yield from extract(self.schema, key, content, budget, steps_max)
+            if record.problem == FILTERED and not record.due_ms:
+                record = None
         budget.renew(1 << 62)
         yield from self.table.replace(key, record, budget)
         self._current = None

@@ -55,6 +55,10 @@ def describe(definition: Definition, statuses: Sequence[Status], protocol: int) 
         "key_type": text("JSON" if schema.is_json else "HASH"),
         "prefixes": bulks(schema.prefixes),
     }
+    if schema.filter is not None:
+        rule["filter"] = bulk(schema.filter.text)
+    if schema.score_field is not None:
+        rule["score_field"] = bulk(schema.score_field.identifier)
     if schema.language != "english":
         rule["default_language"] = text(schema.language)
     facts: dict[str, Reply] = {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -13,9 +14,9 @@ from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.numbers import parse_double
 from meridian_resp.search.arguments import Budget, shown
-from meridian_resp.search.expressions import Value
+from meridian_resp.search.expressions import Value, number_in
 from meridian_resp.search.points import point
-from meridian_resp.search.schema import VECTOR_CODES, Field, Schema, Type, VectorOptions
+from meridian_resp.search.schema import KEY, VECTOR_CODES, Field, Schema, Type, VectorOptions
 from meridian_resp.search.words import with_stem, words_of
 from meridian_resp.types.json.paths import Path
 from meridian_resp.types.json.selection import Node, root_of, select
@@ -25,6 +26,8 @@ from meridian_resp.types.json.work import BYTES_PER_STEP
 
 #: Separates the words of two elements of an array, so that no phrase contains both.
 GAP: Final = b" "
+#: The problem of a key that FILTER excludes. It does not count as a failure.
+FILTERED: Final = "filtered"
 _RECORD_BYTES_MAX: Final = 256 << 20
 #: Estimated memory besides the contents, measured with CPython 3.11.
 _RECORD_BYTES: Final = 250
@@ -111,6 +114,11 @@ def extract(
     """
     cells: list[Cell | None] = []
     size, length = _RECORD_BYTES + len(key) + 8 * len(schema.fields), 0
+    if steps_max:
+        budget.renew(steps_max)
+    if problem := (yield from _check_filter(schema, key, content, budget)):
+        return Record(key, (), content.due_ms, size + len(problem), problem=problem)
+    score = yield from _score(schema, content, budget)
     for field in schema.fields.values():
         if steps_max:
             budget.renew(steps_max)
@@ -128,7 +136,38 @@ def extract(
             raise CommandError(f"ERR The key {shown(key)} needs over {_RECORD_BYTES_MAX >> 20} MB")
         if budget.spend(6):
             yield
-    return Record(key, tuple(cells), content.due_ms, size, length, schema.score)
+    return Record(key, tuple(cells), content.due_ms, size, length, score)
+
+
+def _check_filter(schema: Schema, key: bytes, content: Content, budget: Budget) -> Steps[str]:
+    """Returns why FILTER keeps a key out of the index; empty if it does not."""
+    if schema.filter is None:
+        return ""
+    values: dict[bytes, Value] = {KEY: key}
+    for name, field in schema.filtered.items():
+        if found := (yield from content.find(field.identifier, field.path, budget)):
+            value = float(found[0]) if isinstance(found[0], (int, float)) else as_text(found[0])
+            values[name] = number_in(value) if field.type is Type.NUMERIC else value
+    texts = [one for name in schema.filter.names if isinstance(one := values.get(name), bytes)]
+    try:
+        size = schema.filter.work_bytes(sum(map(len, texts)))
+    except CommandError:
+        return "The values are too large for FILTER"
+    if budget.spend(schema.filter.steps + size // 256):
+        yield
+    try:
+        return "" if schema.filter.evaluate(values) else FILTERED
+    except CommandError:  # a missing value, or one of another type
+        return FILTERED
+
+
+def _score(schema: Schema, content: Content, budget: Budget) -> Steps[float]:
+    if (field := schema.score_field) is not None:
+        found = yield from content.find(field.identifier, field.path, budget)
+        with suppress(ValueError, OverflowError):
+            if found and math.isfinite(score := _number(found[0])):
+                return score
+    return schema.score
 
 
 def _cell_bytes(field: Field, cell: Cell) -> int:
@@ -217,6 +256,10 @@ def _number(value: Json) -> float:
 
 def _vector(options: VectorOptions, value: Json) -> bytes:
     layout = f"<{options.dimensions}{VECTOR_CODES[options.type]}"
+    if isinstance(value, list) and options.type == "BFLOAT16":
+        wide = struct.unpack(f"<{len(value)}I", struct.pack(f"<{len(value)}f", *value))
+        # Rounds to the nearest number, and from the middle to an even one.
+        value = [(bits + 0x7FFF + (bits >> 16 & 1)) >> 16 for bits in wide]
     if isinstance(value, list):
         return struct.pack(layout, *value)
     if not isinstance(value, bytes) or len(value) != struct.calcsize(layout):
@@ -233,6 +276,9 @@ def check_vector(options: VectorOptions, given: bytes) -> bytes:
             f"not match index's expected size ({size})."
         )
     numbers = struct.unpack(f"<{options.dimensions}{VECTOR_CODES[options.type]}", given)
+    if options.type == "BFLOAT16":
+        wide = struct.pack(f"<{len(numbers)}I", *[bits << 16 for bits in numbers])
+        numbers = struct.unpack(f"<{len(numbers)}f", wide)
     if not all(map(math.isfinite, numbers)):
         raise CommandError("ERR The numbers in the vector of a query must be finite")
     return given

@@ -21,12 +21,11 @@ from meridian_resp.search.aggregation import (
 from meridian_resp.search.arguments import Arguments, shown, unsupported
 from meridian_resp.search.expressions import parse_expression
 from meridian_resp.search.query import All, Node, Query
-from meridian_resp.search.schema import FIELDS_MAX, Field, Schema, Type
+from meridian_resp.search.schema import FIELDS_MAX, KEY, Field, Schema, Type
 from meridian_resp.search.snapshot import SCORERS
 from meridian_resp.search.syntax import QueryOptions, parse_query
 from meridian_resp.types.json.paths import Path, parse_path
 
-KEY: Final = b"__key"
 SCORE: Final = b"__score"
 _STAGES_MAX: Final = 64
 _PATH_BYTES_MAX: Final = 32 << 10
@@ -114,6 +113,8 @@ class _Parser:
             if len(request.stages) + len(self._filters) > _STAGES_MAX:
                 raise CommandError(f"ERR A request may have at most {_STAGES_MAX} steps")
         query = request.query = parse_query(text, self._schema, self._options)
+        if self._schema.score_field and not query.scored:
+            request.scorer = "DOCSCORE"
         if self._filters:
             query.root = All([query.root, *self._filters])
         if request.is_search:

@@ -10,6 +10,7 @@ import attrs
 
 from meridian_resp.errors import CommandError
 from meridian_resp.search.arguments import Arguments, shown, unsupported
+from meridian_resp.search.expressions import Expression, parse_expression
 from meridian_resp.search.words import STOP_WORDS, check_language, lower
 from meridian_resp.types.json.paths import Path, parse_path
 
@@ -19,16 +20,24 @@ _PREFIXES_MAX: Final = 128
 #: Of all attributes together. A schema is parsed without a pause.
 _PATH_BYTES_MAX: Final = 64 << 10
 _DIMENSIONS_MAX: Final = 32768
-#: The codes of `struct` and NumPy for the types of vectors.
-VECTOR_CODES: Final = {"FLOAT32": "f", "FLOAT64": "d", "FLOAT16": "e", "INT8": "b", "UINT8": "B"}
+#: The codes of `struct` and NumPy for the types of vectors. BFLOAT16 is the upper half of FLOAT32.
+VECTOR_CODES: Final = {
+    "FLOAT32": "f",
+    "FLOAT64": "d",
+    "FLOAT16": "e",
+    "INT8": "b",
+    "UINT8": "B",
+    "BFLOAT16": "H",
+}
 #: They tune the speed and the accuracy of RediSearch. An exact search has no use for them.
 _VECTOR_TUNING: Final = frozenset(
     {"INITIAL_CAP", "BLOCK_SIZE", "M", "EF_CONSTRUCTION", "EF_RUNTIME", "EPSILON"}
 )
 _MISSING_OPTIONS: Final = frozenset({
-    "FILTER", "LANGUAGE_FIELD", "SCORE_FIELD", "PAYLOAD_FIELD", "TEMPORARY", "NOOFFSETS",
-    "NOFIELDS", "NOFREQS", "SKIPINITIALSCAN", "INDEXALL",
+    "LANGUAGE_FIELD", "PAYLOAD_FIELD", "TEMPORARY", "NOOFFSETS", "NOFIELDS", "NOFREQS",
+    "SKIPINITIALSCAN", "INDEXALL",
 })  # fmt: skip
+KEY: Final = b"__key"
 
 
 class Type(enum.Enum):
@@ -91,17 +100,33 @@ class Field:
 
 @attrs.define(eq=False)
 class Schema:
-    """`identifiers` are those of all fields. `listed` has the places of those with postings."""
+    """A parsed definition.
+
+    Attributes:
+        filter: only keys for which it is true are indexed. It reads `filtered`, by name.
+        score_field: if a key has a number there, it replaces `score`.
+        identifiers: all fields of a hash that are needed for its record.
+        listed: the places of the fields with postings.
+    """
 
     is_json: bool = False
     prefixes: tuple[bytes, ...] = (b"",)
     language: str = "english"
     score: float = 1.0
+    score_field: Field | None = None
+    filter: Expression | None = None
+    filtered: dict[bytes, Field] = attrs.Factory(dict)
     stop_words: frozenset[bytes] = STOP_WORDS
     options: list[bytes] = attrs.Factory(list)
     fields: dict[bytes, Field] = attrs.Factory(dict)
     identifiers: list[bytes] = attrs.Factory(list)
     listed: list[int] = attrs.Factory(list)
+
+    @property
+    def protocol(self) -> int:
+        """The first protocol version in which all nodes can parse the definition."""
+        types = {field.vector.type for field in self.fields.values() if field.vector}
+        return 8 if self.filter or self.score_field or "BFLOAT16" in types else 7
 
 
 def parse_schema(given: Sequence[bytes]) -> Schema:
@@ -127,7 +152,24 @@ def parse_schema(given: Sequence[bytes]) -> Schema:
         schema.identifiers.append(field.identifier)
         if field.type not in (Type.GEO, Type.VECTOR) and b"NOINDEX" not in field.flags:
             schema.listed.append(field.place)
+    _resolve_rules(schema)
     return schema
+
+
+def _resolve_rules(schema: Schema) -> None:
+    """Finds what FILTER and SCORE_FIELD read. Any field of a hash may be named."""
+    named = {field.identifier: field for field in schema.fields.values()} | schema.fields
+    for name in schema.filter.names if schema.filter else ():
+        if name != KEY:
+            if schema.is_json and name not in named:
+                raise CommandError(f"Property `{shown(name)}` of FILTER is not in the schema")
+            schema.filtered[name] = named.get(name) or Field(-1, name, name, Type.TAG, None)
+    schema.identifiers += [field.identifier for field in schema.filtered.values()]
+    if (field := schema.score_field) is not None:
+        if len(field.identifier) > _PATH_BYTES_MAX:
+            raise CommandError("ERR The paths of the index are too long")
+        field.path = parse_path(field.identifier) if schema.is_json else None
+        schema.identifiers.append(field.identifier)
 
 
 def _parse_option(arguments: Arguments, schema: Schema) -> None:
@@ -147,6 +189,11 @@ def _parse_option(arguments: Arguments, schema: Schema) -> None:
         schema.score = arguments.number(option)
         if not 0 <= schema.score <= 1:
             raise CommandError("Invalid score")
+    elif option == "SCORE_FIELD":
+        name = arguments.take(option)
+        schema.score_field = Field(-1, name, name, Type.NUMERIC, None)
+    elif option == "FILTER" and schema.filter is None:
+        schema.filter = parse_expression(arguments.take(option))
     elif option == "STOPWORDS":
         schema.stop_words = frozenset(map(lower, arguments.counted(option)))
     elif option in ("MAXTEXTFIELDS", "NOHL"):

@@ -3,19 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from cluster.metadata.libraries import INDEX_PREFIX, INDEXES_PROTOCOL
 from meridian_resp.errors import CommandError
-from meridian_resp.scripting.library_store import INDEXES, LibraryStore
-from meridian_resp.search.definitions import check_sizes
+from meridian_resp.scripting.library_store import LibraryStore, Subject
+from meridian_resp.search.definitions import check_sizes, decode_stored
 
 if TYPE_CHECKING:
     from meridian_resp.search.indexes import Indexes
     from meridian_resp.search.operations import Operations
     from meridian_resp.session.context import AskPartitions, Context
     from meridian_resp.session.outcomes import Outcome
+
+
+def _protocol_of(source: bytes) -> int:
+    from meridian_resp.search.schema import parse_schema
+
+    try:
+        return parse_schema(decode_stored(source).arguments).protocol
+    except CommandError:  # no version can use it
+        return INDEXES_PROTOCOL
+
+
+_INDEXES: Final = Subject(
+    "index", INDEX_PREFIX, INDEXES_PROTOCOL,
+    "ERR Indexes are available when all nodes of the cluster are upgraded", _protocol_of,
+)  # fmt: skip
 
 
 class Search:
@@ -35,7 +51,7 @@ class Search:
         ask: AskPartitions | None,
     ) -> None:
         own = context.keyspace.numbered.indexes
-        self.store = LibraryStore(context, INDEXES, own, check_sizes, sync)
+        self.store = LibraryStore(context, _INDEXES, own, check_sizes, sync)
         self._context = context
         self._run_soon = run_soon
         self._ask = ask

@@ -15,7 +15,7 @@ from sortedcontainers import SortedList
 
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.search.arguments import Budget
-from meridian_resp.search.records import Cell, Record
+from meridian_resp.search.records import FILTERED, Cell, Record
 from meridian_resp.search.schema import Schema
 
 #: Estimated memory of a term, of a set, of a key in a set, and of an entry of `Table.due`.
@@ -76,6 +76,7 @@ class Table:
 
     Attributes:
         rejected: the records with a problem, which are not in `records`.
+        filtered: those that FILTER excludes, if the expiry of a field might change that.
         postings: by the place of an attribute, from its first value on.
         due: (time, key) of the records that change by expiry, in order.
         length: number of words in all records.
@@ -84,13 +85,19 @@ class Table:
     def __init__(self, schema: Schema) -> None:
         self.records: dict[bytes, Record] = {}
         self.rejected: dict[bytes, Record] = {}
+        self.filtered: dict[bytes, Record] = {}
         self.postings: dict[int, Postings] = {}
         self._listed = schema.listed
         self.due: SortedList[tuple[int, bytes]] = SortedList()
         self.size_bytes = self.length = 0
 
     def find(self, key: bytes) -> Record | None:
-        return self.records.get(key) or self.rejected.get(key)
+        return self.records.get(key) or self.rejected.get(key) or self.filtered.get(key)
+
+    def _home_of(self, record: Record) -> dict[bytes, Record]:
+        if not record.problem:
+            return self.records
+        return self.filtered if record.problem == FILTERED else self.rejected
 
     def replace(self, key: bytes, new: Record | None, budget: Budget) -> Steps[None]:
         old = self.find(key)
@@ -105,10 +112,10 @@ class Table:
                 if budget.spend(2):
                     yield
         if old is not None:
-            del (self.rejected if old.problem else self.records)[key]
+            del self._home_of(old)[key]
             self._count(old, -1)
         if new is not None:
-            (self.rejected if new.problem else self.records)[key] = new
+            self._home_of(new)[key] = new
             self._count(new, 1)
         for postings, before, after in changed:
             kept = set(_terms(after)) if before is not None else ()
@@ -137,7 +144,7 @@ class Table:
                 del order[-_FREED_AT_ONCE:]
                 yield
         tables: list[dict[Any, Any]] = [one.keys for one in self.postings.values()]
-        for items in (*tables, self.records, self.rejected):
+        for items in (*tables, self.records, self.rejected, self.filtered):
             while items:
                 for _ in range(min(len(items), _FREED_AT_ONCE)):
                     items.popitem()

@@ -24,9 +24,11 @@ def distances(field: Field, target: bytes, records: Sequence[Record]) -> dict[by
     layout = "<" + VECTOR_CODES[options.type]
     precision = numpy.float64 if options.type == "FLOAT64" else numpy.float32
     with numpy.errstate(all="ignore"):
-        wanted = numpy.frombuffer(target, layout).astype(numpy.float64)
-        rows = numpy.frombuffer(b"".join([vector for _, vector in pairs]), layout)
-        rows = rows.reshape(len(pairs), options.dimensions).astype(numpy.float64)
+        rows = numpy.frombuffer(b"".join([target, *[vector for _, vector in pairs]]), layout)
+        if options.type == "BFLOAT16":
+            rows = (rows.astype(numpy.uint32) << 16).view(numpy.float32)
+        rows = rows.reshape(len(pairs) + 1, options.dimensions).astype(numpy.float64)
+        wanted, rows = rows[0], rows[1:]
         # Unlike the operator @, einsum starts no threads.
         if options.metric == "L2":
             rows -= wanted

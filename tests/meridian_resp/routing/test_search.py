@@ -220,6 +220,23 @@ async def test_a_script_cannot_pass_for_a_request_to_a_partition_or_for_another_
     assert await client.ask(request(*script, "FT._LIST")) == []
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        "FT.CREATE j FILTER @n>1 SCHEMA n NUMERIC", "FT.CREATE j SCORE_FIELD s SCHEMA n NUMERIC",
+        "FT.ALTER i SCHEMA ADD w VECTOR FLAT 6 TYPE BFLOAT16 DIM 1 DISTANCE_METRIC L2",
+    ],
+)  # fmt: skip
+async def test_a_new_option_needs_all_nodes_to_be_upgraded(
+    indexed: JoinedServers, autojump_clock: Clock, command: str
+) -> None:
+    indexed.set_map(replace(indexed.map, protocol=7))
+    assert (await indexed.ask(1, command)).endswith("upgraded")
+    assert await indexed.ask(1, "FT.CREATE plain SCHEMA n TAG") == "OK"
+    indexed.set_map(replace(indexed.map, protocol=8))
+    assert await indexed.ask(1, command) == "OK"
+
+
 async def test_refusals(indexed: JoinedServers, autojump_clock: Clock) -> None:
     (in_transaction,) = await indexed.ask(1, "MULTI", ALL, "EXEC")
     assert "cannot reach the keys of other nodes" in in_transaction

@@ -51,15 +51,44 @@ def test_definitions_and_aliases() -> None:
 @pytest.mark.parametrize(
     "rest",
     [
-        "FILTER @n>1 SCHEMA n NUMERIC", "SKIPINITIALSCAN SCHEMA n NUMERIC", "SCHEMA s GEOSHAPE",
+        "TEMPORARY 9 SCHEMA n NUMERIC", "SKIPINITIALSCAN SCHEMA n NUMERIC", "SCHEMA s GEOSHAPE",
         "LANGUAGE chinese SCHEMA t TEXT", "SCHEMA t TEXT PHONETIC dm:en",
-        "SCHEMA v VECTOR FLAT 6 TYPE BFLOAT16 DIM 2 DISTANCE_METRIC L2",
+        "SCHEMA v VECTOR FLAT 6 TYPE INT32 DIM 2 DISTANCE_METRIC L2",
     ],
 )  # fmt: skip
 def test_options_that_would_change_results_are_refused(rest: str) -> None:
     client = Searcher()
     assert client.ask(f"FT.CREATE i {rest}").endswith("is not supported by Meridian")
     assert client.ask("FT._LIST") == []
+
+
+def test_a_filter_follows_the_keys() -> None:
+    client, rule = filled(5), '@n>=2 && !exists(@hidden) && !startswith(@__key, "d:4")'
+    client.ask(["FT.CREATE", "i", "FILTER", rule, "SCHEMA", "n", "NUMERIC"], "HSET other t 1")
+    assert client.keys("*") == "d:2 d:3"
+    client.ask("HSET d:0 n 7", "HSET d:2 n 1")
+    client.ask("HSET d:3 hidden 1", "HEXPIRE d:3 1 FIELDS 1 hidden")
+    assert client.keys("*") == "d:0"
+    client.server.pass_s(2)
+    assert client.keys("*") == "d:0 d:3"
+    facts = pairs(client.ask("FT.INFO i"))
+    assert pairs(facts["index_definition"])["filter"] == rule
+    assert facts["hash_indexing_failures"] == 0
+    assert client.ask("FT.DROPINDEX i DD", "EXISTS d:1 d:2 d:4 other") == client.ask("DBSIZE") == 4
+
+
+def test_rules_for_documents() -> None:
+    client, create = Searcher(), "FT.CREATE i ON JSON SCORE 0.5 SCORE_FIELD $.s FILTER"
+    assert "not in the schema" in client.ask(f"{create} @other SCHEMA $.t AS t TEXT")
+    client.ask(
+        f"""{create} '@t != "x y"' SCHEMA $.t AS t TEXT""",
+        *[["JSON.SET", key, "$", text] for key, text in (
+            ("a", '{"t": "x", "s": 0.25}'), ("b", '{"t": "x", "s": "no"}'),
+            ("c", '{"t": "x", "s": 3}'), ("d", '{"t": "x y"}'),
+        )],
+    )  # fmt: skip
+    assert client.keys("*", "WITHSCORES") == "c 3 b 0.5 a 0.25"
+    assert client.keys("x") == "c b a"
 
 
 def test_a_crash_keeps_the_acknowledged_definitions() -> None:

@@ -240,13 +240,16 @@ def test_json_values() -> None:
     assert client.ask("FT.SEARCH i '@n:[5 5]'")[2] == ["$", '{"tags":null,"parts":[{"n":5}]}']
 
 
-@pytest.mark.parametrize(("kind", "code"), [("FLOAT64", "d"), ("FLOAT16", "e"), ("INT8", "b")])
+@pytest.mark.parametrize(
+    ("kind", "code"), [("FLOAT64", "d"), ("FLOAT16", "e"), ("INT8", "b"), ("BFLOAT16", "f")]
+)
 @pytest.mark.parametrize(("metric", "distance"), [("L2", 13), ("IP", -5), ("COSINE", 0.4)])
 def test_distances(kind: str, code: str, metric: str, distance: float) -> None:
     client, options = Searcher(), f"TYPE {kind} DIM 2 DISTANCE_METRIC {metric}"
     client.ask(f"FT.CREATE i ON JSON SCHEMA $[*] AS v VECTOR FLAT 6 {options}")
     client.ask("JSON.SET a $ [[-9,-9],[2,0]]", "JSON.SET short $ [[1]]")
     target = struct.pack(f"<2{code}", 3, 4)
+    target = target[2:4] + target[6:] if kind == "BFLOAT16" else target
     total, _, fields = client.ask(["FT.SEARCH", "i", "*=>[KNN 5 @v $v]", "PARAMS", 2, "v", target])
     assert (total, float(fields[1])) == (1, pytest.approx(distance + 4 * (metric == "L2")))
 
