@@ -8,7 +8,7 @@ A server without indexes imports only `arguments`, `commands`, `configuration`, 
 | `schema`, `records`, `table` | a definition; the indexed values of a key; all records by term |
 | `index` | keeps a table equal to the keys of a database |
 | `syntax`, `query`, `vectors`, `snapshot` | parse a query; find and score the records that match |
-| `requests`, `execution`, `aggregation` | FT.SEARCH and FT.AGGREGATE |
+| `requests`, `execution`, `excerpts`, `aggregation` | FT.SEARCH and FT.AGGREGATE |
 | `indexes`, `operations` | all indexes of a node; what each command does with them |
 """
 

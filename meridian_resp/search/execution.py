@@ -19,6 +19,7 @@ from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.replies import Parts, bulk
 from meridian_resp.search.aggregation import Arrange
 from meridian_resp.search.arguments import Budget
+from meridian_resp.search.excerpts import Excerpt
 from meridian_resp.search.expressions import Value
 from meridian_resp.search.index import Index, read
 from meridian_resp.search.query import Run
@@ -28,7 +29,7 @@ from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position, 
 from meridian_resp.search.schema import KEY, Field
 from meridian_resp.search.snapshot import Snapshot
 from meridian_resp.search.words import lower
-from meridian_resp.types.json.texts import is_number
+from meridian_resp.types.json.texts import Json, is_number
 
 #: Matches after a page that can replace those which change while the page is read.
 _SPARE_ROWS: Final = 100
@@ -252,6 +253,8 @@ def _load(
 ) -> Steps[None]:
     for load in request.loads:
         if found := (yield from content.find(load.identifier, load.path, budget)):
+            if excerpt := request.excerpts.get(load.name):
+                found = yield from _excerpts(excerpt, found, budget)
             is_computed = not request.is_search and is_number(found[0])
             value = target[load.name] = float(found[0]) if is_computed else as_text(found[0])
             size = len(value) if isinstance(value, bytes) else 0
@@ -260,7 +263,26 @@ def _load(
                 yield
     if request.loads_all:
         whole = {b"$": content.text} if request.schema.is_json else content.fields
+        for name, excerpt in request.excerpts.items():
+            if name in whole and name not in target:
+                target[name] = yield from excerpt.apply(whole[name], budget)
         hidden = request.schema.score_field and request.schema.score_field.identifier
         target.update({n: value for n, value in whole.items() if n not in target and n != hidden})
     if budget.spend(20 + len(content.fields)):
         yield
+
+
+def _excerpts(excerpt: Excerpt, values: list[Json], budget: Budget) -> Steps[list[Json]]:
+    """A valid TEXT attribute has only strings, nulls, and arrays of them."""
+    results: list[Json] = []
+    for value in values:
+        if isinstance(value, list):
+            results.append((yield from _excerpts(excerpt, value, budget)))
+        elif isinstance(value, str):
+            marked = yield from excerpt.apply(value.encode(), budget)
+            results.append(marked.decode("utf-8", "replace"))
+        elif isinstance(value, bytes):
+            results.append((yield from excerpt.apply(value, budget)))
+        else:
+            results.append(value)
+    return results

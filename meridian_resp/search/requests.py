@@ -19,8 +19,9 @@ from meridian_resp.search.aggregation import (
     property_name,
 )
 from meridian_resp.search.arguments import Arguments, shown, unsupported
+from meridian_resp.search.excerpts import Excerpt, Summary, Tags, parse_summary, parse_tags
 from meridian_resp.search.expressions import parse_expression
-from meridian_resp.search.query import All, Node, Query
+from meridian_resp.search.query import All, Node, Pattern, Query, Words
 from meridian_resp.search.schema import FIELDS_MAX, KEY, Field, Schema, Type
 from meridian_resp.search.snapshot import SCORERS
 from meridian_resp.search.syntax import QueryOptions, parse_query
@@ -33,8 +34,7 @@ _EXPRESSION_BYTES_MAX: Final = 64 << 10
 _CURSOR_ROWS: Final = 1000
 _CURSOR_IDLE_MS_MAX: Final = 300_000
 _MISSING_OPTIONS: Final = frozenset({
-    "EXPANDER", "EXPLAINSCORE", "FORMAT", "HIGHLIGHT", "NOSTOPWORDS", "PAYLOAD", "SUMMARIZE",
-    "WITHPAYLOADS", "WITHSORTKEYS",
+    "EXPANDER", "EXPLAINSCORE", "FORMAT", "NOSTOPWORDS", "PAYLOAD", "WITHPAYLOADS", "WITHSORTKEYS",
 })  # fmt: skip
 
 
@@ -55,6 +55,7 @@ class Request:
         indexed: by their names in rows, the attributes whose values come from the record.
         loads_all: the result has all fields of a hash, or the whole document.
         shown_distances: the distances that FT.SEARCH returns.
+        excerpts: by their names in the result, the texts for HIGHLIGHT and SUMMARIZE.
         page: of FT.SEARCH, with at most one property to sort by.
         keys: if not None, only these keys are searched.
         cursor_rows: 0 without a cursor.
@@ -70,6 +71,7 @@ class Request:
     has_content: bool = True
     has_scores: bool = False
     shown_distances: list[bytes] = attrs.Factory(list)
+    excerpts: dict[bytes, Excerpt] = attrs.Factory(dict)
     scorer: str = "BM25STD"
     page: Arrange = attrs.Factory(Arrange)
     stages: list[Stage] = attrs.Factory(list)
@@ -99,6 +101,9 @@ class _Parser:
         #: Of RETURN or LOAD: by the name in the result, what was asked for.
         self._wanted: dict[bytes, bytes] | None = None
         self._expression_bytes = 0
+        #: Of HIGHLIGHT and SUMMARIZE, by attribute. None stands for all others.
+        self._tags: dict[Field | None, Tags] = {}
+        self._summaries: dict[Field | None, Summary] = {}
 
     def parse(self) -> Request:
         request, arguments = self._request, self._arguments
@@ -193,6 +198,10 @@ class _Parser:
             name = property_name(arguments.take(option))
             is_descending = not arguments.accept(b"ASC") and arguments.accept(b"DESC")
             request.page.order = [(name, is_descending)]
+        elif option == "HIGHLIGHT":
+            self._tags |= dict.fromkeys(self._excerpt_fields(), parse_tags(arguments))
+        elif option == "SUMMARIZE":
+            self._summaries |= dict.fromkeys(self._excerpt_fields(), parse_summary(arguments))
         elif option == "INKEYS":
             request.keys = set(arguments.counted(option))
         elif option == "INFIELDS":
@@ -215,6 +224,34 @@ class _Parser:
         if field is None or field.type is not kind or b"NOINDEX" in field.flags:
             raise CommandError(f"Unknown field `{shown(name)}`, or it is not {kind.name}")
         return field
+
+    def _excerpt_fields(self) -> Sequence[Field | None]:
+        if b"NOHL" in self._schema.options:
+            raise CommandError("Cannot use highlight/summarize because the index has NOHL")
+        names = self._arguments.counted("FIELDS") if self._arguments.accept(b"FIELDS") else []
+        for name in names:
+            if name not in self._schema.fields:
+                raise CommandError(f"No such property `{shown(name)}`")
+        return [self._schema.fields[name] for name in names] or [None]
+
+    def _resolve_excerpts(self) -> None:
+        request, schema = self._request, self._schema
+        if schema.is_json and request.loads_all:
+            raise unsupported("HIGHLIGHT or SUMMARIZE for a JSON document without RETURN")
+        texts = {one.identifier: one for one in schema.fields.values() if one.type is Type.TEXT}
+        sought: dict[Field, list[Words | Pattern]] = {}
+        for words in request.query.scored:
+            for field in words.fields:
+                sought.setdefault(field, []).append(words)
+        names = {load.name: load.identifier for load in request.loads}
+        for name, identifier in (names | {n: n for n in texts if request.loads_all}).items():
+            if (text := texts.get(identifier)) is not None:
+                tags = self._tags.get(text, self._tags.get(None))
+                summary = self._summaries.get(text, self._summaries.get(None))
+                if tags or summary:
+                    request.excerpts[name] = Excerpt(
+                        text, schema.stop_words, sought.get(text, []), tags, summary
+                    )
 
     def _bound(self) -> tuple[float, bool]:
         given = self._arguments.take("FILTER")
@@ -239,6 +276,8 @@ class _Parser:
                 request.shown_distances.append(name)
             else:
                 raise unsupported("AS for a distance in RETURN")
+        if self._tags or self._summaries:
+            self._resolve_excerpts()
 
     def _use_indexed(self, name: bytes) -> None:
         field = self._schema.fields.get(name)

@@ -38,6 +38,12 @@ def words_of(text: bytes) -> Iterator[bytes]:
         yield lower(unescape(found[0]))
 
 
+def located_words(text: bytes) -> Iterator[tuple[bytes, tuple[int, int]]]:
+    """Like `words_of`, but also yields the start and end of each word."""
+    for found in _WORD.finditer(text):
+        yield lower(unescape(found[0])), found.span()
+
+
 def with_stem(word: bytes, language: str) -> tuple[bytes, bytes]:
     """Returns a word and its stem. Frequent words share their objects, which saves memory."""
     return _with_stem(word, language) if len(word) <= _STEMMED_BYTES_MAX else (word, word)

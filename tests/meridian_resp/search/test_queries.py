@@ -31,6 +31,7 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
     "d": {"other": "field"},
     "rejected": {"title": "boots", "price": "cheap"},
 }  # fmt: skip
+STORY = "Once  upon a time the Kings ran.\n" + "Rain fell. " * 9 + "One king met a wolf there, ok."
 PARAMETERS = "PARAMS", 8, "n", 10, "tag", "new york", "word", "boots", "v", vector(1, 0)
 
 
@@ -93,7 +94,7 @@ def test_dialect_1_has_other_precedences(shop: Searcher, query: str, keys: str) 
         ('@tags:{""}', "", "INDEXEMPTY"), ("*=>[KNN 1 @v $n]", "", "blob size (2)"),
         ("*=>[KNN 1 @v $v AS price]", "", "already exists"),
         ("(x|y)=>{$slop: 1}", "", "not supported"), ("(x y)=>{$slop: z}", "", "Invalid value"),
-        ("*", "HIGHLIGHT", "not supported"), ("*", "DIALECT 3", "not supported"),
+        ("*", "WITHPAYLOADS", "not supported"), ("*", "DIALECT 3", "not supported"),
         ("*", "SCORER HAMMING", "not supported"), ("*", "LANGUAGE german", "not supported"),
         ("*", "WHAT", "Unknown argument"), ("*", "SORTBY other", "not loaded nor in schema"),
         ("*", "LIMIT 0 -1", "Bad arguments"), ("*", "RETURN 5 a", "Bad arguments"),
@@ -169,6 +170,34 @@ def test_distances_between_words(query: str, options: str, keys: str) -> None:
         *[["JSON.SET", key, "$", json.dumps(one)] for key, one in documents.items()],
     )
     assert sorted(client.keys(query, *options.split()).split()) == keys.split()
+
+
+@pytest.mark.parametrize(
+    ("query", "options", "title", "story"),
+    [
+        ("king", "HIGHLIGHT FIELDS 1 name TAGS [ ]", "The [King]", STORY),
+        ("@name:ki* -wolves", "HIGHLIGHT", "The <b>King</b>", STORY),
+        ('"one king"', "HIGHLIGHT SUMMARIZE FIELDS 1 story FRAGS 1 LEN 4", "The <b>King</b>",
+         "Rain fell. <b>One</b> <b>king</b> met a wolf... "),
+        ("king wolf", "SUMMARIZE FIELDS 1 story LEN 6 SEPARATOR |", "The King",
+         "upon a time the Kings ran. Rain fell|fell. One king met a wolf there, ok|"),
+        ("@name:king", "SUMMARIZE FRAGS 1 LEN 2", "King... ", "Once upon a time"),
+    ],
+    ids=["tags", "attribute", "best passage", "passages", "no hit"],
+)  # fmt: skip
+def test_excerpts(query: str, options: str, title: str, story: str) -> None:
+    client = Searcher()
+    client.ask(
+        "FT.CREATE i SCHEMA title AS name TEXT story TEXT g TAG",
+        "FT.CREATE j ON JSON SCHEMA $.title AS name TEXT $.story AS story TEXT $.g AS g TAG",
+        ["HSET", "h", "title", "The King", "story", STORY, "g", "king"],
+        ["JSON.SET", "d", "$", json.dumps({"title": "The King", "story": STORY, "g": "king"})],
+    )
+    returned = "RETURN", 5, "name", "AS", "title", "story", "g"
+    for index, fields in (("i", ()), ("i", returned), ("j", returned)):
+        reply = client.ask(["FT.SEARCH", index, query, *options.split(), *fields, "DIALECT", 2])
+        assert pairs(reply[2]) == {"title": title, "story": story, "g": "king"}
+    assert "without RETURN" in client.ask("FT.SEARCH j king HIGHLIGHT")
 
 
 def test_replies_in_both_protocols(shop: Searcher) -> None:
