@@ -41,6 +41,8 @@ class Apply:
             if self.name is not None:
                 budget.hold(value_bytes(value))
                 row.values[self.name] = value
+                if row.content:
+                    row.content.pop(self.name, None)
             if self.name is not None or value:
                 kept.append(row)
             parts = len(value) if isinstance(value, list) else 0
@@ -183,7 +185,7 @@ class Group:
                 groups.setdefault(identity, []).append(row)
                 if budget.spend(3 + len(self.names)):
                     yield
-        results = []
+        results, kept = [], set(self.names) - {one.name for one in self.reducers}
         for identity, members in groups.items():
             values: dict[bytes, Value] = dict(zip(self.names, identity, strict=True))
             for reducer in self.reducers:
@@ -191,7 +193,9 @@ class Group:
                 budget.hold(value_bytes(value))
                 if budget.spend(4):
                     yield
-            results.append(Row(b"", 0.0, values))
+            arrays = members[0].content
+            arrays = arrays and {name: arrays[name] for name in kept if name in arrays}
+            results.append(Row(b"", 0.0, values, arrays))
             if budget.spend(3):
                 yield
         return results

@@ -29,7 +29,7 @@ from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position, 
 from meridian_resp.search.schema import KEY, Field
 from meridian_resp.search.snapshot import Snapshot
 from meridian_resp.search.words import lower
-from meridian_resp.types.json.texts import Json, is_number
+from meridian_resp.types.json.texts import Json, encode, is_number
 
 #: Matches after a page that can replace those which change while the page is read.
 _SPARE_ROWS: Final = 100
@@ -240,29 +240,30 @@ def _complete(
             row = _entry(request, run, record, row.score)[2]
     if not request.has_content:
         return row
-    target = row.values
-    if request.is_search:
-        target = row.content = {n: target[n] for n in request.shown_distances if n in target}
+    if request.is_search or request.has_arrays:
+        row.content = {n: row.values[n] for n in request.shown_distances if n in row.values}
     if content is not None:
-        yield from _load(request, content, target, budget)
+        yield from _load(request, content, row, budget)
     return row
 
 
-def _load(
-    request: Request, content: Content, target: dict[bytes, Value], budget: Budget
-) -> Steps[None]:
+def _load(request: Request, content: Content, row: Row, budget: Budget) -> Steps[None]:
+    target = row.values if row.content is None else row.content
     for load in request.loads:
         if found := (yield from content.find(load.identifier, load.path, budget)):
             if excerpt := request.excerpts.get(load.name):
                 found = yield from _excerpts(excerpt, found, budget)
-            is_computed = not request.is_search and is_number(found[0])
-            value = target[load.name] = float(found[0]) if is_computed else as_text(found[0])
-            size = len(value) if isinstance(value, bytes) else 0
+            if not request.is_search and load.name not in request.indexed:
+                row.values[load.name] = _operand(found[0], is_first_element=request.has_arrays)
+            if row.content is not None:
+                row.content[load.name] = encode(found) if request.has_arrays else as_text(found[0])
+            size = len(value) if isinstance(value := target.get(load.name), bytes) else 0
             budget.hold(size)
             if budget.spend(3 + size // 256):
                 yield
     if request.loads_all:
-        whole = {b"$": content.text} if request.schema.is_json else content.fields
+        text = b"[%b]" % content.text if request.has_arrays else content.text
+        whole = {b"$": text} if request.schema.is_json else content.fields
         for name, excerpt in request.excerpts.items():
             if name in whole and name not in target:
                 target[name] = yield from excerpt.apply(whole[name], budget)
@@ -270,6 +271,13 @@ def _load(
         target.update({n: value for n, value in whole.items() if n not in target and n != hidden})
     if budget.spend(20 + len(content.fields)):
         yield
+
+
+def _operand(value: Json, *, is_first_element: bool) -> Value:
+    """Returns a value of a key as the stages of FT.AGGREGATE use it."""
+    if is_first_element and isinstance(value, list):
+        value = value[0] if value else None
+    return float(value) if is_number(value) else as_text(value)
 
 
 def _excerpts(excerpt: Excerpt, values: list[Json], budget: Budget) -> Steps[list[Json]]:

@@ -54,6 +54,7 @@ class Request:
     Attributes:
         indexed: by their names in rows, the attributes whose values come from the record.
         loads_all: the result has all fields of a hash, or the whole document.
+        has_arrays: a value from a document is returned as a JSON array of all its path finds.
         shown_distances: the distances that FT.SEARCH returns.
         excerpts: by their names in the result, the texts for HIGHLIGHT and SUMMARIZE.
         page: of FT.SEARCH, with at most one property to sort by.
@@ -69,6 +70,7 @@ class Request:
     loads_all: bool = False
     loads_key: bool = False
     has_content: bool = True
+    has_arrays: bool = False
     has_scores: bool = False
     shown_distances: list[bytes] = attrs.Factory(list)
     excerpts: dict[bytes, Excerpt] = attrs.Factory(dict)
@@ -137,8 +139,7 @@ class _Parser:
                 raise CommandError("Parameters must be specified in distinct PARAM VALUE pairs")
         elif option == "DIALECT":
             options.dialect = arguments.integer(option, 1, 4)
-            if options.dialect > 2:
-                raise unsupported(f"DIALECT {options.dialect}")
+            request.has_arrays = options.dialect > 2 and self._schema.is_json
         elif option == "SLOP":
             slop = arguments.integer(option, -1)
             options.slop = math.inf if slop < 0 else slop
@@ -156,7 +157,7 @@ class _Parser:
         elif option == "TIMEOUT":
             request.timeout_ms = arguments.integer(option)
         else:
-            return option == "WITHCOUNT"  # the count is always exact
+            return option in ("WITHCOUNT", "WITHOUTCOUNT")  # the count is always exact
         return True
 
     def _parse_wanted(self, option: str) -> None:
@@ -383,6 +384,8 @@ class _Parser:
                 is_grouped, known = True, {*stage.names, *[one.name for one in stage.reducers]}
             elif isinstance(stage, Apply) and stage.name is not None:
                 known.add(stage.name)
+        for name, field in request.indexed.items() if request.has_arrays else ():
+            request.loads.append(Load(name, field.identifier, field.path))
 
 
 def _inputs(stage: Stage) -> Iterable[bytes]:

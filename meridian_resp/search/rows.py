@@ -33,7 +33,8 @@ class Row(msgspec.Struct, array_like=True, gc=False):
 
     Attributes:
         values: the properties in FT.AGGREGATE. In FT.SEARCH, the values for sorting.
-        content: the fields that FT.SEARCH returns.
+        content: the fields that FT.SEARCH returns. In FT.AGGREGATE, what is returned in place of
+            some values.
     """
 
     key: bytes
@@ -134,7 +135,7 @@ def encode_rows(
 
 def _encoded(row: Row, protocol: int, *, has_keys: bool, has_scores: bool) -> Iterator[bytes]:
     """Yields a row value by value. In RESP3 it is a map, in RESP2 only the values of that map."""
-    values, is_map = row.content if has_keys else row.values, protocol >= 3
+    values, is_map = row.content if has_keys else row.values | (row.content or {}), protocol >= 3
     head = b"%%%d\r\n" % (1 + has_keys + has_scores + (values is not None)) * is_map
     if has_keys:
         head += b"+id\r\n" * is_map + bulk(row.key)

@@ -1,8 +1,8 @@
-"""Parses the query language of RediSearch, dialects 1 and 2; see docs/search.md.
+"""Parses the query language of RediSearch; see docs/search.md.
 
-In dialect 2, `a b | c` is `(a b) | c`, and `-` and `@field:` apply to the next operand. In dialect
-1, `|` binds tighter than a sequence, adjacent words are one operand, and `-` applies to the rest
-of its parentheses. The parser returns None for a part that has only stop words.
+From dialect 2 on, `a b | c` is `(a b) | c`, and `-` and `@field:` apply to the next operand. In
+dialect 1, `|` binds tighter than a sequence, adjacent words are one operand, and `-` applies to
+the rest of its parentheses. The parser returns None for a part that has only stop words.
 """
 
 from __future__ import annotations

@@ -94,7 +94,7 @@ def test_dialect_1_has_other_precedences(shop: Searcher, query: str, keys: str) 
         ('@tags:{""}', "", "INDEXEMPTY"), ("*=>[KNN 1 @v $n]", "", "blob size (2)"),
         ("*=>[KNN 1 @v $v AS price]", "", "already exists"),
         ("(x|y)=>{$slop: 1}", "", "not supported"), ("(x y)=>{$slop: z}", "", "Invalid value"),
-        ("*", "WITHPAYLOADS", "not supported"), ("*", "DIALECT 3", "not supported"),
+        ("*", "WITHPAYLOADS", "not supported"), ("*", "DIALECT 5", "Bad arguments"),
         ("*", "SCORER HAMMING", "not supported"), ("*", "LANGUAGE german", "not supported"),
         ("*", "WHAT", "Unknown argument"), ("*", "SORTBY other", "not loaded nor in schema"),
         ("*", "LIMIT 0 -1", "Bad arguments"), ("*", "RETURN 5 a", "Bad arguments"),
@@ -244,6 +244,26 @@ def test_libraries_find_the_modules(shop: Searcher) -> None:
     assert listed == {"search": 21000, "ReJSON": 20800}
     assert "\nmodule:name=ReJSON,ver=20800," in shop.ask("INFO")
     assert shop.ask("MODULE LOAD x.so").startswith("ERR unknown subcommand")
+
+
+@pytest.mark.parametrize("dialect", [3, 4])
+def test_later_dialects_return_all_values_of_a_path(shop: Searcher, dialect: int) -> None:
+    client, first = Searcher(), '{"n":[9,1],"t":["red fox","den"]}'
+    client.ask(
+        "FT.CREATE i ON JSON SCHEMA $.n[*] AS n NUMERIC $.t AS t TEXT",
+        f"JSON.SET a $ '{first}'", """JSON.SET b $ '{"n":[2],"t":"red"}'""",
+    )  # fmt: skip
+    for command, expected in [
+        ("FT.SEARCH i fox", [1, "a", ["$", f"[{first}]"]]),
+        ("FT.SEARCH i red RETURN 1 n SORTBY n", [2, "b", ["n", "[2]"], "a", ["n", "[9,1]"]]),
+        ("FT.SEARCH i fox RETURN 1 t HIGHLIGHT", [1, "a", ["t", '[["red <b>fox</b>","den"]]']]),
+        ("FT.AGGREGATE i fox LOAD 3 $.n AS all APPLY @n+@all AS sum",
+         [1, ["n", "[9,1]", "all", "[[9,1]]", "sum", "18"]]),
+        ("FT.AGGREGATE i fox APPLY @n*2 AS n", [1, ["n", "18"]]),
+        ("FT.AGGREGATE i fox GROUPBY 1 @n REDUCE MAX 1 n AS m", [1, ["n", "[9,1]", "m", "9"]]),
+    ]:  # fmt: skip
+        assert client.ask(f"{command} DIALECT {dialect}") == expected, command
+    assert shop.ask(f"FT.SEARCH i boots RETURN 1 price DIALECT {dialect}")[2] == ["price", "20.5"]
 
 
 def test_json_values() -> None:
