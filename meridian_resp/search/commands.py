@@ -81,6 +81,22 @@ def aliasdel(context: Context, arguments: list[bytes]) -> Outcome:
     return context.server.search.execute("ft.aliasdel", arguments)
 
 
+@_change(
+    "FT.SYNUPDATE", arity=-4, flags=_GROWTH, summary="Adds words to a group of synonyms.",
+    arguments=[_INDEX, Argument("synonym_group_id"), Argument("term", multiple=True)],
+)  # fmt: skip
+def synupdate(context: Context, arguments: list[bytes]) -> Outcome:
+    return context.server.search.execute("ft.synupdate", arguments)
+
+
+@_command(
+    "FT.SYNDUMP", arity=2, flags=Flag.READONLY, summary="Returns all synonyms with their groups.",
+    complexity="O(N) where N is the number of synonyms", arguments=[_INDEX],
+)  # fmt: skip
+def syndump(context: Context, arguments: list[bytes]) -> Outcome:
+    return context.server.search.execute("ft.syndump", arguments)
+
+
 @_command(
     "FT._LIST", arity=1, flags=Flag.READONLY, summary="Returns the names of all indexes.",
     complexity="O(N) where N is the number of indexes",

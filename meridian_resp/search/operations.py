@@ -16,7 +16,7 @@ import msgspec
 from meridian_resp.config.users import READ, WRITE
 from meridian_resp.errors import MALFORMED_REPLY, SYNTAX, CommandError
 from meridian_resp.keyspace.jobs import Steps
-from meridian_resp.protocol.replies import OK, Parts, Reply, SetReply, bulk, integer
+from meridian_resp.protocol.replies import OK, Map, Parts, Reply, SetReply, bulk, bulks, integer
 from meridian_resp.search.arguments import Arguments, Budget, TooLarge, shown, unsupported
 from meridian_resp.search.cursors import Cursor, Cursors
 from meridian_resp.search.definitions import Stored, check_sizes, decode_stored
@@ -33,6 +33,7 @@ from meridian_resp.search.information import Status, describe, status_of
 from meridian_resp.search.requests import parse_request
 from meridian_resp.search.rows import encode_rows
 from meridian_resp.search.schema import Type, parse_schema
+from meridian_resp.search.words import lower
 from meridian_resp.session.outcomes import Later, Outcome, Slices
 
 if TYPE_CHECKING:
@@ -89,6 +90,7 @@ class Operations:
             "ft.aliasadd": self._alias, "ft.aliasupdate": self._alias, "ft.aliasdel": self._alias,
             "ft._list": self._list, "ft.info": self._info, "ft.search": self._query,
             "ft.aggregate": self._query, "ft.cursor": self._cursor, "ft.tagvals": self._tags,
+            "ft.synupdate": self._add_synonyms, "ft.syndump": self._synonyms,
         }[name]  # fmt: skip
         return handler(arguments)
 
@@ -161,12 +163,30 @@ class Operations:
                               b"SCHEMA", *arguments[4:]])  # fmt: skip
         if [*parse_schema(longer).fields] != [*definition.schema.fields, *added.fields]:
             raise unsupported(f"Adding a field called {shown(arguments[4])}")
+        return self._redefine(definition, longer)
+
+    def _add_synonyms(self, arguments: list[bytes]) -> Outcome:
+        definition, group = self._find(arguments[1]), arguments[2]
+        if arguments[3].upper() == b"SKIPINITIALSCAN":
+            raise unsupported("SKIPINITIALSCAN")
+        check_sizes({"": Stored(tuple(arguments)).encode()})
+        words = sorted({*map(lower, arguments[3:])} - definition.schema.synonyms.get(group, set()))
+        option = (b"SYNONYMS", group, b"%d" % len(words), *words) if words else ()
+        return self._redefine(definition, (*option, *definition.stored.arguments))
+
+    def _redefine(self, definition: Definition, arguments: tuple[bytes, ...]) -> Outcome:
+        if len(arguments) + 2 > _ARGUMENTS_MAX:  # a restore sends them all with FT.CREATE
+            raise CommandError(f"ERR A definition may have at most {_ARGUMENTS_MAX} arguments")
 
         def edit(sources: dict[str, bytes]) -> None:
             aliases = _unchanged(definition, sources).aliases
-            sources[_text(definition.name)] = Stored(longer, aliases).encode()
+            sources[_text(definition.name)] = Stored(arguments, aliases).encode()
 
         return self._change(edit)
+
+    def _synonyms(self, arguments: list[bytes]) -> Outcome:
+        groups_of = self._find(arguments[1]).schema.groups_of
+        return Map([(bulk(word), bulks(sorted(groups_of[word]))) for word in sorted(groups_of)])
 
     def _alias(self, arguments: list[bytes]) -> Outcome:
         name, alias = self._command[0], arguments[1]

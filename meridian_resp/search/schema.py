@@ -105,6 +105,7 @@ class Schema:
     Attributes:
         filter: only keys for which it is true are indexed. It reads `filtered`, by name.
         score_field: if a key has a number there, it replaces `score`.
+        synonyms: the words of each group, by its name. `groups_of` has the names by word.
         identifiers: all fields of a hash that are needed for its record.
         listed: the places of the fields with postings.
     """
@@ -117,6 +118,8 @@ class Schema:
     filter: Expression | None = None
     filtered: dict[bytes, Field] = attrs.Factory(dict)
     stop_words: frozenset[bytes] = STOP_WORDS
+    synonyms: dict[bytes, set[bytes]] = attrs.Factory(dict)
+    groups_of: dict[bytes, set[bytes]] = attrs.Factory(dict)
     options: list[bytes] = attrs.Factory(list)
     fields: dict[bytes, Field] = attrs.Factory(dict)
     identifiers: list[bytes] = attrs.Factory(list)
@@ -126,7 +129,7 @@ class Schema:
     def protocol(self) -> int:
         """The first protocol version in which all nodes can parse the definition."""
         types = {field.vector.type for field in self.fields.values() if field.vector}
-        return 8 if self.filter or self.score_field or "BFLOAT16" in types else 7
+        return 8 if self.filter or self.score_field or self.synonyms or "BFLOAT16" in types else 7
 
 
 def parse_schema(given: Sequence[bytes]) -> Schema:
@@ -194,6 +197,11 @@ def _parse_option(arguments: Arguments, schema: Schema) -> None:
         schema.score_field = Field(-1, name, name, Type.NUMERIC, None)
     elif option == "FILTER" and schema.filter is None:
         schema.filter = parse_expression(arguments.take(option))
+    elif option == "SYNONYMS":  # how FT.SYNUPDATE is stored
+        group = arguments.take(option)
+        for word in map(lower, arguments.counted(option)):
+            schema.synonyms.setdefault(group, set()).add(word)
+            schema.groups_of.setdefault(word, set()).add(group)
     elif option == "STOPWORDS":
         schema.stop_words = frozenset(map(lower, arguments.counted(option)))
     elif option in ("MAXTEXTFIELDS", "NOHL"):

@@ -310,8 +310,15 @@ class _Parser:
         left = [word for word in words if word not in self._schema.stop_words]
         return _combined(self._all, [self._word(fields, word) for word in left])
 
-    def _word(self, fields: Sequence[Field], word: bytes) -> Node:
-        return self._scored(Words(fields, (word,), self._language))
+    def _word(self, fields: Sequence[Field], word: bytes) -> Node | None:
+        """As in RediSearch, synonyms are not stemmed, and VERBATIM turns them off."""
+        others: set[bytes] = set()
+        for group in self._schema.groups_of.get(word, ()) if self._language else ():
+            self._spend(len(self._schema.synonyms[group]))
+            others |= self._schema.synonyms[group]
+        forms = [Words(fields, (one,), "") for one in sorted(others - {word})]
+        forms.append(Words(fields, (word,), self._language))
+        return _combined(Either, [self._scored(one) for one in forms])
 
     def _scored(self, node: Words | Pattern) -> Node:
         self._spend(len(node.fields) * (len(node.words) if isinstance(node, Words) else 1) // 4)

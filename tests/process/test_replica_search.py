@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 CHANGES = [
     "FT.ALIASUPDATE alias hash", "FT.ALIASUPDATE alias json", "FT.ALIASDEL alias",
-    "FT.ALTER hash SCHEMA ADD t AS again TAG",
+    "FT.ALTER hash SCHEMA ADD t AS again TAG", "FT.SYNUPDATE hash 1 red grey",
 ]  # fmt: skip
 QUERIES = [
     "FT.SEARCH {} * SORTBY n RETURN 3 t g n", "FT.SEARCH {} 'red | blue' WITHSCORES NOCONTENT",

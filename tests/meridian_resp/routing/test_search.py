@@ -225,6 +225,7 @@ async def test_a_script_cannot_pass_for_a_request_to_a_partition_or_for_another_
     [
         "FT.CREATE j FILTER @n>1 SCHEMA n NUMERIC", "FT.CREATE j SCORE_FIELD s SCHEMA n NUMERIC",
         "FT.ALTER i SCHEMA ADD w VECTOR FLAT 6 TYPE BFLOAT16 DIM 1 DISTANCE_METRIC L2",
+        "FT.SYNUPDATE i group one two",
     ],
 )  # fmt: skip
 async def test_a_new_option_needs_all_nodes_to_be_upgraded(

@@ -77,6 +77,20 @@ def test_a_filter_follows_the_keys() -> None:
     assert client.ask("FT.DROPINDEX i DD", "EXISTS d:1 d:2 d:4 other") == client.ask("DBSIZE") == 4
 
 
+def test_synonyms() -> None:
+    client = Searcher()
+    client.ask("HSET a t 'small boy'", "HSET b t kid", "HSET c t goat")
+    client.ask("FT.CREATE i SCHEMA t TEXT", "FT.SYNUPDATE i 1 Boy kid")
+    client.ask("FT.SYNUPDATE i 2 kid goat", "FT.SYNUPDATE i 1 kid child")
+    client = Searcher(SimulatedServer(files=client.server.files.process_clone()).open())
+    found = [sorted(client.keys(query).split()) for query in ("child", "kid", "-boy", "small kid")]
+    assert found == [["a", "b"], ["a", "b", "c"], ["c"], ["a"]]
+    assert client.keys("kid", "VERBATIM") == "b"
+    groups = {"boy": ["1"], "child": ["1"], "goat": ["2"], "kid": ["1", "2"]}
+    assert pairs(client.ask("FT.ALTER i SCHEMA ADD n TAG", "FT.SYNDUMP i")) == groups
+    assert client.ask(["FT.SYNUPDATE", "i", 3, *range(16370)]).startswith("ERR A definition")
+
+
 def test_rules_for_documents() -> None:
     client, create = Searcher(), "FT.CREATE i ON JSON SCORE 0.5 SCORE_FIELD $.s FILTER"
     assert "not in the schema" in client.ask(f"{create} @other SCHEMA $.t AS t TEXT")
@@ -135,7 +149,7 @@ def test_a_user_needs_all_keys_of_an_index(rules: str, may_read: bool, may_delet
     for command in [
         "FT.SEARCH a *", "FT.AGGREGATE i *", "FT.INFO i", f"FT.CURSOR READ other {cursor}",
         "FT.ALIASADD b i", "FT.ALIASUPDATE a i", "FT.ALIASDEL a", "FT.ALTER i SCHEMA ADD g TAG",
-        "FT.TAGVALS i g",
+        "FT.TAGVALS i g", "FT.SYNUPDATE i g x y", "FT.SYNDUMP i",
         "FT.CREATE j PREFIX 1 d: SCHEMA t TEXT", f"FT.DROPINDEX {'j' if may_read else 'i'}",
         """EVAL 'return redis.call("FT.SEARCH", "i", "*")' 0""",
     ]:  # fmt: skip
