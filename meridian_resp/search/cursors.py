@@ -19,6 +19,7 @@ class Cursor:
     """Only `user` may use it. `rows` are in reverse order. `count` is that of the next read."""
 
     user: str
+    index: bytes
     prefixes: tuple[bytes, ...]
     rows: list[Row]
     total: int
@@ -42,6 +43,14 @@ class Cursors:
     def find(self, identifier: int, user: str) -> Cursor | None:
         cursor = self._open.get(identifier)
         return cursor if cursor is not None and cursor.user == user else None
+
+    def figures(self, index: bytes) -> dict[str, int]:
+        """Returns `cursor_stats` of FT.INFO."""
+        own, count = sum([one.index == index for one in self._open.values()]), len(self._open)
+        return {
+            "global_idle": count, "global_total": count, "index_capacity": _CURSORS_MAX,
+            "index_total": own,
+        }  # fmt: skip
 
     def close(self, cursor: Cursor) -> None:
         self._open.pop(cursor.identifier, None)

@@ -20,6 +20,16 @@ _FLAGS = (
     b"CASESENSITIVE", b"SORTABLE", b"UNF", b"NOSTEM", b"NOINDEX", b"WITHSUFFIXTRIE", b"INDEXEMPTY",
     b"INDEXMISSING",
 )  # fmt: skip
+#: Figures about parts of RediSearch that Meridian does not have.
+_STRUCTURES = (
+    "inverted_sz_mb", "vector_index_sz_mb", "total_inverted_index_blocks", "offset_vectors_sz_mb",
+    "doc_table_size_mb", "sortable_values_size_mb", "key_table_size_mb",
+)  # fmt: skip
+_AVERAGES = "bytes_per_record_avg", "offsets_per_term_avg", "offset_bits_per_record_avg"
+_COLLECTIONS = (
+    "bytes_collected", "total_ms_run", "total_cycles", "average_cycle_time_ms", "last_run_time_ms",
+    "gc_numeric_trees_missed", "gc_blocks_denied",
+)  # fmt: skip
 
 
 class Status(msgspec.Struct, array_like=True):
@@ -33,11 +43,14 @@ class Status(msgspec.Struct, array_like=True):
     rejected_key: bytes = b"N/A"
     problem: str = "N/A"
     failure: str = ""
+    terms: int = 0
 
 
 def status_of(index: Index) -> Status:
     table = index.table
     status = Status(len(table.records), table.length, index.size_bytes, index.built_share)
+    texts = [one.place for one in index.schema.fields.values() if one.type is Type.TEXT]
+    status.terms = sum([len(table.postings[one].keys) for one in texts if one in table.postings])
     if table.rejected:
         last = next(reversed(table.rejected.values()))
         status.rejected, status.rejected_key = len(table.rejected), last.key
@@ -45,8 +58,13 @@ def status_of(index: Index) -> Status:
     return status
 
 
-def describe(definition: Definition, statuses: Sequence[Status], protocol: int) -> Reply:
+def describe(
+    definition: Definition, statuses: Sequence[Status], cursors: Mapping[str, int], protocol: int
+) -> Reply:
+    """The order is that of RediSearch 2.4, because node-redis 4 reads the reply by position."""
     schema = definition.schema
+    documents = sum([one.documents for one in statuses])
+    words = sum([one.words for one in statuses])
     built = sum([one.built_share for one in statuses]) / len(statuses)
     failure = max([one.failure for one in statuses])
     rejected = sum([one.rejected for one in statuses])
@@ -66,15 +84,22 @@ def describe(definition: Definition, statuses: Sequence[Status], protocol: int) 
         "index_options": bulks(schema.options),
         "index_definition": _map(rule | {"default_score": Double(schema.score)}),
         "attributes": Array([_attribute(field, protocol) for field in schema.fields.values()]),
-        "num_docs": integer(sum([one.documents for one in statuses])),
-        "num_records": integer(sum([one.words for one in statuses])),
-        "total_index_memory_sz_mb": Double(sum([one.size_bytes for one in statuses]) / 2**20),
+        "num_docs": integer(documents),
+        "max_doc_id": integer(documents),
+        "num_terms": integer(sum([one.terms for one in statuses])),
+        "num_records": integer(words),
+        **dict.fromkeys(_STRUCTURES, Double(0.0)),
+        "records_per_doc_avg": Double(words / max(documents, 1)),
+        **dict.fromkeys(_AVERAGES, Double(0.0)),
         "hash_indexing_failures": integer(rejected),
         "indexing": integer(built < 1 and not failure),
         "percent_indexed": Double(built),
+        "gc_stats": _map(dict.fromkeys(_COLLECTIONS, Double(0.0))),
+        "cursor_stats": _map({name: integer(count) for name, count in cursors.items()}),
     }
     if schema.stop_words is not STOP_WORDS:
         facts["stopwords_list"] = bulks(sorted(schema.stop_words))
+    facts["total_index_memory_sz_mb"] = Double(sum([one.size_bytes for one in statuses]) / 2**20)
     facts["Index Errors"] = _map({
         "indexing failures": integer(rejected),
         "last indexing error": text(example.problem),

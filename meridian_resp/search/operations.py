@@ -358,7 +358,7 @@ class Operations:
 
         def finish(statuses: list[Status]) -> Steps[Reply]:
             yield from ()
-            return describe(definition, statuses, protocol)
+            return describe(definition, statuses, self._cursors.figures(definition.name), protocol)
 
         return self._cover(definition, local, Status, finish)
 
@@ -416,8 +416,8 @@ class Operations:
                     if budget.spend(2 + len(row.values)):
                         yield
                 cursor = Cursor(
-                    user, request.schema.prefixes, rows[::-1], total, request.cursor_rows,
-                    request.cursor_idle_ms, size,
+                    user, definition.name, definition.prefixes, rows[::-1], total,
+                    request.cursor_rows, request.cursor_idle_ms, size,
                 )  # fmt: skip
                 return (yield from self._read_cursor(cursor, protocol, budget))
             has_scores = is_search and request.has_scores

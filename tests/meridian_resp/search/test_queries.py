@@ -219,6 +219,9 @@ def test_information(shop: Searcher) -> None:
     assert (facts["num_docs"], facts["indexing"], facts["percent_indexed"]) == (4, 0, "1")
     assert facts["attributes"][0][4:] == ["type", "TEXT", "WEIGHT", "5", "SORTABLE"]
     assert pairs(facts["Index Errors"])["last indexing error key"] == "rejected"
+    places = {name: 2 * [*facts].index(name) + 1 for name in ("indexing", "cursor_stats")}
+    assert places == {"indexing": 41, "cursor_stats": 47}, "node-redis 4 reads them there"
+    assert (facts["num_records"], facts["num_terms"]) == (13, 18)
     assert "search_number_of_indexes:1\r" in shop.ask("INFO memory")
 
 
