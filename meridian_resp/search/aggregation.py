@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import product
-from typing import Final, Union
+from typing import Final, TypeAlias, Union
 
 import attrs
 
@@ -20,6 +20,10 @@ _OF_DISTINCT: Final = frozenset({"COUNT_DISTINCT", "COUNT_DISTINCTISH", "TOLIST"
 _SORTED_AT_ONCE: Final = 200
 #: What SORTBY keeps without MAX and LIMIT, as in RediSearch.
 _SORTED_BY_DEFAULT: Final = 10
+_SAMPLE_MAX: Final = 1000
+
+#: Returns a random number from 0 to below its argument.
+Draw: TypeAlias = Callable[[int], int]
 
 
 def property_name(given: bytes) -> bytes:
@@ -81,14 +85,16 @@ class Arrange:
 
 @attrs.frozen
 class Reducer:
-    """`by` and `is_descending` are for FIRST_VALUE, `share` is for QUANTILE."""
+    """`by` and `is_descending` are for FIRST_VALUE, `share` for QUANTILE, `size` for samples."""
 
     function: str
     name: bytes
+    draw: Draw
     source: bytes = b""
     by: bytes = b""
     is_descending: bool = False
     share: float = 0.0
+    size: int = 0
 
     def reduce(self, rows: list[Row], budget: Budget) -> Steps[Value]:
         if self.function == "COUNT":
@@ -97,6 +103,8 @@ class Reducer:
             order = [(self.by, self.is_descending)] if self.by else []
             (first,) = yield from Arrange(order, 0, 1).run(rows, budget)
             return first.values.get(self.source)
+        if self.function == "RANDOM_SAMPLE":
+            return (yield from self._sample(rows, budget))
         if self.function in _OF_DISTINCT:
             items = yield from self._distinct(rows, budget)
             return items if self.function == "TOLIST" else float(len(items))
@@ -112,16 +120,34 @@ class Reducer:
 
     def _distinct(self, rows: list[Row], budget: Budget) -> Steps[Items]:
         items, seen = Items(), set()
+        for value in self._values(rows):
+            if value is not None and value not in seen:
+                seen.add(value)
+                items.append(value)
+                items.size_bytes += value_bytes(value)
+            if budget.spend(2):
+                yield
+        return items
+
+    def _sample(self, rows: list[Row], budget: Budget) -> Steps[list[bytes | float]]:
+        """Reservoir sampling."""
+        sample: list[bytes | float] = []
+        count = 0
+        for value in self._values(rows):
+            count += value is not None
+            if value is not None and count <= self.size:
+                sample.append(value)
+            elif value is not None and (place := self.draw(count)) < self.size:
+                sample[place] = value
+            if budget.spend(3):
+                yield
+        return sample
+
+    def _values(self, rows: list[Row]) -> Iterator[bytes | float | None]:
+        """Each element of a list counts as a value."""
         for row in rows:
             value = row.values.get(self.source)
-            for one in value if isinstance(value, list) else (value,):
-                if one is not None and one not in seen:
-                    seen.add(one)
-                    items.append(one)
-                    items.size_bytes += value_bytes(one)
-                if budget.spend(2):
-                    yield
-        return items
+            yield from value or (None,) if isinstance(value, list) else (value,)
 
     def _quantile(self, numbers: list[float], budget: Budget) -> Steps[float]:
         rank = max(math.ceil(self.share * len(numbers)), 1)
@@ -151,10 +177,10 @@ class Reducer:
         return spread / math.sqrt(max(len(numbers) - 1, 1))
 
 
-def parse_reducer(arguments: Arguments) -> Reducer:
+def parse_reducer(arguments: Arguments, draw: Draw) -> Reducer:
     """Parses what follows REDUCE. Raises CommandError."""
     function = arguments.word("REDUCE")
-    if function not in {*_OF_NUMBERS, *_OF_DISTINCT, "COUNT", "FIRST_VALUE"}:
+    if function not in {*_OF_NUMBERS, *_OF_DISTINCT, "COUNT", "FIRST_VALUE", "RANDOM_SAMPLE"}:
         raise unsupported(f"The reducer {function}")
     given = arguments.counted(function)
     name = b"__generated_alias" + function.encode() + b",".join(map(property_name, given))
@@ -163,12 +189,13 @@ def parse_reducer(arguments: Arguments) -> Reducer:
     source = b"" if function == "COUNT" else property_name(own.take(function))
     if function == "QUANTILE" and not 0 <= (share := own.number(function)) <= 1:
         raise CommandError("Percentage must be between 0.0 and 1.0")
+    size = own.integer(function, 0, _SAMPLE_MAX) if function == "RANDOM_SAMPLE" else 0
     if function == "FIRST_VALUE" and own.accept(b"BY"):
         by = property_name(own.take("BY"))
         is_descending = not own.accept(b"ASC") and own.accept(b"DESC")
     if own:
         raise CommandError(f"Bad arguments for {function}: Unknown argument {shown(own.peek())}")
-    return Reducer(function, name, source, by, is_descending, share)
+    return Reducer(function, name, draw, source, by, is_descending, share, size)
 
 
 @attrs.frozen

@@ -400,7 +400,8 @@ class Operations:
             timeout = b"TIMEOUT", b"%d" % context.settings.search_timeout_ms
             arguments = [*arguments[:3], *dialect, *timeout, *arguments[3:]]
             self._command = self._command[0], arguments
-        request = parse_request(definition.schema, arguments[2:], is_search=is_search)
+        draw = context.random.randrange
+        request = parse_request(definition.schema, arguments[2:], draw, is_search=is_search)
         until_ms, user = request.timeout_ms and context.now_ms + request.timeout_ms, self._user
         protocol, is_whole = context.session.protocol, self._ask is None
         find_rows, budget = self._reader(

@@ -13,6 +13,7 @@ from meridian_resp.search import conditions
 from meridian_resp.search.aggregation import (
     Apply,
     Arrange,
+    Draw,
     Group,
     Stage,
     parse_reducer,
@@ -83,14 +84,17 @@ class Request:
     cursor_idle_ms: int = _CURSOR_IDLE_MS_MAX
 
 
-def parse_request(schema: Schema, given: Sequence[bytes], *, is_search: bool) -> Request:
+def parse_request(
+    schema: Schema, given: Sequence[bytes], draw: Draw, *, is_search: bool
+) -> Request:
     """`given` begins with the query. Raises CommandError."""
-    return _Parser(Request(schema, is_search), Arguments(given)).parse()
+    return _Parser(Request(schema, is_search), Arguments(given), draw).parse()
 
 
 class _Parser:
-    def __init__(self, request: Request, arguments: Arguments) -> None:
+    def __init__(self, request: Request, arguments: Arguments, draw: Draw) -> None:
         self._request = request
+        self._draw = draw
         self._schema = request.schema
         self._arguments = arguments
         texts = [
@@ -302,7 +306,7 @@ class _Parser:
         elif option == "GROUPBY":
             group = Group(list(map(property_name, arguments.counted(option))), [])
             while arguments.accept(b"REDUCE"):
-                group.reducers.append(parse_reducer(arguments))
+                group.reducers.append(parse_reducer(arguments, self._draw))
             if len(group.names) > _STAGES_MAX:
                 raise CommandError(f"ERR GROUPBY may have at most {_STAGES_MAX} properties")
             request.stages.append(group)

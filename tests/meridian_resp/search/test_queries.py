@@ -369,6 +369,13 @@ def test_dates_and_places(shop: Searcher, expression: str, expected: str | None)
     assert shop.ask(["FT.AGGREGATE", "i", "shoes", *stages])[1][-1] == expected
 
 
+def test_a_random_sample_may_have_any_values(shop: Searcher) -> None:
+    command = "FT.AGGREGATE i * GROUPBY 0 REDUCE RANDOM_SAMPLE 2 @price 2"
+    shop.server.node.context.random.seed(1)
+    samples = {" ".join(sorted(one[1][1])) for one in shop.pipeline(*[command] * 30)}
+    assert samples == {"10 20.5", "-3 10", "-3 20.5"}
+
+
 def test_cursors(shop: Searcher) -> None:
     start = "FT.AGGREGATE i * LOAD 1 __key WITHCURSOR COUNT 1 MAXIDLE 1000"
     first, cursor = shop.ask(start)
