@@ -77,6 +77,21 @@ async def test_results_are_those_of_a_single_server(
     assert await indexed.connect(4).pipeline("KEYS *", "FT._LIST") == [["kept"], []]
 
 
+async def test_arrays_and_excerpts_pass_between_nodes(
+    indexed: JoinedServers, autojump_clock: Clock
+) -> None:
+    single = Searcher()
+    for command in [
+        "FT.CREATE j ON JSON FILTER @n>0 SCHEMA $.t AS t TEXT $.n[*] AS n NUMERIC",
+        *[f"""JSON.SET j{n} $ '{{"t": "fox {n}", "n": [{n % 3}, 9]}}'""" for n in range(9)],
+        "FT.SEARCH j fox SORTBY n RETURN 2 t n HIGHLIGHT DIALECT 3",
+        "FT.AGGREGATE j * GROUPBY 1 @n REDUCE COUNT 0 DIALECT 3",
+    ]:
+        expected = single.ask(command)
+        assert await indexed.ask(4, request(*shlex.split(command))) == expected
+    assert [row[1] for row in expected[1:]] == ["[1,9]", "[2,9]"]
+
+
 async def test_a_client_reads_its_writes_across_a_change_of_the_leader(
     indexed: JoinedServers, autojump_clock: Clock
 ) -> None:
