@@ -22,6 +22,7 @@ import pytest
 import trio
 import trio.testing
 
+from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import INDEX_PREFIX, change_libraries, command_for
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.search.definitions import Stored
@@ -91,7 +92,24 @@ class SearchWorld(World):
             assert not (is_planned and errors), f"a planned change has caused errors: {errors}"
             for number in self.numbers:
                 assert await self._query(self.servers.connect(number), "all"), self._errors[-1]
+            if is_planned:
+                await self._drop()
             background.cancel_scope.cancel()
+
+    async def _drop(self) -> None:
+        """DD must delete all documents, although their partitions split and move meanwhile."""
+
+        def commit(asked: object) -> None:
+            if isinstance(asked, ChangeLibraries):
+                self.maps.change(settings=change_libraries(self.maps.newest, asked).settings)
+
+        client = self.servers.connect(self.random.choice(self.numbers))
+        client.server.cluster.on_request = commit
+        for change in self.random.sample((self.split, self.hand_over, self.drain), 2):
+            await change(self.random.choice(self.numbers))
+        await trio.sleep(self.random.uniform(0, 0.3))
+        assert await self._ask(client, "FT.DROPINDEX", "i", "DD") == "OK", self._errors[-1]
+        assert await self._ask(client, "KEYS", "*") == []
 
     async def _ask(self, client: Client, *command: Any) -> Any:
         (reply,) = await ask(client, ("CONSISTENCY", self.levels[0], *command))
