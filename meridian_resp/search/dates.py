@@ -59,8 +59,9 @@ def parse_time(given: bytes, layout: bytes) -> float | None:
             datetime.strptime(text, _replaced(layout, _SHORTHANDS)).replace(tzinfo=UTC).timestamp()
         )
     except (ValueError, re.error) as failure:
-        rest = str(failure).partition(_REST)[2]
-    return parse_time(text[: -len(rest)].encode(), layout) if rest else None
+        if not str(failure).startswith(_REST):
+            return None
+        return parse_time(text[: len(_REST) - len(str(failure))].encode(), layout)
 
 
 def _date(seconds: float) -> datetime | None:

@@ -361,7 +361,7 @@ def test_errors_of_aggregation(shop: Searcher, stages: str, error: str) -> None:
         ("parsetime('1970-01-02 and more', '%F')", "86400"), ("parsetime('x', '%Y')", None),
         ("parsetime('1 1', '%d %d')", None), ("geodistance(@place, 13.4, 52.6)", "11122.63"),
         ("geodistance('13.4,52.6', @place)", "11122.63"), ("geodistance(1, 2, 3)", "nan"),
-        ("geodistance('x', @place)", "nan"),
+        ("geodistance('x', @place)", "nan"), ("parsetime(1, 'unconverted data remains: ')", None),
     ],
 )  # fmt: skip
 def test_dates_and_places(shop: Searcher, expression: str, expected: str | None) -> None:
