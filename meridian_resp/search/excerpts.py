@@ -23,8 +23,9 @@ _PASSAGES_MAX: Final = 1000
 _LETTERS: Final = bytes(one for one in range(256) if one > 127 or chr(one).isalnum()) + b"_"
 _SEPARATORS: Final = bytes(one for one in range(256) if one not in _LETTERS)
 _SPACES: Final = re.compile(rb"\s+")
+_BYTES_AT_ONCE: Final = 4096
 #: Estimated memory for each word of a text, while it is processed.
-_HELD_BYTES: Final = 100
+_HELD_BYTES: Final = 300
 
 
 @attrs.frozen
@@ -78,13 +79,15 @@ class Excerpt:
     summary: Summary | None
 
     def apply(self, text: bytes, budget: Budget) -> Steps[bytes]:
+        if budget.spend(5 + len(text) // 128):
+            yield
         hits = yield from self._find(text, budget)
         if self.summary is None:
             return (yield from self._marked(text, hits, 0, len(text), budget))
         if not hits:
             size = _WORD_BYTES * (self.summary.passages * self.summary.words + 1)
             head = text if len(text) <= size else text[:size].rstrip(_LETTERS) or text[:size]
-            return _SPACES.sub(b" ", head).rstrip()
+            return (yield from _with_single_spaces(head, budget)).rstrip()
         passages, pieces = (yield from _best_passages(hits, self.summary.passages, budget)), []
         for number, passage in enumerate(passages):
             least = passages[number - 1][-1].end if number else 0
@@ -92,7 +95,7 @@ class Excerpt:
             start, end = _with_context(text, passage, self.summary.words, least, most)
             marked = yield from self._marked(text, passage, start, end, budget)
             budget.hold(len(self.summary.separator))
-            pieces += [_SPACES.sub(b" ", marked), self.summary.separator]
+            pieces += [(yield from _with_single_spaces(marked, budget)), self.summary.separator]
         return b"".join(pieces)
 
     def _find(self, text: bytes, budget: Budget) -> Steps[list[_Hit]]:
@@ -130,6 +133,16 @@ class Excerpt:
             if budget.spend(2 + size // 256):
                 yield
         return bytes(marked) + text[start:end]
+
+
+def _with_single_spaces(text: bytes, budget: Budget) -> Steps[bytes]:
+    result = bytearray()
+    for start in range(0, len(text), _BYTES_AT_ONCE):
+        piece = _SPACES.sub(b" ", text[start : start + _BYTES_AT_ONCE])
+        result += piece.lstrip(b" ") if result.endswith(b" ") else piece
+        if budget.spend(1 + min(len(text) - start, _BYTES_AT_ONCE) // 8):
+            yield
+    return bytes(result)
 
 
 def _best_passages(hits: list[_Hit], count: int, budget: Budget) -> Steps[list[list[_Hit]]]:

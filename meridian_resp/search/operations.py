@@ -32,7 +32,7 @@ from meridian_resp.search.indexes import Definition, Indexes
 from meridian_resp.search.information import Status, describe, status_of
 from meridian_resp.search.requests import parse_request
 from meridian_resp.search.rows import encode_rows
-from meridian_resp.search.schema import Type, parse_schema
+from meridian_resp.search.schema import Type, check_group, parse_schema
 from meridian_resp.search.words import lower
 from meridian_resp.session.outcomes import Later, Outcome, Slices
 
@@ -166,7 +166,7 @@ class Operations:
         return self._redefine(definition, longer)
 
     def _add_synonyms(self, arguments: list[bytes]) -> Outcome:
-        definition, group = self._find(arguments[1]), arguments[2]
+        definition, group = self._find(arguments[1]), check_group(arguments[2])
         if arguments[3].upper() == b"SKIPINITIALSCAN":
             raise unsupported("SKIPINITIALSCAN")
         check_sizes({"": Stored(tuple(arguments)).encode()})

@@ -29,6 +29,8 @@ _REMEMBERED_MAX: Final = 1000
 _WORDS_AT_ONCE: Final = 4000
 #: From the last word of an element of an array to the first word of the next, as in RediSearch.
 _GAP_WORDS: Final = 100
+#: Estimated memory of the position of a word in a list.
+_POSITION_BYTES: Final = 40
 
 Candidates: TypeAlias = list[Collection[bytes]] | None
 
@@ -261,6 +263,7 @@ class All:
             lists = [found for one in by_part if (found := one.get(record.key))]
             if len(lists) < 2 or (yield from is_close(lists, self.slop, run.budget)):
                 close.append(record)
+            run.budget.hold(-_POSITION_BYTES * sum(map(len, lists)))
             if run.budget.spend(len(by_part)):
                 yield
         return close
@@ -329,11 +332,15 @@ def matching_parts(
 
 
 def _positions(node: Node, run: Run, records: list[Record]) -> Steps[dict[bytes, list[int]]]:
-    """Takes records that match a node; returns by key the positions of its words, in order."""
+    """Takes records that match a node; returns by key the positions of its words, in order.
+
+    The caller must release their memory in the budget.
+    """
     found: dict[bytes, list[int]] = {}
     if isinstance(node, (Words, Pattern)):
         for record in records:
             found[record.key] = yield from _positions_in(record, node, run.budget)
+            run.budget.hold(_POSITION_BYTES * len(found[record.key]))
     for part, matches in (yield from matching_parts(node, run, records)):
         for key, more in (yield from _positions(part, run, matches)).items():
             found[key] = sorted(found.get(key, []) + more)

@@ -20,6 +20,8 @@ _PREFIXES_MAX: Final = 128
 #: Of all attributes together. A schema is parsed without a pause.
 _PATH_BYTES_MAX: Final = 64 << 10
 _DIMENSIONS_MAX: Final = 32768
+#: Of the name of a group of synonyms, which FT.SYNDUMP repeats for each word.
+_GROUP_BYTES_MAX: Final = 256
 #: The codes of `struct` and NumPy for the types of vectors. BFLOAT16 is the upper half of FLOAT32.
 VECTOR_CODES: Final = {
     "FLOAT32": "f",
@@ -159,6 +161,16 @@ def parse_schema(given: Sequence[bytes]) -> Schema:
     return schema
 
 
+def check_group(name: bytes) -> bytes:
+    """Returns the name of a group of synonyms. Raises CommandError."""
+    if len(name) > _GROUP_BYTES_MAX:
+        raise CommandError(
+            f"ERR The name of a group of synonyms may have at most {_GROUP_BYTES_MAX} bytes, "
+            f"not {len(name)}"
+        )
+    return name
+
+
 def _resolve_rules(schema: Schema) -> None:
     """Finds what FILTER and SCORE_FIELD read. Any field of a hash may be named."""
     named = {field.identifier: field for field in schema.fields.values()} | schema.fields
@@ -198,7 +210,7 @@ def _parse_option(arguments: Arguments, schema: Schema) -> None:
     elif option == "FILTER" and schema.filter is None:
         schema.filter = parse_expression(arguments.take(option))
     elif option == "SYNONYMS":  # how FT.SYNUPDATE is stored
-        group = arguments.take(option)
+        group = check_group(arguments.take(option))
         for word in map(lower, arguments.counted(option)):
             schema.synonyms.setdefault(group, set()).add(word)
             schema.groups_of.setdefault(word, set()).add(group)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import sys
 import tracemalloc
@@ -9,6 +10,7 @@ from itertools import count
 
 import pytest
 
+from meridian_resp.search import arguments
 from meridian_resp.search.definitions import Stored
 from meridian_resp.search.index import Index
 from meridian_resp.search.schema import parse_schema
@@ -75,6 +77,46 @@ def test_a_long_list_is_processed_in_slices(client: Searcher, rest: str) -> None
         assert next(calls) < 5000
     _, (_, found) = replies[0][0] if rest == "WITHCURSOR" else replies[0]
     assert found == ",".join(words).split(",")
+
+
+@pytest.mark.parametrize("value", [". " * 100_000, [""] * 10_000], ids=["spaces", "array"])
+def test_a_text_without_words_is_summarized_in_slices(value: str | list[str]) -> None:
+    client, ticks = Searcher(), 0
+    client.ask(
+        "FT.CREATE i ON JSON SCHEMA $.t AS t TEXT",
+        ["JSON.SET", "d", "$", json.dumps({"t": value})],
+        "FT.SEARCH i * NOCONTENT",
+    )
+    client.send("FT.SEARCH i * RETURN 1 t SUMMARIZE LEN 1000000")
+    while not (replies := client.take()):
+        client.server.tick()
+        ticks += 1
+    found = replies[0][2][1]
+    assert found == value.strip() if isinstance(value, str) else json.loads(found) == value
+    assert ticks > 15
+
+
+def test_a_summary_has_single_spaces(client: Searcher) -> None:
+    client.ask("FT.CREATE j SCHEMA s TEXT", ["HSET", "e", "s", "x" + " \n" * 10_000 + "y"])
+    assert client.ask("FT.SEARCH j 'x y' SUMMARIZE SEPARATOR .")[2] == ["s", "x y."]
+
+
+def test_the_positions_of_words_count_towards_the_memory_of_a_query(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    client = Searcher()
+    client.ask("FT.CREATE i SCHEMA t TEXT", ["HSET", "d", "t", "x y " * 1000])
+    monkeypatch.setattr(arguments, "RESULT_BYTES_MAX", 200_000)
+    assert client.keys(" | ".join(["(x y)"] * 10), "SLOP", 0) == "d"
+    assert "needs more than" in client.keys("x y " * 10, "SLOP", 0)
+
+
+def test_the_name_of_a_group_of_synonyms_is_short(client: Searcher) -> None:
+    """FT.SYNDUMP repeats it for each word."""
+    assert client.ask(["FT.SYNUPDATE", "i", "g" * 256, "x", "y"]) == "OK"
+    assert "at most 256" in client.ask(["FT.SYNUPDATE", "i", "g" * 257, "x", "y"])
+    create = ["FT.CREATE", "j", "SYNONYMS", "g" * 257, 1, "x", "SCHEMA", "t", "TEXT"]
+    assert "at most 256" in client.ask(create)
 
 
 def test_an_empty_index_is_small_whatever_its_schema(client: Searcher) -> None:
