@@ -154,11 +154,19 @@ class LibraryStore:
 
     async def run(self, map_changed: Wakeup) -> None:
         """Moves this node's own libraries to the map of its cluster, until cancelled."""
+        reported = ""
         while (port := self._server.cluster) is not None:
             try:
                 await self._share_own(port)
             except (CommandError, ClusterRequestRefused) as failure:
-                logger.debug("The libraries are not in the cluster map yet: %s", failure.text)
+                # The other codes are for failures that pass without the operator.
+                is_new = failure.text.startswith("ERR") and failure.text != reported
+                reported = failure.text if is_new else reported
+                logger.log(
+                    logging.WARNING if is_new else logging.DEBUG,
+                    "No %s of this node is in the cluster map yet: %s",
+                    self._subject.noun, failure.text,
+                )  # fmt: skip
                 await self._server.sleep(_RETRY_S)
             else:
                 await map_changed.wait()
@@ -175,13 +183,12 @@ class LibraryStore:
                     raise CommandError(self._subject.refusal)
                 return current.epoch
             protocol_of = self._subject.protocol_of
-            if protocol_of and any(
-                current.protocol < protocol_of(code) for _, code in after.items() - before.items()
-            ):
-                raise CommandError(
-                    f"ERR This {self._subject.noun} has an option that is available when all "
-                    "nodes of the cluster are upgraded"
-                )
+            for name, code in sorted(after.items() - before.items()):
+                if protocol_of and current.protocol < protocol_of(code):
+                    raise CommandError(
+                        f"ERR The {self._subject.noun} {name[:100]} has an option that is "
+                        "available when all nodes of the cluster are upgraded"
+                    )
             entries, prefix = libraries.libraries_of(current), self._subject.prefix
             changed = entries | {prefix + name: b"" for name in before}
             changed |= {prefix + name: code for name, code in after.items()}

@@ -216,6 +216,21 @@ async def test_a_joining_node_shares_its_indexes(
     assert await indexed.ask(1, "FT.SEARCH own @n:{1} NOCONTENT") == [1, A]
 
 
+async def test_a_joining_node_reports_an_index_that_must_wait_for_an_upgrade(
+    indexed: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    indexed[4].cluster.set_map(None)
+    assert await indexed.ask(4, "FT.CREATE own FILTER @n==1 SCHEMA n TAG") == "OK"
+    indexed.set_map(replace(indexed.map, protocol=7))
+    await trio.sleep(5)
+    (warning,) = [one.message for one in caplog.records if one.levelname == "WARNING"]
+    assert "The index own has an option" in warning
+    assert "The index own has an option" in await indexed.ask(4, "FT.CREATE plain SCHEMA n TAG")
+    indexed.set_map(replace(indexed.map, protocol=8))
+    await trio.sleep(3)
+    assert await indexed.ask(1, "FT.SEARCH own @n:{1} NOCONTENT") == [1, A]
+
+
 @pytest.mark.parametrize("node", [1, 4])
 async def test_a_script_cannot_pass_for_a_request_to_a_partition_or_for_another_user(
     indexed: JoinedServers, autojump_clock: Clock, node: int
