@@ -28,7 +28,7 @@ from tests.harness.memory_peers import (
     ("changes", "secret", "reason"),
     [
         ({"cluster_name": "other"}, b"secret", "cluster_name"),
-        ({"protocol_min": 8, "protocol_max": 9}, b"secret", "version"),
+        ({"protocol_min": 254, "protocol_max": 255}, b"secret", "version"),
         ({}, b"guess", "secret"),
     ],
 )
