@@ -14,6 +14,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.database import SHARD_MASK, Database
 from meridian_resp.keyspace.element_access import ElementAccess
 from meridian_resp.keyspace.memory_limit import MemoryLimit
+from meridian_resp.keyspace.stored_dict import StoredDict
 from meridian_resp.keyspace.values import ABSENT
 from meridian_resp.routing.change_feed import ChangeFeed
 from meridian_resp.routing.forwarding import Forwarding, Request
@@ -21,6 +22,7 @@ from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.routing.routing import Routing
 from meridian_resp.server.value_loading import ValueLoading
+from meridian_resp.session.session import Session
 from meridian_resp.session.tracking import Tracking
 from meridian_resp.types.hashes.expiries import Expiries
 from tests.harness.effort import effort
@@ -116,6 +118,8 @@ def scan_in_an_order_of_the_node(patch: pytest.MonkeyPatch) -> None:
     orders: dict[ElementAccess, list[bytes]] = {}
 
     def scan(self: ElementAccess, cursor: int, count: int) -> tuple[int, list[bytes]]:
+        if isinstance(self.keys, StoredDict):
+            return self.keys.scan(cursor, count)
         order, end = orders.setdefault(self, list(self.keys)), cursor + count
         return end * (end < len(order)), [key for key in order[cursor:end] if key in self.keys]
 
@@ -157,9 +161,9 @@ def redirect_a_forwarded_request(patch: pytest.MonkeyPatch) -> None:
 def redirect_to_the_first_leader(patch: pytest.MonkeyPatch) -> None:
     redirect, first = Routing.redirect, {}
 
-    def redirect_again(self: Routing, slot: int, *, is_tls: bool) -> None:
+    def redirect_again(self: Routing, slot: int, session: Session) -> None:
         try:
-            redirect(self, slot, is_tls=is_tls)
+            redirect(self, slot, session)
         except CommandError as error:
             raise CommandError(first.setdefault(slot, str(error))) from None
 
@@ -195,7 +199,7 @@ def keep_expired_fields(patch: pytest.MonkeyPatch) -> None:
     [
         (scan_in_an_order_of_the_node, 0, "wrong elements in .SCAN"),
         (compare_at_any_index, 0, "the copies differ"),
-        (evict_keys_without_expiry, 1, "wrong (reply|elements|copy)"),
+        (evict_keys_without_expiry, 1, "wrong (reply|elements|fields|copy)"),
         (evict_without_logging, 1, "is back|wrong number of keys|is stale"),
         (load_nothing_after_a_takeover, 1, "exceeds maxmemory"),
         (redirect_a_forwarded_request, 2, "wrong reply"),
