@@ -12,20 +12,28 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from typing import TYPE_CHECKING
+from itertools import islice
+from typing import TYPE_CHECKING, NamedTuple
 
 from storage.entry_format import COUNTS, HEADER, HEADER_BYTES, EntryKind, KeyCounts
-from storage.group_state import GroupState, decode_split, other_slots, share_counts
+from storage.group_state import GroupState, SplitPart, decode_split, share_counts
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _unpack = HEADER.unpack_from
 _EFFECTS = int(EntryKind.EFFECTS)
-_CONFIGURATION = int(EntryKind.CONFIGURATION)
 _COUNTS_AT = HEADER_BYTES + 1
 _COUNTS_END = _COUNTS_AT + COUNTS.size
 _EMPTY = GroupState()
+
+
+class Split(NamedTuple):
+    """A split entry. The first part is what the old group keeps."""
+
+    term: int
+    at: int
+    parts: list[SplitPart]
 
 
 class GroupLog:
@@ -40,7 +48,7 @@ class GroupLog:
         slots: the partition's slots as of `applied`.
         is_estimate: `counts` is not exact, because the keys were not counted since a split.
         children: groups that were split off by `take`. The caller removes them from the list.
-        shed: the records that such splits gave to no group. The caller removes them, too.
+        split_index: no waiting entry after this index is a split.
         start: the entries after this index can be read. Of entry `start`, only the term is kept.
         applied: the last entry whose effects the storage engine has.
         last: the last entry appended to the write-ahead log.
@@ -64,8 +72,8 @@ class GroupLog:
         "last",
         "last_term",
         "offset",
-        "shed",
         "slots",
+        "split_index",
         "start",
         "version",
         "waiting",
@@ -78,7 +86,7 @@ class GroupLog:
         self.slots = state.slots
         self.is_estimate = state.is_estimate
         self.children: list[GroupLog] = []
-        self.shed: list[GroupState] = []
+        self.split_index = 0
         self.start = state.terms[0][0]
         self.applied = self.last = state.applied
         self.last_term = state.terms[-1][1]
@@ -138,13 +146,28 @@ class GroupLog:
             self._indexes.append(index)
             self._terms.append(term)
             self.last_term = term
-        if kind == _CONFIGURATION:
-            while len(self._configurations) > 1 and self._configurations[1][0] <= self.applied:
-                del self._configurations[0]
-            self._configurations.append((index, entry[HEADER_BYTES:]))
+        if kind != _EFFECTS:
+            self._note_change(kind, index, entry)
         self.last = index
         self.waiting.append(entry)
         self.waiting_bytes += len(entry)
+
+    def _note_change(self, kind: int, index: int, entry: bytes) -> None:
+        if kind == EntryKind.SPLIT:
+            self.split_index = index
+        elif kind == EntryKind.CONFIGURATION:
+            while len(self._configurations) > 1 and self._configurations[1][0] <= self.applied:
+                del self._configurations[0]
+            self._configurations.append((index, entry[HEADER_BYTES:]))
+
+    def waiting_splits(self) -> list[Split]:
+        """Returns the splits that are not applied yet, in order."""
+        splits = []
+        for entry in islice(self.waiting, max(self.split_index - self.applied, 0)):
+            _, kind, _, term, index, _ = _unpack(entry)
+            if kind == EntryKind.SPLIT:
+                splits.append(Split(term, index, decode_split(self.group, entry[HEADER_BYTES:])))
+        return splits
 
     def take(self, index: int) -> list[bytes]:
         """Removes the waiting entries up to `index` and returns them, to be applied."""
@@ -179,11 +202,6 @@ class GroupLog:
         _, _, _, term, index, version = _unpack(entry)
         parts = decode_split(self.group, entry[HEADER_BYTES:])
         shares = share_counts(self.counts, [part.slots for part in parts])
-        if left := other_slots([other_slots([self.slots]), *[part.slots for part in parts]]):
-            # A leader gives up slots before it serves, so its term has not changed their records.
-            before = max(self._indexes[bisect_right(self._indexes, index) - 1] - 1, 0)
-            shed = GroupState(self.cluster, left, self.counts, version=version, applied=before)
-            self.shed.append(shed)
         self.is_estimate = self.is_estimate or self.counts.keys != 0
         self.slots, self._counts = parts[0].slots, COUNTS.pack(*shares[0])
         for part, counts in zip(parts[1:], shares[1:], strict=True):

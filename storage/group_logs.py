@@ -188,9 +188,8 @@ class GroupLogs:
         self.is_used = True
 
     def unowned_slots(self) -> Slots:
-        """Returns the slots whose records no group has, or may still take over."""
-        shed = [it.slots for log in self.logs.values() for it in log.shed]
-        return other_slots([*shed, *[log.slots for log in self.logs.values()]])
+        """Returns the slots whose records no group has."""
+        return other_slots([log.slots for log in self.logs.values()])
 
     def keyspaces(self, values: Mapping[str, bytes]) -> LiveKeyspaces:
         """Returns the keyspace ids whose records are needed, now or after a power loss.
@@ -200,7 +199,6 @@ class GroupLogs:
                 state in the manifest, so the keyspace id of that state is needed, too.
         """
         states: list[GroupLog | GroupState] = list(self.logs.values())
-        states += [shed for log in self.logs.values() for shed in log.shed]
         for name, value in values.items():
             if name.startswith(_VALUE_NAME) and value != _DROPPED:
                 states.append(decode_state(value))

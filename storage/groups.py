@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from storage.entry_format import (
     EntryKind,
     decode_effects,
+    encode_committed,
     encode_entry,
     encode_payload,
 )
@@ -78,14 +79,36 @@ class Groups:
             StorageError: nothing was written, and no group was created or dropped.
         """
         assert not states.keys() & self.logs.keys() - {log.group for log in replaced}
+        logs, end_offset = self._append_created(states, [*map(_encode_dropped, replaced)])
+        for log in replaced:
+            self._store.group_logs.remove(log, end_offset)
+        self._add(logs, end_offset)
+
+    def shed(self, log: GroupLog, states: Mapping[int, GroupState]) -> None:
+        """Applies the log's next entry, a split, and adds groups for slots that it gives up.
+
+        One record has the commit index of the split and the new groups. It is written first,
+        because a flush or any later record could make an applied split durable without them.
+
+        Raises:
+            StorageError: the split was not applied, and no group was created.
+        """
+        index = log.applied + 1
+        logs, end_offset = self._append_created(states, [encode_committed({log.group: index})])
+        self.apply(log, index)
+        self._add(logs, end_offset)
+
+    def _append_created(
+        self, states: Mapping[int, GroupState], before: Sequence[bytes]
+    ) -> tuple[list[GroupLog], int]:
         states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
         kind = EntryKind.CREATED
         entries = [encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()]
-        end_offset = self._append_with_positions([*map(_encode_dropped, replaced), *entries])
-        for log in replaced:
-            self._store.group_logs.remove(log, end_offset)
-        for number, state in states.items():
-            log = GroupLog(number, state)
+        end_offset = self._append_with_positions([*before, *entries])
+        return [GroupLog(number, state) for number, state in states.items()], end_offset
+
+    def _add(self, logs: Sequence[GroupLog], end_offset: int) -> None:
+        for log in logs:
             self._store.group_logs.add(log, end_offset)
             self.backlog.note_restarted(log)
 

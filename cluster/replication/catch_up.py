@@ -168,6 +168,8 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         return
     if any(heir.slots & group.slots for heir in find_heirs(state)):
         return  # this leader's log would take these slots away
+    if group.is_split_delayed and group in state.commits:
+        return  # the leader repeats its probe
     state.append_received()
     if probe.term < group.term:
         link.messages.append(LaterTerm(group.number, group.term))

@@ -18,7 +18,7 @@ from cluster.replication.configuration import Configuration, encode_configuratio
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.messages import Damaged
-from cluster.replication.remainders import find_remainders, keep_shed, needs_remainder
+from cluster.replication.remainders import apply_splits, find_remainders, needs_remainder
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.entry_format import EntryKind, KeyCounts
@@ -51,10 +51,6 @@ class Need:
 def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> None:
     """Removes dropped copies from the store, and creates the first copies of new partitions."""
     try:
-        for group in [group for group in state.copies.values() if group.log.shed]:
-            keep_shed(state, group.log)
-            for part in state.attach_all():
-                part.is_damaged = group.is_damaged
         _take_over_slots(state, layout)
         for number, save in list(state.dropping.items()):
             if save <= state.saved_number:
@@ -102,11 +98,11 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
     old = [
         log for n, log in store.logs.items() if n not in continued and slots & SlotSet(log.slots)
     ]
-    slots = SlotSet.union(SlotSet(log.slots) for log in old)
+    slots &= SlotSet.union(SlotSet(log.slots) for log in old)
     damaged = SlotSet.union(group.slots for group in state.copies.values() if group.is_damaged)
     for log in old:
-        store.apply(log, log.last)  # WAIT may have confirmed these entries
-    old = [log for log in store.logs.values() if slots & SlotSet(log.slots)]
+        apply_splits(state, log, log.last)  # WAIT may have confirmed these entries
+    old = [log for log in store.logs.values() if log in old or slots & SlotSet(log.slots)]
     states = {
         heir.number: GroupState(
             cluster=layout.cluster,
@@ -121,6 +117,9 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
         if not heir.slots - SlotSet(log.slots)
     }
     if states:
+        taken = SlotSet.union(SlotSet(new.slots) for new in states.values())
+        for log in old:
+            states |= find_remainders(state, log.group, log.state(), SlotSet(log.slots) - taken)
         store.create(states, old)
         for log in old:
             state.dropping.pop(log.group, None)

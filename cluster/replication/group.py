@@ -75,6 +75,8 @@ class Group:
     """The entries of each tick are accepted from this link."""
     next: int = 0
     """Index of the next entry to be accepted or created."""
+    is_split_delayed: bool = False
+    """The last attempt to apply a committed split lacked a newer map, or its append failed."""
     is_released: bool = False
     """The leader does not need this copy."""
 

@@ -238,9 +238,8 @@ def _may_replace(state: NodeState, group: Group, slots: SlotSet) -> bool:
 
 
 def _is_busy(state: NodeState, group: Group, slots: SlotSet) -> bool:
-    """Whether a drop or a remainder is pending, or an installation changes these slots."""
-    is_shedding = any(other.log.shed for other in state.copies.values())
-    if state.dropping or is_shedding or group.number in state.installing:
+    """Whether a drop is pending, or an installation changes these slots."""
+    if state.dropping or group.number in state.installing:
         return True
     return any((slots & (new | state.groups[n].slots)) for n, new in state.installing.items())
 

@@ -125,6 +125,11 @@ class Layout:
         """Returns the partitions that were split off this one, by number."""
         return self._children.get(number, [])
 
+    def logged_slots(self, number: int) -> SlotSet:
+        """Returns the slots of a partition, and of its children that have not reported yet."""
+        pending = [child.slots for child in self.children(number) if not child.voters]
+        return SlotSet.union([self.partitions[number].slots, *pending])
+
     def first_slots(self, partition: MapPartition) -> SlotSet:
         """Returns the slots that a partition had before all its splits."""
         family = [partition]

@@ -29,18 +29,43 @@ def needs_remainder(state: NodeState, slots: SlotSet) -> bool:
     )
 
 
-def keep_shed(state: NodeState, log: GroupLog) -> None:
-    """Makes remainders of the records that a split has given to no group.
+def apply_splits(state: NodeState, log: GroupLog, index: int) -> None:
+    """Applies a log up to `index`. Slots that a split gives to no group become remainders.
 
     Raises:
-        StorageError: the records stay in `log.shed`, for another attempt.
+        StorageError: such a split and the entries after it were not applied.
     """
-    while log.shed:
-        # One record has the commit index of the split and these groups, so a crash keeps both.
-        old = log.shed[-1]
-        if remainders := find_remainders(state, log.group, old, SlotSet(old.slots)):
-            state.store.create(remainders)
-        log.shed.pop()
+    store = state.store
+    for split in log.waiting_splits():
+        if split.at > index:
+            break
+        store.apply(log, split.at - 1)
+        left = SlotSet(log.slots) - SlotSet.union(SlotSet(part.slots) for part in split.parts)
+        # A leader gives up slots before it serves, so its term has not changed their records.
+        before = max(log.state().terms[-1][0] - 1, 0)
+        old = GroupState(log.cluster, left.ranges, log.counts, version=log.version, applied=before)
+        if remainders := find_remainders(state, log.group, old, left):
+            store.shed(log, remainders)
+        else:
+            store.apply(log, split.at)
+    if index > log.applied:
+        store.apply(log, index)
+
+
+def is_map_too_old(state: NodeState, log: GroupLog, index: int) -> bool:
+    """Whether a split up to `index` gives up slots, and the map lacks their new partitions.
+
+    The node cannot tell then whether it has their last copy.
+    """
+    layout, slots = state.layout, SlotSet(log.slots)
+    assert layout is not None
+    for split in log.waiting_splits():
+        left = slots - SlotSet.union(SlotSet(part.slots) for part in split.parts)
+        is_known = log.group in layout.partitions
+        if left and split.at <= index and (not is_known or left & layout.logged_slots(log.group)):
+            return True
+        slots = SlotSet(split.parts[0].slots)
+    return False
 
 
 def find_remainders(
@@ -60,8 +85,7 @@ def find_remainders(
             continue
         if part.number in state.store.logs or part in layout.continued:
             continue
-        pending = [child.slots for child in layout.children(part.number) if not child.voters]
-        own = (SlotSet.union([part.slots, *pending]) & slots).ranges
+        own = (layout.logged_slots(part.number) & slots).ranges
         # A majority of these voters has a real copy, or its floor. The lower number keeps the
         # configuration outdated, so only the map can declare that majority lost.
         voters = Configuration(tuple(map(str, part.voters)), (), max(part.configuration - 1, 0))

@@ -16,8 +16,7 @@ from cluster.replication.link import Link
 from cluster.replication.state import NodeState
 from cluster.reports import CopiesReport, CopyReport, NodeReport, RemoteReport
 from cluster.slots import SlotSet
-from storage.entry_format import HEADER, HEADER_BYTES, EntryKind
-from storage.group_state import SplitPart, decode_split, encode_split
+from storage.group_state import SplitPart, encode_split
 
 #: Limit for the unacknowledged ticks per link whose times are kept.
 _MARKS_MAX = 256
@@ -69,18 +68,11 @@ def _report_copies(state: NodeState) -> Iterator[CopyReport]:
     for number, group in state.copies.items():
         log, slots = group.log, group.slots
         copy = number, log.last_term, log.last, group.configuration.number, group.is_damaged
-        for term, index, parts in _waiting_splits(group):
+        for term, index, parts in log.waiting_splits():
             slots = SlotSet(parts[0].slots)
             for part in parts[1:]:
                 yield CopyReport(SlotSet(part.slots), part.group, term, index, *copy[3:], number)
         yield CopyReport(slots, *copy)
-
-
-def _waiting_splits(group: Group) -> Iterator[tuple[int, int, list[SplitPart]]]:
-    for entry in group.log.waiting:
-        if entry[4] == EntryKind.SPLIT:
-            _, _, _, term, index, _ = HEADER.unpack_from(entry)
-            yield term, index, decode_split(group.number, entry[HEADER_BYTES:])
 
 
 def encode_shedding(layout: Layout, group: Group) -> bytes | None:
@@ -89,10 +81,9 @@ def encode_shedding(layout: Layout, group: Group) -> bytes | None:
     The copy from which a group continues may have missed a split whose new group has a copy.
     """
     slots = group.slots
-    for _, _, parts in _waiting_splits(group):
+    for _, _, parts in group.log.waiting_splits():
         slots = SlotSet(parts[0].slots)
-    pending = [child.slots for child in layout.children(group.number) if not child.voters]
-    kept = slots & SlotSet.union([layout.partitions[group.number].slots, *pending])
+    kept = slots & layout.logged_slots(group.number)
     return None if kept == slots else encode_split([SplitPart(group.number, kept.ranges)])
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from cluster.replication.catch_up import send_probes, send_tails
@@ -10,7 +11,7 @@ from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Leaderships, Message, Replicate
-from cluster.replication.remainders import keep_shed
+from cluster.replication.remainders import apply_splits, is_map_too_old
 from cluster.replication.remote import encode_shedding
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
@@ -156,13 +157,29 @@ def note_sync(state: NodeState) -> None:
 
 def apply_commits(state: NodeState) -> None:
     """Applies the committed entries of the groups in which this node is a follower."""
-    for group, index in state.commits.items():
-        index = min(index, group.log.last)
-        if index > group.log.applied:
-            state.store.apply(group.log, index)
-            if group.log.slots is not group.slots.ranges:
-                _open_children(state, group)
-    state.commits = {}
+    commits, state.commits = state.commits, {}
+    for group, index in commits.items():
+        log = group.log
+        index = min(index, log.last)
+        if index <= log.applied:
+            continue
+        if log.split_index <= log.applied:
+            state.store.apply(log, index)
+        elif not _apply_changes(state, group, index):
+            state.commits[group] = index
+            state.stop_following(group)  # otherwise the waiting entries would have no limit
+
+
+def _apply_changes(state: NodeState, group: Group, index: int) -> bool:
+    """Applies entries that may include splits. Returns False if that must be tried again."""
+    log = group.log
+    if not is_map_too_old(state, log, index):
+        with suppress(StorageError):
+            apply_splits(state, log, index)
+    if log.slots is not group.slots.ranges:
+        _open_children(state, group)
+    group.is_split_delayed = log.applied < index
+    return not group.is_split_delayed
 
 
 def _open_children(state: NodeState, group: Group) -> None:
@@ -173,10 +190,6 @@ def _open_children(state: NodeState, group: Group) -> None:
         # Followers must learn that the split is committed before the leaders of the new groups
         # probe them.
         link.is_ack_wanted = True
-    try:
-        keep_shed(state, group.log)
-    except StorageError:
-        state.review()
     for child in state.attach_all():
         child.is_damaged = group.is_damaged
         if child.leader is not None:
@@ -205,18 +218,17 @@ def commit(state: NodeState) -> None:
             count += 2
         if not count:
             continue
-        index = ends[count - 1]
+        index, log = ends[count - 1], group.log
+        if log.applied >= group.first and log.applied >= group.configuration_index:
+            state.store.apply(log, index)
+        elif _apply_changes(state, group, index):
+            state.changed[group.number] = None
+            state.review()
+        else:
+            continue
         del ends[:count]
         if not ends:
             del state.uncommitted[group]
-        log = group.log
-        is_changing = log.applied < group.first or log.applied < group.configuration_index
-        state.store.apply(log, index)
-        if is_changing:
-            state.changed[group.number] = None
-            state.review()
-            if log.slots is not group.slots.ranges:
-                _open_children(state, group)
         for link in group.receivers:
             if not link.committed:
                 link.committed_since = state.now

@@ -174,7 +174,6 @@ class NodeState:
     def attach(self, group: Group, log: GroupLog) -> None:
         """Begins to use a copy that the store has."""
         group.use_log(log, has_copy=True)
-        log.shed.clear()  # from before the start; these records may have been reclaimed
         self.copies[group.number] = group
         self.needing.pop(group, None)
         self.changed[group.number] = None

@@ -28,6 +28,15 @@ class GroupStore(Protocol):
             StorageError: nothing was written, and the groups were not created.
         """
 
+    def shed(self, log: GroupLog, states: Mapping[int, GroupState]) -> None:
+        """Applies the log's next entry, a split, and adds groups for slots that it gives up.
+
+        No crash keeps the split without these groups.
+
+        Raises:
+            StorageError: the split was not applied, and the groups were not created.
+        """
+
     def drop(self, log: GroupLog) -> None:
         """Removes a group.
 

@@ -15,7 +15,7 @@ from attrs import evolve
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import EntryKind, KeyCounts, encode_effects, encode_entry
-from storage.errors import CorruptionError
+from storage.errors import CorruptionError, StorageError
 from storage.filenames import table_name
 from storage.group_state import GroupState, SplitPart, encode_split, key_ranges
 from storage.keys import PACK_SHORT_KEY
@@ -23,7 +23,7 @@ from storage.options import StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
 from storage.snapshots import PartitionSnapshot
 from tests.harness.crashable_files import CrashableFileSystem
-from tests.harness.failing_files import FailWhile, crash_at
+from tests.harness.failing_files import FailWhile, crash_at, fail_at
 
 SLOTS = {1: ((0, 2),), 2: ((3, 3), (5, 6)), 3: ((4, 4), (7, 7))}
 GROUPS = {number: key_ranges(slots) for number, slots in SLOTS.items()}
@@ -190,24 +190,31 @@ async def test_a_crash_leaves_one_of_both_copies(
     assert found == {False, True}
 
 
-async def test_records_that_a_split_gives_to_no_group_stay_until_they_are_released(
+async def test_a_split_gives_up_slots_only_together_with_their_new_group(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async with running(CrashableFileSystem()) as engine:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
         engine.groups.create({1: GroupState(slots=((0, 7),))})
-        log, effects = (
-            engine.groups.logs[1],
-            [(PACK_SHORT_KEY[1](3, 0, b"k"), encode_string(9, b""))],
-        )
+        log, kept = engine.groups.logs[1], {2: GroupState(slots=SLOTS[2])}
+        effects = [(PACK_SHORT_KEY[1](slot, 0, b"k"), encode_string(9, b"")) for slot in (3, 4)]
         body = encode_split([SplitPart(1, SLOTS[1])])
         engine.groups.append([log], [encode_effects(1, 1, 1, 9, effects)])
         engine.groups.append([log], [encode_entry(EntryKind.SPLIT, 1, 1, 2, 9, body)])
-        engine.groups.apply(log, 2)
-        await write(engine, Random(1), [1], 200)
+        engine.groups.apply(log, 1)
+        files.on_call = fail_at(files.calls + 1, errno.EIO)
+        with pytest.raises(StorageError):
+            engine.groups.shed(log, kept)
+        await trio.sleep(3)
         await engine.flush()
-        assert not await engine.snapshots.reclaim() and live(engine, 2)
-        log.shed.clear()
-        assert await engine.snapshots.reclaim() and not live(engine, 2)
+        assert not await engine.snapshots.reclaim()
+        async with running(files.process_clone()) as before:
+            assert before.groups.logs[1].slots == ((0, 7),)
+        engine.groups.shed(log, kept)
+        assert await engine.snapshots.reclaim()
+        async with running(files.process_clone()) as after:
+            assert [it.slots for it in after.groups.logs.values()] == [SLOTS[1], SLOTS[2]]
+            assert live(after, 2) and not live(after, 3)
 
 
 async def test_kept_records_of_a_replaced_copy_survive_any_crash(

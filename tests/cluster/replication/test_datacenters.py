@@ -146,6 +146,15 @@ def test_a_copy_that_missed_a_split_gives_up_the_slots_of_a_newer_copy(
     assert script.values(2) == [{b"k": b"2"}] * 2
 
 
+def test_a_copy_with_an_uncommitted_split_continues_as_both_partitions() -> None:
+    script = Datacenters("E")
+    script.maps.split(1)
+    assert script.run_ticks(until=lambda: bool(script.stores["E"].logs[1].waiting_splits()))
+    script.fail_over()
+    assert script.slots() == {1: "4-5", 2: "6-7"}
+    assert script.values(2) == [{b"k": b"1"}]
+
+
 def test_a_split_whose_map_was_lost_with_the_home_is_kept() -> None:
     script = Datacenters("EF")
     known = script.maps.newest.epoch
@@ -253,6 +262,44 @@ def test_the_last_voter_of_a_part_continues_when_the_parent_fails_over_to_its_ol
     script.stop("C")
     script.start("C")
     assert script.is_healed()
+    assert script.values(2) == [{b"k": b"1"}]
+
+
+def test_the_last_voter_of_a_part_keeps_it_when_a_failover_takes_other_slots_of_its_copy() -> None:
+    first = datacenter_map({"dc1": "ABCD", "dc2": "E"}, ["ABC"])
+    script = Script(maps=DatacenterMaps(first), power="many")
+
+    def run_duties() -> bool:
+        return script.maps.do_duties(reports_of(script.processes))
+
+    def move(number: int, names: str) -> None:
+        script.maps.move(number, names)
+        run_duties()
+        voters = set(names)
+        assert script.run_ticks(
+            until=lambda: set(script.maps.newest.partitions[number].voters) == voters
+        )
+
+    script.write(b"1")
+    assert script.is_healed()
+    script.stores["C"].write_committed()
+    script.stop("C")
+    for child in (2, 3):
+        script.maps.split(1)
+        assert script.run_ticks(until=lambda: not script.maps.newest.splitting())
+        script.write(b"2", key=b"new", group=child)
+    move(3, "ABD")
+    move(1, "ABD")
+    script.maps.move(1, "E")
+    assert script.run_ticks(until=lambda: run_duties() or 1 in script.stores["E"].logs)
+    for name in "ABD":
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.names, script.checkers.ignored = "CE", "ABD"
+    assert script.maps.apply(AcceptLoss(tuple("ABD"), script.maps.newest.epoch))
+    script.start("C")
+    assert script.run_ticks(until=run_duties)
+    assert script.is_healed(), script.find_difference()
     assert script.values(2) == [{b"k": b"1"}]
 
 

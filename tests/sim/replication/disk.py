@@ -23,6 +23,7 @@ from storage.entry_format import (
     KeyCounts,
     decode_effects,
     decode_payload,
+    encode_committed,
     encode_entry,
     encode_payload,
 )
@@ -84,6 +85,11 @@ class Disk:
     random: Random = attrs.field(factory=lambda: Random(1))
     kill_chance: float = 0.0
     """How often a system call of an append kills the process. The small store makes none."""
+    error_chance: float = 0.0
+    """How often an append fails although the disk has room."""
+
+    def has_error(self) -> bool:
+        return bool(self.error_chance) and self.random.random() < self.error_chance
 
     def open_store(self) -> Store:
         """Recover what a former process has left."""
@@ -135,7 +141,7 @@ class MemoryStore:
         self._records.update(effects)
 
     def scan(self, slots: Slots) -> Records:
-        return _select(self._records, slots)
+        return without_obsolete(_select(self._records, slots), self.logs)
 
     @property
     def appended_offset(self) -> int:
@@ -163,15 +169,27 @@ class MemoryStore:
     def create(self, states: Mapping[int, GroupState], replaced: Sequence[GroupLog] = ()) -> None:
         if replaced:
             self.write_committed()
-        states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
-        kind = EntryKind.CREATED
         entries = [encode_entry(EntryKind.DROPPED, log.group, 0, 0, 0, b"") for log in replaced]
-        entries += [encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()]
-        self._write(entries)
+        created = self._write_created(states, entries)
         for log in replaced:
             self._groups.remove(log, self.appended_offset)
-        for number, state in states.items():
-            self._groups.add(GroupLog(number, state), self.appended_offset)
+        for log in created:
+            self._groups.add(log, self.appended_offset)
+
+    def shed(self, log: GroupLog, states: Mapping[int, GroupState]) -> None:
+        created = self._write_created(states, [encode_committed({log.group: log.applied + 1})])
+        self.apply(log, log.applied + 1)
+        for new in created:
+            self._groups.add(new, self.appended_offset)
+
+    def _write_created(
+        self, states: Mapping[int, GroupState], before: list[bytes]
+    ) -> list[GroupLog]:
+        states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
+        kind = EntryKind.CREATED
+        entries = [encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()]
+        self._write(before + entries)
+        return [GroupLog(number, state) for number, state in states.items()]
 
     def drop(self, log: GroupLog) -> None:
         self._write([encode_entry(EntryKind.DROPPED, log.group, 0, 0, 0, b"")])
@@ -185,6 +203,8 @@ class MemoryStore:
     def _write(self, entries: list[bytes]) -> None:
         if self.disk.is_full:
             raise DiskFullError("the disk is full")
+        if self.disk.has_error():
+            raise WriteRefusedError("the append has failed")
         if self._is_split_unwritten:
             self.write_committed()
         self.disk.records.append(entries)
@@ -200,7 +220,7 @@ class MemoryStore:
             if entry[4] == EntryKind.EFFECTS:
                 self._records.update(decode_effects(entry))
         self._groups.note_applied(log)
-        if log.children or log.shed:
+        if log.children:
             self._groups.add_children(log, self.appended_offset + 1)
             self._is_split_unwritten = True
 
@@ -220,7 +240,8 @@ class MemoryStore:
         if (old.offset, old.slots) != (log.offset, log.slots) or is_too_old:
             self._flush()
         disk.synced = len(disk.records)
-        return decode_state(disk.manifest[name]), _select(disk.table, log.slots)
+        records = without_obsolete(_select(disk.table, log.slots), self.logs)
+        return decode_state(disk.manifest[name]), records
 
     def install(self, snapshots: Mapping[int, Snapshot], plan: Install) -> None:
         if self.disk.is_full:
@@ -233,7 +254,7 @@ class MemoryStore:
             if plan.keeps_log:
                 self._repair(self.logs[number], state.applied, dict(records))
                 return
-            for key in self.scan(state.slots):
+            for key in _select(self._records, state.slots):
                 del self._records[key]
             self._records.update(records)
             log = GroupLog(number, replace(state, offset=self.appended_offset))
@@ -272,6 +293,16 @@ class MemoryStore:
                 size += len(entry)
                 wanted[group] = index + 1
         return entries
+
+
+def without_obsolete(records: Records, logs: Mapping[int, GroupLog]) -> Records:
+    """Leaves out what a partition had in these slots before they were emptied."""
+    ids = {slot: log.counts.keyspace for log in logs.values() for slot in SlotSet(log.slots)}
+    return {
+        key: record
+        for key, record in records.items()
+        if ids.get(int.from_bytes(key[:2])) == int.from_bytes(key[2:6])
+    }
 
 
 def _select(records: Records, slots: Slots) -> Records:

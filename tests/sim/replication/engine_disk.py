@@ -17,12 +17,12 @@ from cluster.replication.installs import Install
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import KeyCounts, decode_header
-from storage.errors import DiskFullError, WriteRefusedError
+from storage.errors import DiskFullError, StorageError, WriteRefusedError
 from storage.group_log import GroupLog
 from storage.group_state import Slots, key_ranges
 from storage.options import StorageOptions
 from tests.harness.crashable_files import MODES, CrashableFileSystem
-from tests.sim.replication.disk import Disk, Killed, Records, Snapshot
+from tests.sim.replication.disk import Disk, Killed, Records, Snapshot, without_obsolete
 
 Result = TypeVar("Result")
 OPTIONS = StorageOptions(
@@ -59,8 +59,10 @@ class EngineDisk(Disk):
         """Fail or kill in the middle of a system call."""
         if self.is_appending and self.random.random() < self.kill_chance:
             raise Killed
-        if self.is_full and operation == "append" and name.startswith("segment"):
-            raise OSError(errno.ENOSPC, strerror(errno.ENOSPC), name)
+        is_logging = operation == "append" and name.startswith("segment")
+        if is_logging and (self.is_full or self.has_error()):
+            code = errno.ENOSPC if self.is_full else errno.EIO
+            raise OSError(code, strerror(code), name)
 
     def has(self, group: int, index: int, term: int) -> bool:
         return self.offsets.get((group, index, term), self.synced + 1) <= self.synced
@@ -87,11 +89,13 @@ class EngineStore:
         self.sync_offset: int | None = None
         self.get = self.engine.store.get
         self.create = self.engine.groups.create
+        self.shed = self.engine.groups.shed
         self.drop = self.engine.groups.drop
 
     def scan(self, slots: Slots) -> Records:
         scan = self.engine.store.scan
-        return dict(pair for part in key_ranges(slots) for pair in scan(part.start, part.end))
+        records = dict(pair for part in key_ranges(slots) for pair in scan(part.start, part.end))
+        return without_obsolete(records, self.logs)
 
     @property
     def appended_offset(self) -> int:
@@ -182,11 +186,14 @@ class EngineStore:
         """Run something that may wait for a flush."""
         if self.disk.is_full or self.engine.refusal is not None:
             raise DiskFullError("the disk is full")
-        results: list[Result] = []
+        results: list[Result | StorageError | OSError] = []
         done = trio.Event()
 
         async def keep_result() -> None:
-            results.append(await work())
+            try:
+                results.append(await work())
+            except (StorageError, OSError) as error:
+                results.append(error)
             done.set()
 
         async def run() -> None:
@@ -198,4 +205,6 @@ class EngineStore:
                     await self.engine.background_step()
 
         self._run(run)
+        if isinstance(results[0], Exception):
+            raise WriteRefusedError(str(results[0])) from results[0]
         return results[0]
