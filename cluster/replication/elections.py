@@ -23,6 +23,9 @@ from cluster.replication.state import NodeState
 from cluster.slots import SLOT_COUNT
 from storage.errors import CorruptionError
 
+#: Terms have 31 bits, which is enough for 30,000 jumps.
+_TERMS_SKIPPED_MIN = 1 << 14
+
 
 def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> None:
     """Starts an election. A leadership transfer skips the pre-vote."""
@@ -54,12 +57,25 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
 
 
 def _stand(state: NodeState, group: Group, *, is_hand_over: bool) -> None:
-    state.step_down(group, group.term + 1)
+    state.step_down(group, _next_term(state, group))
     _wait_for_votes(state, group)
     group.role, group.vote = Role.CANDIDATE, state.name
     _ask(state, group, group.term, is_hand_over=is_hand_over)
     vote = Vote(group.number, group.term, False, group.is_recovering)
     state.send_after_save(None, vote)
+
+
+def _next_term(state: NodeState, group: Group) -> int:
+    """Returns the term of a campaign.
+
+    A lost majority may have had terms that no remaining voter knows. A former voter may still have
+    entries of such a term, and would take new ones with the same term and index for equal. So the
+    group skips many terms. The number is random, because it may have missed an earlier jump, too.
+    """
+    distant = group.log.last_term + _TERMS_SKIPPED_MIN
+    if group.quorum.has_lost_majority and group.term < distant:
+        return distant + state.random.randrange(3 * _TERMS_SKIPPED_MIN)
+    return group.term + 1
 
 
 def _wait_for_votes(state: NodeState, group: Group) -> None:

@@ -216,6 +216,33 @@ def test_the_last_voter_continues_although_it_missed_a_move() -> None:
     assert script.values() == [{b"k": b"1"}] * 3
 
 
+def test_the_last_voter_uses_no_term_that_it_has_missed() -> None:
+    """D has entries of that term, and would take those of C with the same indexes for equal."""
+    script = written("ACD", spare="B")
+    script.stop("C")
+    script.stop("A")
+    script.start("A")
+    script.write(b"2")
+    work = script.work
+    script.work = lambda process: None if process.name == "D" else work(process)
+    script.maps.move(1, "ABC")
+    assert script.run_ticks(until=lambda: "B" in script.maps.newest.partitions[1].voters)
+    script.stores["D"].write_committed()
+    for name in "ABD":
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.ignored, script.work = "AB", work
+    script.maps.change(removed=("A", "B"))
+    script.maps.move(1, "C")
+    script.start("C")
+    for _ in range(10):
+        script.write(b"3", key=b"new")
+    script.maps.move(1, "CD")
+    script.disks["D"].epoch = script.maps.newest.epoch
+    script.start("D")
+    assert script.is_healed(), script.find_difference()
+
+
 def test_an_old_voter_does_not_go_on_alone_after_the_others_have_left() -> None:
     script = written(spare="DE")
     script.stop("C")
