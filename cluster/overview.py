@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from cluster.identity import NodeId
 from cluster.metadata.failover import awaited_members
+from cluster.metadata.loss import describe_few_voters
 from cluster.metadata.partition_changes import is_changing_home
 from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.placement.planning import awaited_nodes, new_voters
@@ -191,7 +192,9 @@ class Overview:
                     f"datacenter {it.name} has {it.in_sync} of {it.copies} copies in sync, and "
                     f"none of {it.partitions_behind} partitions"
                 )
-        if 0 < wanted < min(current.replicas, len(storing)) and not current.copies:
+        if current.copies and 0 < wanted < current.replicas:
+            reasons.append(describe_few_voters(current, current.home_datacenter, wanted))
+        elif 0 < wanted < min(current.replicas, len(storing)):
             reasons.append(
                 f"keys have only {wanted} of {current.replicas} copies, because only the nodes in "
                 f"datacenter {current.home_datacenter} hold data. Add nodes with this `datacenter`"

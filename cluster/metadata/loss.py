@@ -107,7 +107,23 @@ def describe_loss(
             f"{at_risk} of {total} partitions continue from a minority of their copies. Writes "
             "that had not reached these copies are lost."
         )
-    return lines or ["Every partition has enough copies on other nodes, so no key is lost."]
+    lines = lines or ["Every partition has enough copies on other nodes, so no key is lost."]
+    left = sum(
+        member.is_storage and member.datacenter == home and node not in nodes
+        for node, member in current.members.items()
+    )
+    if current.copies and 0 < left < current.replicas:
+        lines.append(f"Afterwards, {describe_few_voters(current, home, left)}.")
+    return lines
+
+
+def describe_few_voters(current: ClusterMap, home: str, count: int) -> str:
+    """Returns the warning for a home with too few nodes. No write waits for remote copies."""
+    risk = "The failure of one machine can lose acknowledged writes. " if count == 1 else ""
+    return (
+        f"partitions have only {count} of {current.replicas} voters, because datacenter {home} "
+        f"has too few nodes. {risk}Add nodes there, or switch over to a larger datacenter"
+    )
 
 
 def _find_switching(

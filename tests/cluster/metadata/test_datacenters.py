@@ -67,7 +67,7 @@ def test_what_cannot_work_is_refused(copied: ClusterMap) -> None:
 def test_a_switchover_keeps_the_former_home_as_copies(copied: ClusterMap) -> None:
     switching = run(copied, commands.SetHome("dc2"))
     assert "change of the home" in refusal(switching, commands.CancelMove(0))
-    assert "switching over" in describe_loss(switching, OTHERS[:2])[-1]
+    assert "switching over" in describe_loss(switching, OTHERS[:2])[0]
     assert "128 of 128 partitions have lost all voters" in describe_loss(switching, OTHERS)[1]
     assert not run(switching, commands.SetHome("dc1")).has_moves
     switched = finish_moves(switching)

@@ -5,8 +5,12 @@ from __future__ import annotations
 from itertools import repeat
 
 import pytest
+from msgspec.structs import replace
 
-from cluster.metadata.commands import AcceptLoss, AcceptLossOfSlots, SetHome
+from cluster.metadata.commands import AcceptLoss, AcceptLossOfSlots, AddMember, SetHome
+from cluster.metadata.loss import describe_loss
+from cluster.overview import Overview
+from cluster.placement.planning import make_cluster_plan
 from cluster.replication.quorum_waits import WITH_REMOTE
 from cluster.replication.remote import extend_report
 from cluster.reports import NodeReport
@@ -431,3 +435,37 @@ def test_the_loss_of_some_targets_of_a_switchover_keeps_each_write_that_another_
     assert script.maps.apply(AcceptLoss(tuple(lost), script.maps.newest.epoch))
     assert script.is_healed()
     assert script.values() == [{b"k": b"2"}] * (3 - len(lost))
+
+
+@pytest.mark.parametrize("remedy", ["switch back", "add nodes"])
+def test_a_switchover_to_a_single_voter_is_announced_and_shown_until_it_is_repaired(
+    remedy: str,
+) -> None:
+    script = Datacenters("EFG")
+    maps = script.maps
+
+    def warnings() -> list[str]:
+        return Overview(maps.newest, maps.newest.members, reports_of(script.processes)).degraded()
+
+    assert maps.apply(SetHome("dc2"))
+    for name in "EF":
+        script.stop(name)
+    script.names, script.checkers.ignored = "ABCG", "EF"
+    assert "only 1 of 3 voters" in describe_loss(maps.newest, "EF")[-1]
+    assert maps.apply(AcceptLoss(tuple("EF"), maps.newest.epoch))
+    assert script.is_healed() and maps.newest.partitions[1].voters == ("G",)
+    script.write(b"2")
+    (warning,) = warnings()
+    assert "only 1 of 3 voters" in warning and "datacenter dc2" in warning
+    if remedy == "switch back":
+        assert maps.apply(SetHome("dc1"))
+    else:
+        for name in "HI":
+            assert maps.apply(AddMember(replace(maps.newest.members["G"], node=name)))
+            script.disks[name], script.clock_rates[name] = Disk(epoch=maps.newest.epoch), 1.0
+            script.names += name
+            script.start(name)
+        assert maps.apply(make_cluster_plan(maps.newest, maps.newest.members).command)
+    assert script.run_ticks(until=lambda: not (script.run_duties() or script.find_difference()))
+    assert script.values() == [{b"k": b"2"}] * 3
+    assert not warnings()
