@@ -10,6 +10,7 @@ import pytest
 from tests.harness.effort import effort
 from tests.sim.replication import idle
 from tests.sim.replication.datacenters import DatacenterWorld
+from tests.sim.replication.missed_splits import MissedSplitWorld
 from tests.sim.replication.planted_bugs import BUGS, planted
 from tests.sim.replication.simulation import run_seed
 from tests.sim.replication.world import World
@@ -30,13 +31,16 @@ KNOWN_SEEDS = {
     "count_self_as_voter": 33,
     "vote_with_floor": 22,
     "separate_slots": 19,
+    "pause_for_split": 5,
+    "remainder_at_installation": 18,
+    "remainder_before_split": 104,
     "remote_copies_do_not_count": 3,
     "remote_wait": 2,
     "remote_longest_log": 2,
     "remote_frozen_copies": 23,
     "remote_whole_copies": 16,
     "remote_consent": 13,
-    "remote_taken_back": 22,
+    "remote_taken_back": 26,
 }
 
 
@@ -44,8 +48,10 @@ KNOWN_SEEDS = {
 @pytest.mark.parametrize("first", range(0, effort(50, 1000), 50))
 def test_histories(first: int) -> None:
     """No acknowledged write is lost, reads never go back, replicas become equal."""
-    for seed in range(first, first + 50):
-        assert not run_seed(seed)["undecided"]
+    histories = [run_seed(seed) for seed in range(first, first + 50)]
+    assert not any(counts["undecided"] for counts in histories)
+    assert sum(counts["missed splits"] > 0 for counts in histories) >= 2
+    assert sum(counts["histories with remainders"] for counts in histories) >= 2
 
 
 @pytest.mark.slow
@@ -73,7 +79,8 @@ def test_a_seed_fixes_the_history() -> None:
 def test_planted_bugs_are_found(name: str) -> None:
     """Each rule is necessary, and the simulator shows it within a fixed number of histories."""
     started = time.process_time()
-    kind = DatacenterWorld if name.startswith("remote") else World
+    kinds = {"remote": DatacenterWorld, "remainder": MissedSplitWorld}
+    kind = kinds.get(name.partition("_")[0], World)
     with planted(name):
         for seed in (effort(KNOWN_SEEDS.get(name, 0), 0), *range(BUGS[name].seeds)):
             try:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+import trio
 from trio.abc import Clock
 
+from cluster.replication import installs
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import joined
 from tests.meridian_resp.routing.test_disk_space import MANY, fill, follow, save
@@ -12,7 +14,7 @@ from tests.meridian_resp.routing.test_disk_space import MANY, fill, follow, save
 
 @pytest.mark.parametrize("is_loss_accepted", [False, True])
 async def test_a_remainder_answers_only_at_one_until_a_loss_is_accepted(
-    is_loss_accepted: bool, autojump_clock: Clock
+    is_loss_accepted: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with joined(4, replication_backlog_mb=0) as servers:
         maps, key = await fill(servers), MANY[0]
@@ -37,8 +39,13 @@ async def test_a_remainder_answers_only_at_one_until_a_loss_is_accepted(
             for number in maps.newest.partitions:
                 maps.move(number, map(node_id, (3, 1)))
         else:
-            for number in (2, 4):
-                await servers.start(number)
+            with monkeypatch.context() as patch:
+                patch.setattr(installs, "has_room", lambda *_: False)
+                for number in (2, 4):
+                    await servers.start(number)
+                await trio.sleep(5)
+                assert servers[3].serving.replicas.core.groups[part].log.last_term == 0
+                assert await servers.ask(3, f"CONSISTENCY ONE EXISTS {key}") == 0  # forwarded
         await follow(servers, maps)
         for level in ("ONE", "QUORUM"):
             assert await servers.ask(3, f"CONSISTENCY {level} EXISTS {key}") == is_loss_accepted

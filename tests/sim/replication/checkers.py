@@ -101,13 +101,14 @@ class Checkers:
                     )
             if group.first and log.start < group.configuration_index <= log.applied:
                 self._see_configuration(log, group.configuration_index, group.quorum)
-            if self._is_committed_kept:
+            if self._is_committed_kept and log.last_term:  # a remainder has term 0
                 self._see_applied(process.name, number, log.applied, log.term_at(log.applied))
 
     def _see_configuration(self, log: GroupLog, index: int, quorum: Quorum) -> None:
         """A majority has fsynced a configuration when it is committed."""
         entry = log.group, index, log.term_at(index)
-        if entry not in self._configurations:
+        has_lost = any(name in self.ignored for name in quorum_of(log).voters)
+        if entry not in self._configurations and not has_lost:
             self._configurations.add(entry)
             has = {name: disk.has(*entry) for name, disk in self._disks.items()}
             has |= {n: True for n, other in self.logs(log.group).items() if other.start >= index}

@@ -18,6 +18,7 @@ class Clients:
     def __init__(
         self, groups: Sequence[int], count: int, random: Random, prefix: bytes = b""
     ) -> None:
+        self.prefix = prefix
         self._random = random
         self._workload = Workload(list(groups), random, prefix)
         self._clients: dict[int, Request | None] = dict.fromkeys(range(count))

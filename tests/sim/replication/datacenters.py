@@ -184,7 +184,7 @@ class DatacenterWorld(World):
             self.mixture, self.is_healing = mixture, False
             self.slots = SlotSet.union(p.slots for p in self.maps.newest.partitions.values())
         if self.loses:
-            self._run_steps(self.random.randint(0, self.mixture.steps))
+            self.run_steps(self.random.randint(0, self.mixture.steps))
             name = self.random.choice([self.maps.newest.home_datacenter] * 5 + list(self.nodes))
             if self.prelude == "split":
                 self._miss_split()
@@ -192,15 +192,6 @@ class DatacenterWorld(World):
                 name = self._take_back_switchover()
             self._lose_datacenter(name)
         super().run()
-
-    def _run_steps(self, count: int) -> None:
-        for _ in range(count):
-            self.step()
-
-    def _run_until(self, is_done: Callable[[], bool], seconds: float) -> None:
-        end = self.now + seconds
-        while self.now < end and not is_done():
-            self.step()
 
     def _is_led_from(self, names: str) -> bool:
         cores = [process.core for name, process in self.processes.items() if name in names]
@@ -312,17 +303,17 @@ class DatacenterWorld(World):
         self._hold(pairs, 1e9)
         for _ in range(random.choice((1, 1, 2))):
             self.split()
-            self._run_until(lambda: not self.maps.newest.splitting(), 1)
+            self.run_until(lambda: not self.maps.newest.splitting(), 1)
             for _ in range(random.choice((0, 0, 4))):
                 self.move()
-                self._run_steps(60)
+                self.run_steps(60)
         for name in home:
             self.trim(name, "")
         for pair in pairs:
             self.reset(*pair)
             self.stalled[pair] = self.now + random.choice((0, 0, 0.1))
         made = self.counts["snapshots made"] + random.randint(0, 3)
-        self._run_until(lambda: self.counts["snapshots made"] >= made, 0.5)
+        self.run_until(lambda: self.counts["snapshots made"] >= made, 0.5)
 
     def _take_back_switchover(self) -> str:
         """Takes a switchover back before the map has its voters. Returns its target."""
@@ -334,12 +325,12 @@ class DatacenterWorld(World):
             self.mixture = attrs.evolve(self.mixture, crashes=0.0, ambushes=0.0)
             for disk in self.disks.values():
                 disk.is_full = False
-            self._run_until(lambda: not self.maps.newest.has_moves, 1)
+            self.run_until(lambda: not self.maps.newest.has_moves, 1)
         self.switch_over()
         target = self.maps.newest.home_datacenter
         if self.counts["switchovers"] > switchovers:
             self.maps.is_deaf = True
-            self._run_until(
+            self.run_until(
                 lambda: self._is_led_from(self.nodes[target]), random.choice((0.1, 1, 1))
             )
             self.maps.is_deaf, self.late = False, self.nodes[target]
@@ -348,7 +339,7 @@ class DatacenterWorld(World):
             self.switch_over()
             for name in self.nodes[target]:  # their terms rise
                 self.hand_over(name, "")
-                self._run_steps(40)
+                self.run_steps(40)
             self.late = "".join(_sample(random, home, random.choice((0, 2, 2, 2))))
         return target
 
@@ -356,21 +347,21 @@ class DatacenterWorld(World):
         """Declares a datacenter lost, and runs until its nodes have stopped."""
         random, lost = self.random, self.nodes[name]
         self.shown_empty = slots_left_empty(self.maps.newest, lost, reports_of(self.processes))
-        self._run_steps(random.choice((0, 20, 100)) * (not self.late))  # the command takes time
+        self.run_steps(random.choice((0, 20, 100)) * (not self.late))  # the command takes time
         self.lost = lost
         if random.random() < (0.1 if self.late else 0.5):
             self._remove_lost()
-            self._run_steps(random.choice((0, 100)))
+            self.run_steps(random.choice((0, 100)))
         self.log(f"the loss of {name} is accepted")
         if not failover_of(self.maps, lost, self.shown_empty):
             self._forget_lost()
             self.counts["failovers"] += 1
-        self._run_steps(200)
+        self.run_steps(200)
         if self.late:  # the link returns before these nodes have the map
             answers = self.counts["answers"]
-            self._run_until(lambda: self.counts["answers"] > answers + 5, 1)
+            self.run_until(lambda: self.counts["answers"] > answers + 5, 1)
             self.stalled.clear()
-            self._run_steps(300)
+            self.run_steps(300)
             self.late = ""
         self._remove_lost()
 

@@ -167,8 +167,6 @@ class MemoryStore:
                 self.request_sync()
 
     def create(self, states: Mapping[int, GroupState], replaced: Sequence[GroupLog] = ()) -> None:
-        if replaced:
-            self.write_committed()
         entries = [encode_entry(EntryKind.DROPPED, log.group, 0, 0, 0, b"") for log in replaced]
         created = self._write_created(states, entries)
         for log in replaced:
@@ -188,6 +186,7 @@ class MemoryStore:
         states = {n: replace(state, offset=self.appended_offset) for n, state in states.items()}
         kind = EntryKind.CREATED
         entries = [encode_entry(kind, n, 0, 0, 0, encode_state(s)) for n, s in states.items()]
+        self.write_committed()  # the engine has the positions in the same record
         self._write(before + entries)
         return [GroupLog(number, state) for number, state in states.items()]
 

@@ -37,7 +37,9 @@ from cluster.reports import CopyReport
 from cluster.slots import SlotSet
 from storage.entry_format import EntryKind
 from storage.errors import StorageError
+from storage.group_log import GroupLog
 from storage.group_state import GroupState
+from tests.sim.replication.disk import MemoryStore
 from tests.sim.replication.server import Cache, Process
 from tests.sim.replication.world import World
 
@@ -370,6 +372,36 @@ def separate_slots() -> Iterable[Patcher]:
     yield patch.object(installs, "has_room", lambda *_: True)
     yield patch.object(installs, "_overlapping", lambda *_: [])
     yield patch.object(installs, "_choose", only_own)
+
+
+# Rules whose names begin with `remainder` need a `MissedSplitWorld`.
+
+
+@rule("snapshots leave the records of the other parts as remainders", seeds=300, loses=False)
+def remainder_at_installation() -> Iterable[Patcher]:
+    begin = installs.begin_install
+
+    def without_remainders(state: NodeState, *arguments: object) -> installs.Install | None:
+        install = begin(state, *arguments)
+        for number in install.remainders if install else ():
+            del state.installing[number]
+        return install and attrs.evolve(install, remainders={})
+
+    yield patch.object(installs, "begin_install", without_remainders)
+
+
+@rule("a dropped copy leaves remainders", seeds=300, loses=True)
+def remainder_at_drop() -> Iterable[Patcher]:
+    yield patch.object(copies, "find_remainders", lambda *_: {})
+
+
+@rule("a split gives up slots only together with their remainders", seeds=1000, loses=True)
+def remainder_before_split() -> Iterable[Patcher]:
+    def apply_first(self: MemoryStore, log: GroupLog, states: Mapping[int, GroupState]) -> None:
+        self.apply(log, log.applied + 1)
+        self.create(states)
+
+    yield patch.object(MemoryStore, "shed", apply_first)
 
 
 # Several datacenters. Rules whose names begin with `remote` need a `DatacenterWorld`.

@@ -12,7 +12,11 @@ from collections.abc import Callable, Sequence
 from tests.sim.replication.datacenters import DatacenterWorld
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
+from tests.sim.replication.missed_splits import MissedSplitWorld
 from tests.sim.replication.world import World
+
+#: One of so many histories has voters that miss splits.
+MISSED_SPLITS_EVERY = 3
 
 
 def run_seed(
@@ -30,8 +34,10 @@ def run_seed(
     Raises:
         AssertionError: a promise was broken; the message says how to replay it.
     """
-    kind = DatacenterWorld if has_datacenters else World
-    world = kind(seed, trace=trace, make_disk=EngineDisk if has_engine else Disk)
+    kind, changes = DatacenterWorld if has_datacenters else World, {}
+    if seed % MISSED_SPLITS_EVERY == 1:
+        kind, changes = MissedSplitWorld, {"has_datacenters": has_datacenters}
+    world = kind(seed, changes=changes, trace=trace, make_disk=EngineDisk if has_engine else Disk)
     try:
         world.run()
     except AssertionError as error:

@@ -78,6 +78,8 @@ class World:
         self.paused: dict[str, float] = {}
         self.refusing: set[str] = set()
         """Machines on which no process listens, as their peers notice at once."""
+        self.absent: set[str] = set()
+        """Stopped nodes that do not start again by themselves."""
         self.is_healing = False
         drawn = self.mixture
         self.faults = self._list_faults(drawn)
@@ -171,20 +173,29 @@ class World:
         Raises:
             AssertionError: something is wrong.
         """
-        for _ in range(self.mixture.steps):
-            self.step()
+        self.run_steps(self.mixture.steps)
         self.heal()
         self.clients.read_all(self.read, self.now)
         operations, undecided = self.clients.check()
         self.counts["commands"] += operations
         self.counts["undecided"] += undecided
 
+    def run_steps(self, count: int) -> None:
+        for _ in range(count):
+            self.step()
+
+    def run_until(self, is_done: Callable[[], bool], seconds: float) -> None:
+        end = self.now + seconds
+        while self.now < end and not is_done():
+            self.step()
+
     def step(self) -> None:
         chance, mixture = self.random.random, self.mixture
         if not self.is_healing:
             self.strike()
-        if len(self.processes) < len(self.names) and chance() < (0.5 if self.is_healing else 0.1):
-            self.start(self.random.choice([n for n in self.names if n not in self.processes]))
+        stopped = [n for n in self.names if n not in self.processes and n not in self.absent]
+        if stopped and chance() < (0.5 if self.is_healing else 0.1):
+            self.start(self.random.choice(stopped))
         if chance() < 0.3:
             self.connect_all()
             self.clients.lose_patience(self.now - 80 * mixture.step_s)
