@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import errno
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from itertools import count
 from random import Random
 
 import pytest
@@ -22,7 +23,7 @@ from storage.keys import PACK_SHORT_KEY
 from storage.options import StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
 from storage.snapshots import PartitionSnapshot
-from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.crashable_files import MODES, CrashableFileSystem
 from tests.harness.failing_files import FailWhile, crash_at, fail_at
 
 SLOTS = {1: ((0, 2),), 2: ((3, 3), (5, 6)), 3: ((4, 4), (7, 7))}
@@ -215,6 +216,59 @@ async def test_a_split_gives_up_slots_only_together_with_their_new_group(
         async with running(files.process_clone()) as after:
             assert [it.slots for it in after.groups.logs.values()] == [SLOTS[1], SLOTS[2]]
             assert live(after, 2) and not live(after, 3)
+
+
+async def shed_with_failed_call(
+    number: int, autojump_clock: trio.testing.MockClock
+) -> tuple[bool, list[CrashableFileSystem]]:
+    """Gives up slots, fsyncs, flushes and reclaims, while one system call fails.
+
+    Returns:
+        Whether there were so many calls, and the files after a crash at each later call.
+    """
+    files, clones = CrashableFileSystem(), []
+    async with running(files) as engine:
+        engine.groups.create({1: GroupState(slots=((0, 7),))})
+        log, body = engine.groups.logs[1], encode_split([SplitPart(1, SLOTS[1])])
+        effects = [(PACK_SHORT_KEY[1](3, 0, b"k"), encode_string(9, b""))]
+        engine.groups.append([log], [encode_effects(1, 1, 1, 9, effects)])
+        engine.groups.append([log], [encode_entry(EntryKind.SPLIT, 1, 1, 2, 9, body)])
+        engine.groups.apply(log, 1)
+        engine.groups.mark()
+        await engine.sync()
+        failing = files.calls + number
+
+        def fail(call: int, operation: str, name: str) -> None:
+            if call == failing:
+                raise OSError(errno.EIO, "failed", name)
+            if failing < call <= failing + 12:
+                mode = MODES[call % len(MODES)]
+                clones.extend((files.process_clone(), files.crash_clone(Random(call), mode)))
+
+        files.on_call = fail
+        while True:
+            with suppress(StorageError, OSError):
+                if log.applied == 1:
+                    engine.groups.shed(log, {2: GroupState(slots=SLOTS[2])})
+                await engine.sync()
+                await engine.flush()
+                await engine.snapshots.reclaim()
+                return files.calls >= failing, [*clones, files.process_clone()]
+            await trio.sleep(3)
+
+
+async def test_no_failed_sync_and_no_crash_separates_a_split_from_its_new_group(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    for number in count(1):
+        has_failed, clones = await shed_with_failed_call(number, autojump_clock)
+        for clone in clones:
+            async with running(clone) as found:
+                slots = [log.slots for log in found.groups.logs.values()]
+                assert slots in ([((0, 7),)], [SLOTS[1], SLOTS[2]]) and live(found, 2), number
+        if not has_failed:
+            break
+    assert number > 10
 
 
 async def test_kept_records_of_a_replaced_copy_survive_any_crash(
