@@ -23,8 +23,10 @@ from cluster.replication.state import NodeState
 from cluster.slots import SLOT_COUNT
 from storage.errors import CorruptionError
 
-#: Terms have 31 bits, which is enough for 30,000 jumps.
 _TERMS_SKIPPED_MIN = 1 << 14
+#: Terms have 31 bits, and a larger one makes the manifest unreadable. A group skips terms in each
+#: election until it has changed its voters, so the jumps end here, after 16,000 or more.
+_JUMPS_END = 1 << 30
 
 
 def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> None:
@@ -73,7 +75,7 @@ def _next_term(state: NodeState, group: Group) -> int:
     group skips many terms. The number is random, because it may have missed an earlier jump, too.
     """
     distant = group.log.last_term + _TERMS_SKIPPED_MIN
-    if group.quorum.has_lost_majority and group.term < distant:
+    if group.quorum.has_lost_majority and group.term < distant < _JUMPS_END:
         return distant + state.random.randrange(3 * _TERMS_SKIPPED_MIN)
     return group.term + 1
 

@@ -470,8 +470,8 @@ class Replicator:
             state.timers_at = min(now + pause_s, state.review_at)
             self._routine_at = now + state.options.keepalive_s
             failed += waits.expire(state)
-        # From here on, no replica stops following, so the acknowledgements and `in_sync` reports
-        # built below are still true when they are sent.
+        # From here on, only a delayed split makes a replica stop following. Its `out_of_sync` is
+        # read first, and the leader then ignores an `in_sync` in the same message.
         sender.note_sync(state)
         if state.commits and not state.is_apply_paused:
             sender.apply_commits(state)

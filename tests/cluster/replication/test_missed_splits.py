@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from cluster.replication import installs, sender
+from cluster.replication import elections, installs, sender
 from cluster.slots import SlotSet
 from tests.harness.crashable_files import MODES
 from tests.harness.failing_files import fail_at
@@ -262,3 +262,17 @@ def test_a_follower_with_an_old_map_keeps_the_slots_that_its_leader_gives_up() -
     script.work = work
     assert script.is_healed(), script.find_difference()
     assert script.values(2) == [{b"old": b"1"}]
+
+
+def test_repeated_elections_without_a_majority_leave_enough_terms() -> None:
+    """Each leader appends its first entry, and is deposed before it can change the voters."""
+    script = Script()
+    assert script.is_healed()
+    accept_loss(script, "AB", "C")
+    group = script.group("C")
+    assert script.run_ticks(until=lambda: group.quorum.has_lost_majority)
+    for _ in range(100_000):
+        group.term = group.log.last_term = elections._next_term(
+            script.processes["C"].core.state, group
+        )
+    assert 1 << 14 < group.term < 3 << 29
