@@ -107,6 +107,7 @@ bench: $(STAMP) system-packages ## compare with redis-server; options in ARGS=".
 simulate: $(STAMP) ## simulate clusters under faults, SEEDS=100 histories
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --engine
+	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --datacenters
 	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS) --mixed
 	$(BIN)/python -m tests.sim.search_simulation --count $(SEEDS)

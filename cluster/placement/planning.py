@@ -16,7 +16,7 @@ from attrs import frozen
 from cluster.identity import NodeId
 from cluster.membership.events import MemberView
 from cluster.metadata.commands import PlanMoves, PlannedChange, ReplaceMember
-from cluster.metadata.partition_changes import halve, splittable, started
+from cluster.metadata.partition_changes import halve, is_changing_home, splittable, started
 from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
     ClusterMap,
@@ -160,12 +160,28 @@ def moves_to_start(
         wanted = voters_wanted(partition.planned, current.home_datacenter)
         if set(wanted) != set(partition.voters) and awaited_nodes(current, partition, live):
             continue
+        if _awaits_switchover(current, partition, live):
+            continue
         if current.is_moving(partition) or not new_voters(current, partition):
             numbers.append(partition.number)
         elif room > 0:
             numbers.append(partition.number)
             room -= 1
     return tuple(numbers)
+
+
+def _awaits_switchover(
+    current: ClusterMap, partition: MapPartition, live: Collection[NodeId]
+) -> bool:
+    """Whether a move would drop copies in the new home before their replacements are in sync.
+
+    Until they vote, only their placement keeps them. But a switchover to a node that is down
+    cannot finish without the move.
+    """
+    home = current.home_datacenter
+    placed = partition.replicas(home)
+    is_dropping = not set(placed) <= set(replicas_in(partition.planned, home))
+    return is_dropping and is_changing_home(current, partition) and all(n in live for n in placed)
 
 
 def new_voters(current: ClusterMap, partition: MapPartition) -> list[NodeId]:

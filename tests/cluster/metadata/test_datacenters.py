@@ -7,15 +7,16 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata import commands
 from cluster.metadata.failover import choose_sources
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.loss import describe_loss
-from cluster.metadata.values import ClusterMap
+from cluster.metadata.values import ClusterMap, MapMember
 from cluster.metadata.views import SlotView
 from cluster.metadata.voters import eligible_members
 from cluster.overview import Overview
-from cluster.placement.planning import make_cluster_plan
+from cluster.placement.planning import make_cluster_plan, moves_to_start
 from cluster.reports import CopiesReport, CopyReport
 from cluster.slots import SlotSet
 from tests.cluster.metadata.maps import (
@@ -30,6 +31,10 @@ from tests.cluster.metadata.maps import (
 )
 
 HOME, OTHERS = tuple(map(node_id, range(4))), tuple(map(node_id, range(4, 7)))
+
+
+def capable(number: int, datacenter: str = "dc1", roles: Role = ALL_ROLES) -> MapMember:
+    return replace(member(number, datacenter, roles=roles), protocol_max=6)
 
 
 def first_map(protocol: int = 6) -> ClusterMap:
@@ -75,6 +80,21 @@ def test_a_switchover_keeps_the_former_home_as_copies(copied: ClusterMap) -> Non
     for number, partition in switched.partitions.items():
         assert set(partition.voters) == set(OTHERS)
         assert switched.remote_of(partition.placements) == copied.partitions[number].voters
+
+
+def test_a_switchover_postpones_only_moves_off_its_live_nodes(copied: ClusterMap) -> None:
+    spare = capable(7, "dc2")
+    current = run(copied, commands.AddMember(spare), commands.SetHome("dc2"))
+    old, new = current.partitions[0].placements
+    targets = [
+        (old, ("dc2", (*OTHERS[1:], spare.node))),
+        (old, ("dc2", (*OTHERS, spare.node))),
+        (("dc1", HOME), new),
+    ]
+    changes = tuple(commands.PlannedChange(*pair) for pair in enumerate(targets))
+    current = run(current, commands.PlanMoves(changes, current.epoch))
+    assert moves_to_start(current, current.members, 32) == (1, 2)
+    assert 0 in moves_to_start(current, current.members.keys() - {OTHERS[0]}, 32)
 
 
 def test_a_dead_remote_node_holds_up_no_move_at_home(copied: ClusterMap) -> None:

@@ -469,3 +469,26 @@ def test_a_switchover_to_a_single_voter_is_announced_and_shown_until_it_is_repai
     assert script.run_ticks(until=lambda: not (script.run_duties() or script.find_difference()))
     assert script.values() == [{b"k": b"2"}] * 3
     assert not warnings()
+
+
+def test_a_move_in_the_new_home_keeps_the_old_copy_during_a_switchover() -> None:
+    first = datacenter_map({"dc1": "A", "dc2": "EF"}, ["AE"])
+    script = Script(maps=DatacenterMaps(first))
+    script.write(b"1")
+    assert script.is_healed()
+    script.cut("AF", "FA", "EF", "FE")
+    assert script.maps.apply(SetHome("dc2"))
+    script.maps.move(1, "F")
+    script.maps.do_duties(reports_of(script.processes))
+    for disk in script.disks.values():
+        disk.epoch = script.maps.newest.epoch - 1  # the nodes skip the maps in between
+
+    def is_moved() -> bool:
+        script.maps.do_duties(reports_of(script.processes))
+        assert script.stores["E"].logs or script.stores["F"].logs
+        return not script.maps.newest.has_moves and not script.find_difference()
+
+    assert not script.run_ticks(until=is_moved, seconds=1)
+    script.stalled.clear()
+    assert script.run_ticks(until=is_moved)
+    assert script.maps.newest.partitions[1].voters == ("F",)
