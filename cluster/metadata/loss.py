@@ -38,6 +38,8 @@ from cluster.metadata.values import (
 from cluster.reports import CopiesReport, NodeReport
 from cluster.slots import SlotSet
 
+_SINGLE_VOTER = "The failure of one machine can lose acknowledged writes. "
+
 
 def partitions_lost_with(current: ClusterMap, nodes: Collection[NodeId]) -> list[MapPartition]:
     """Returns the partitions that have no voter besides these nodes, or may have none by now."""
@@ -108,6 +110,7 @@ def describe_loss(
             "that had not reached these copies are lost."
         )
     lines = lines or ["Every partition has enough copies on other nodes, so no key is lost."]
+    lines += _describe_fewer_voters(current, nodes, numbers)
     left = sum(
         member.is_storage and member.datacenter == home and node not in nodes
         for node, member in current.members.items()
@@ -117,9 +120,29 @@ def describe_loss(
     return lines
 
 
+def _describe_fewer_voters(
+    current: ClusterMap, nodes: Collection[NodeId], failing_over: Collection[int]
+) -> list[str]:
+    """Returns a warning if a switchover goes on with fewer nodes than the voters that remain."""
+    counts = []
+    for number, partition in current.partitions.items():
+        wanted = set(partition.replicas(current.home_datacenter)).difference(nodes)
+        voters = set(current.voters_of(partition)).difference(nodes)
+        is_switching = number not in failing_over and is_changing_home(current, partition)
+        if is_switching and 0 < len(wanted) < len(voters):
+            counts.append(len(wanted))
+    if not counts:
+        return []
+    return [
+        f"{len(counts)} of {len(current.partitions)} partitions finish their switchover with "
+        f"fewer voters than they have now, as few as {min(counts)}. "
+        f"{_SINGLE_VOTER if 1 in counts else ''}To keep the voters, switch back first."
+    ]
+
+
 def describe_few_voters(current: ClusterMap, home: str, count: int) -> str:
     """Returns the warning for a home with too few nodes. No write waits for remote copies."""
-    risk = "The failure of one machine can lose acknowledged writes. " if count == 1 else ""
+    risk = _SINGLE_VOTER if count == 1 else ""
     return (
         f"partitions have only {count} of {current.replicas} voters, because datacenter {home} "
         f"has too few nodes. {risk}Add nodes there, or switch over to a larger datacenter"

@@ -183,6 +183,16 @@ def meridian_switchover(context: Context, arguments: list[bytes]) -> Later:
     if down := placed - live_members(current, cluster_of(context).members()):
         label = current.members[min(down)].label
         raise CommandError(f"ERR node {label} in {name} is down. Start it, or decommission it")
+    # The map checks only the placements, which can be fewer than the voters during a switchover.
+    # Older builds apply the same commands to the map, so this check cannot be made there.
+    is_change = name != current.home_datacenter and name in current.copies
+    for partition in current.partitions.values() if is_change else ():
+        voters, copies = len(current.voters_of(partition)), len(partition.replicas(name))
+        if copies < min(voters, current.replicas):
+            raise CommandError(
+                f"ERR partition {partition.number} has {voters} voters, but would have only "
+                f"{copies} in {name}. Add copies there first: meridian-ctl datacenter copies"
+            )
     return ask(context, SetHome(name))
 
 

@@ -235,3 +235,32 @@ def test_a_removed_datacenter_is_not_shown(copied: ClusterMap) -> None:
     for lost, left in ((HOME, OTHERS), (OTHERS, HOME)):
         changed = run(copied, commands.AcceptLoss(lost, copied.epoch))
         assert not Overview(changed, left, {}).datacenters()
+
+
+def test_a_loss_says_that_a_switchover_ends_with_fewer_voters(copied: ClusterMap) -> None:
+    """The new home has enough other nodes, but they have no copies yet."""
+    grown = run(copied, *[commands.AddMember(capable(number, "dc2")) for number in (7, 8)])
+    switching = run(grown, commands.SetHome("dc2"))
+    warning = describe_loss(switching, OTHERS[:2])[-1]
+    assert "128 of 128 partitions finish their switchover with fewer voters" in warning
+    assert "one machine can lose acknowledged writes" in warning
+    for current, lost in ((grown, OTHERS[:2]), (switching, OTHERS), (switching, HOME[:1])):
+        assert "fewer voters" not in " ".join(describe_loss(current, lost))
+
+
+@pytest.mark.parametrize(
+    ("replicas", "at_home", "is_warned"),
+    [(1, 1, False), (2, 2, False), (3, 3, False), (3, 2, True)],
+)
+def test_only_a_home_with_fewer_nodes_than_replicas_is_warned_of(
+    replicas: int, at_home: int, is_warned: bool
+) -> None:
+    members = [
+        *map(capable, range(at_home)),
+        capable(5, "dc2"),
+        capable(6, roles=Role.COORDINATOR),
+    ]
+    first = initial_map(replace(initial_of(members), replicas=replicas))
+    current = run(first, commands.SetCopies("dc2", 1))
+    assert bool(Overview(current, current.members).degraded()) == is_warned
+    assert len(describe_loss(current, [node_id(6)])) == 1 + is_warned

@@ -11,22 +11,26 @@ from cluster.identity import Endpoint
 from cluster.metadata.commands import (
     AcceptLoss,
     AcceptLossOfSlots,
+    AddMember,
     CancelMove,
+    DropCopies,
     ReplaceMember,
     SetCopies,
+    SetHome,
     SetMemberState,
     SetSetting,
     SetWeight,
     Unpin,
 )
 from cluster.metadata.values import MemberState
+from cluster.placement.planning import make_cluster_plan
 from cluster.reports import CopiesReport, CopyReport
 from cluster.slots import SlotSet
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import encode
 from meridian_resp.session.outcomes import Later
 from tests.cluster.metadata import test_datacenters as datacenters
-from tests.cluster.metadata.maps import first_map, node_id, run
+from tests.cluster.metadata.maps import finish_moves, first_map, node_id, run
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.harness.fake_server import ServerRunner
 
@@ -171,3 +175,21 @@ def test_a_failover_empties_only_the_slots_that_were_named(
             trio.run(work)
     named = SlotSet.parse(consent[6:])
     assert cluster.asked == [AcceptLossOfSlots(datacenters.HOME, 14, named)] * is_accepted
+
+
+def test_a_switchover_never_leaves_fewer_voters() -> None:
+    """The voters are still in dc1, while dc2 is the home and has lost two of its three nodes."""
+    current = run(
+        datacenters.first_map(),
+        AddMember(datacenters.capable(7, "dc3")),
+        SetCopies("dc2", 3),
+        SetCopies("dc3", 1),
+    )
+    current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
+    current = run(current, DropCopies(tuple(current.partitions), current.epoch), SetHome("dc2"))
+    cluster = fake_cluster(run(current, AcceptLoss(datacenters.OTHERS[:2], current.epoch)))
+    with pytest.raises(CommandError, match="has 3 voters, but would have only 1 in dc3"):
+        later(prepared(cluster), "MERIDIAN SWITCHOVER dc3")
+    for name in ("dc1", "dc2"):
+        trio.run(later(prepared(cluster), f"MERIDIAN SWITCHOVER {name}").work)
+    assert cluster.asked == [SetHome("dc1"), SetHome("dc2")]
