@@ -117,12 +117,13 @@ class LibraryStore:
 
     @property
     def is_sharing(self) -> bool:
-        """Whether `sources` lacks own libraries that the map is about to get."""
-        port, own = self._server.cluster, self._own.entries
+        """Whether `sources` lacks own libraries that the map can get without an upgrade."""
+        port, own, subject = self._server.cluster, self._own.entries, self._subject
         current = None if port is None else port.map()
-        if current is None or current.protocol < self._subject.protocol:
+        if current is None or not own or own is self._added:
             return False
-        return bool(own) and own is not self._added
+        needed = map(subject.protocol_of, own.values()) if subject.protocol_of else ()
+        return current.protocol >= max([subject.protocol, *needed])
 
     def all_sources(self) -> Sources:
         """Like `sources`, for a copy of the data. Raises CommandError if some are missing."""

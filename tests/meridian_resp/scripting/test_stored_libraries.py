@@ -101,3 +101,13 @@ async def test_no_copy_lacks_what_is_on_its_way_to_the_map(
         port.answer = answer
         await trio.sleep(3)
         assert '"libraries"' in await servers.ask(1, "MERIDIAN BACKUP-OPEN 0")
+
+
+async def test_no_backup_waits_for_an_upgrade(autojump_clock: Clock) -> None:
+    """The map cannot get this index before version 8."""
+    async with joined() as servers:
+        servers[1].cluster.set_map(None)
+        assert await servers.ask(1, "FT.CREATE books FILTER @year>0 SCHEMA year NUMERIC") == "OK"
+        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
+        await servers.settle()
+        assert '"libraries"' in await servers.ask(1, "MERIDIAN BACKUP-OPEN 0")
