@@ -191,9 +191,10 @@ def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:
 def _unfinished(directory: str) -> Iterator[OsFileSystem]:
     """Creates a directory under another name. Renames it at the end, or removes it."""
     path = f"{directory}.unfinished"
-    for name in (directory, path):
-        if os.path.lexists(name):
-            raise Failure(f"{name} exists; remove it or choose another name")
+    if os.path.lexists(directory):
+        raise Failure(f"{directory} exists; choose a name that is not in use")
+    if os.path.lexists(path):
+        raise Failure(f"{path} exists; remove it if no other recovery is running")
     files = OsFileSystem(path)
     try:
         yield files
