@@ -30,6 +30,8 @@ HAS_EXPIRY = 0x20
 HAS_GENERATION = 0x40
 HAS_VECTOR = 0x80
 HEADER_BYTES = 9  # flags and version; the payload of a plain record follows
+#: The low bits of a version are a counter. The remaining bits are a time in milliseconds.
+VERSION_COUNTER_BITS = 16
 
 _HEADER = struct.Struct(">BQ")
 _HEADER_EXPIRY = struct.Struct(">BQQ")

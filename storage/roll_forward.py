@@ -20,7 +20,6 @@ Nothing here works for replicated partitions, because their snapshots are not in
 from __future__ import annotations
 
 import os
-import re
 import zlib
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -36,8 +35,9 @@ from storage.filenames import CURRENT, FileKind, parse_name, segment_name
 from storage.group_logs import has_entries
 from storage.manifest.log import ManifestState, read_manifest
 from storage.options import StorageOptions
-from storage.records import version_of
+from storage.records import VERSION_COUNTER_BITS, version_of
 from storage.table_set import decode_system_records
+from storage.wal.archive import ARCHIVED_NAME, GZIP_WINDOW_BITS
 from storage.wal.format import HEADER_BYTES, SegmentHeader, decode_header
 from storage.wal.log_state import LogState, log_state
 from storage.wal.reader import SegmentReader
@@ -50,12 +50,9 @@ if TYPE_CHECKING:
     from storage.files import FileSystem
     from storage.read_view import Entry
 
-_ARCHIVED: Final = re.compile(r"(segment_\d{10,})_\d{8}T\d{6}Z\.wal\.gz")
-_GZIP_WINDOW_BITS: Final = 31
 #: This many compressed bytes contain the header of a segment.
 _COMPRESSED_HEAD_BYTES: Final = 1 << 17
 _COPY_BYTES: Final = 1 << 22
-_VERSION_COUNTER_BITS: Final = 16
 
 
 @frozen
@@ -92,7 +89,7 @@ class SegmentFile:
         """
         if not is_archived(self.name):
             return self.files.read(self.name, 0, length)
-        stream = zlib.decompressobj(_GZIP_WINDOW_BITS)
+        stream = zlib.decompressobj(GZIP_WINDOW_BITS)
         packed = self.files.read(self.name, 0, _COMPRESSED_HEAD_BYTES if length > 0 else -1)
         try:
             data = stream.decompress(packed, max(length, 0))
@@ -105,7 +102,7 @@ class SegmentFile:
 
 def is_archived(name: str) -> bool:
     """Returns whether this is the name of a segment in an archive."""
-    return _ARCHIVED.fullmatch(name) is not None
+    return ARCHIVED_NAME.fullmatch(name) is not None
 
 
 class GatheredLog:
@@ -127,7 +124,7 @@ class GatheredLog:
         self._copies: dict[str, list[SegmentFile]] = {}
         for files in directories:
             for name in files.names():
-                archived = _ARCHIVED.fullmatch(name)
+                archived = ARCHIVED_NAME.fullmatch(name)
                 kind, number = parse_name(f"{archived[1]}.wal" if archived else name) or (None, 0)
                 if kind is FileKind.SEGMENT and number >= first_number:
                     self._add(SegmentFile(files, name), number)
@@ -313,7 +310,7 @@ def _logged_batch(segment: SegmentReader, payload: bytes) -> LoggedBatch:
         raise RollForwardError(f"{segment.name} is from a cluster node, not from a single server")
     entries = decode_batch(payload)[1].entries
     version = max([version_of(record) for _, record in entries], default=0)
-    return LoggedBatch(segment, segment.end_offset, version >> _VERSION_COUNTER_BITS, entries)
+    return LoggedBatch(segment, segment.end_offset, version >> VERSION_COUNTER_BITS, entries)
 
 
 def _end_of_copy(base: FileSystem, start: LogState, log: GatheredLog) -> int:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 import time
 import zlib
 from typing import TYPE_CHECKING, Final
@@ -35,10 +36,12 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SUFFIX: Final = ".wal.gz"
+#: The name of a copy. The group is the name of its segment, without the extension.
+ARCHIVED_NAME: Final = re.compile(r"(segment_\d{10,})_\d{8}T\d{6}Z" + re.escape(SUFFIX))
+GZIP_WINDOW_BITS: Final = 31  # zlib's number for "largest window, gzip header"
 RETRY_FIRST_S: Final = 1.0
 RETRY_MAX_S: Final = 60.0
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
-_GZIP_WINDOW_BITS: Final = 31  # zlib's number for "largest window, gzip header"
 _DAY_S: Final = 86400
 _CHUNK_BYTES: Final = 1 << 20
 
@@ -163,7 +166,7 @@ class FlushedSegments:
         """
         now_s = self._unix_ms() / 1000
         size = self._files.size(name)
-        compressor = zlib.compressobj(6, zlib.DEFLATED, _GZIP_WINDOW_BITS)
+        compressor = zlib.compressobj(6, zlib.DEFLATED, GZIP_WINDOW_BITS)
         # The temporary name has no time, so failed attempts overwrite each other.
         temporary = temporary_name(name)
         file = archive.create(temporary)

@@ -7,11 +7,8 @@ import datetime
 from meridian_resp.keyspace.value_records import has_expiring_fields
 from storage.errors import CorruptionError
 from storage.keys import SYSTEM_SLOT, parse_key
-from storage.records import RecordType, decode_record
+from storage.records import VERSION_COUNTER_BITS, RecordType, decode_record
 from tools.ctl.output import Value, quoted, readable
-
-#: The low bits of a version are a counter. The remaining bits are a time in milliseconds.
-VERSION_COUNTER_BITS = 16
 
 
 def describe_put(key: bytes, record: bytes) -> tuple[str, dict[str, Value]]:
