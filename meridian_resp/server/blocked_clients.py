@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import weakref
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Final
@@ -70,8 +71,9 @@ class BlockedClients:
         self._queues: dict[tuple[Database, bytes], OrderedDict[BlockedCommand, None]] = {}
         #: How many commands of each queue have `WaitForKeys.needs_keys`.
         self._needing: Counter[tuple[Database, bytes]] = Counter()
-        #: (Unix ms, number of the wait, command), a heap.
-        self._deadlines: list[tuple[int, int, BlockedCommand]] = []
+        #: (Unix ms, number of the wait, command), a heap. An entry outlives its wait, and must not
+        #: keep the session and its buffers in memory.
+        self._deadlines: list[tuple[int, int, weakref.ref[BlockedCommand]]] = []
         self._numbers = itertools.count()
 
     def __len__(self) -> int:
@@ -87,9 +89,10 @@ class BlockedClients:
         if wait.needs_keys:
             self._needing.update({(database, key) for key in wait.keys})
         if wait.until_ms:
-            heapq.heappush(self._deadlines, (wait.until_ms, next(self._numbers), command))
+            entry = wait.until_ms, next(self._numbers), weakref.ref(command)
+            heapq.heappush(self._deadlines, entry)
             if len(self._deadlines) > 2 * len(self._commands) + _STALE_DEADLINES_MAX:
-                self._deadlines = [one for one in self._deadlines if self.is_waiting(one[2])]
+                self._deadlines = [one for one in self._deadlines if one[2]() is not None]
                 heapq.heapify(self._deadlines)
 
     def find(self, session: Session) -> tuple[CommandSpec, list[bytes]] | None:
@@ -128,8 +131,8 @@ class BlockedClients:
         due = []
         deadlines = self._deadlines
         while deadlines and deadlines[0][0] <= now_ms:
-            command = heapq.heappop(deadlines)[2]
-            if self.is_waiting(command):
+            command = heapq.heappop(deadlines)[2]()
+            if command is not None and self.is_waiting(command):
                 self.remove(command.session)
                 due.append(command)
         return due

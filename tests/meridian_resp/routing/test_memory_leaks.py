@@ -11,6 +11,7 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from meridian_resp.session.session import Session
 from tests.harness import collection_model
 from tests.harness.joined_servers import KEYS, JoinedServers
 
@@ -88,6 +89,28 @@ async def test_clients_that_leave_with_watches_or_pending_requests(
         servers.heal()
         await servers.ask(4, "PING")
         await trio.sleep(1)
+
+
+@pytest.mark.parametrize("via", [1, 4])
+async def test_clients_that_left_are_freed_before_their_timeout(
+    servers: JoinedServers, autojump_clock: Clock, via: int
+) -> None:
+    """A session may hold megabytes of requests that it has not run yet."""
+
+    def count_sessions() -> int:
+        return sum(isinstance(one, Session) for one in gc.get_objects())
+
+    gc.collect()
+    before = count_sessions()
+    clients = [servers.connect(via) for _ in range(10)]
+    for client in clients:
+        client.send(f"BLPOP {KEY} 100000")
+    await trio.sleep(0.1)
+    assert count_sessions() >= before + 10
+    for client in clients:
+        client.socket.reset()
+    await trio.sleep(1)
+    assert count_sessions() < before + 5  # each node still refers to its latest session
 
 
 async def test_a_long_command_that_starts_again(
