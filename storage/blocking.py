@@ -19,9 +19,30 @@ class BlockingRunner(Protocol):
         """Returns the result of the function. Cannot be cancelled while it runs."""
 
 
-async def run_in_thread(function: Callable[..., Result], *arguments: object) -> Result:
-    """Runs the function in one of Trio's worker threads."""
-    return await trio.to_thread.run_sync(function, *arguments)
+async def run_in_thread(
+    function: Callable[..., Result],
+    *arguments: object,
+    abandon_on_cancel: bool = False,
+    limiter: trio.CapacityLimiter | None = None,
+) -> Result:
+    """Runs the function in a worker thread, with the options of `trio.to_thread.run_sync`.
+
+    An exception that passes through Trio's thread code is left in a reference cycle with the
+    variables of all its frames. A server never frees those, so the exception bypasses that code.
+    """
+    results: list[Result] = []
+    errors: list[Exception] = []
+
+    def call() -> None:
+        try:
+            results.append(function(*arguments))
+        except Exception as error:
+            errors.append(error)
+
+    await trio.to_thread.run_sync(call, abandon_on_cancel=abandon_on_cancel, limiter=limiter)
+    if errors:
+        raise errors.pop()
+    return results.pop()
 
 
 async def run_inline(function: Callable[..., Result], *arguments: object) -> Result:

@@ -71,6 +71,7 @@ from meridian_resp.session.statistics import Rates, ServerStatistics
 from meridian_resp.session.tracking import Tracking
 from meridian_resp.types import collection_classes
 from storage import StorageError, StorageStatistics
+from storage.blocking import run_in_thread
 from storage.engine import Engine
 from storage.wakeup import Wakeup
 
@@ -492,7 +493,7 @@ class Node:
             await trio.sleep(seconds)
 
     async def compute(self, work: Callable[[], T]) -> T:
-        return await trio.to_thread.run_sync(work)
+        return await run_in_thread(work)
 
     def set_active_expiry(self, is_enabled: bool) -> None:
         self.expiry.is_active = is_enabled

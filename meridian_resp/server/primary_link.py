@@ -14,7 +14,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from functools import partial
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
 
 import attrs
@@ -34,6 +33,7 @@ from meridian_resp.transfer.rdb import Key, Library, ModuleData, RdbError, RdbRe
 from meridian_resp.transfer.received import CommandReader
 from meridian_resp.transfer.replication import ALL_TYPES
 from storage import StorageError
+from storage.blocking import run_in_thread
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
@@ -298,7 +298,7 @@ class PrimaryLink:
             link.source = link.backlog = None
             self._set_state(link, LinkState.CONNECT)
             with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(resources.close)  # deleting large files is slow
+                await run_in_thread(resources.close)  # deleting large files is slow
         return failure or LinkError("interrupted")
 
     def _note_failure(self, link: _Link, caught: Exception) -> Exception:
@@ -323,7 +323,7 @@ class PrimaryLink:
         if (refusal := self._engine.refusal) is not None:
             raise CannotApply(f"cannot write to the log: {refusal}", is_storage=True)
         self._set_state(link, LinkState.CONNECTING)
-        source = link.source = await trio.to_thread.run_sync(
+        source = link.source = await run_in_thread(
             self._open, link.primary, abandon_on_cancel=True, limiter=self._connecting
         )
         resources.callback(source.close)
@@ -457,7 +457,7 @@ def _next_keys(
 
 async def _in_thread(call: Callable[..., T], *arguments: object) -> T:
     """Never abandons the thread, because the descriptors that it uses are closed afterwards."""
-    result = await trio.to_thread.run_sync(partial(call, *arguments))
+    result = await run_in_thread(call, *arguments)
     await trio.lowlevel.checkpoint_if_cancelled()
     return result
 

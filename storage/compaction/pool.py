@@ -161,7 +161,10 @@ class WorkerPool:
                     await request.done.wait()
             raise
         if request.error is not None:
-            raise request.error
+            try:
+                raise request.error
+            finally:
+                request.error = None  # its traceback refers to the request: a reference cycle
         assert request.result is not None
         return request.result
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import threading
+import weakref
 
 import pytest
+import trio
 
 from storage.blocking import run_in_thread, run_inline
 
@@ -20,3 +24,21 @@ async def test_errors_come_through() -> None:
     for run in (run_inline, run_in_thread):
         with pytest.raises(ZeroDivisionError):
             await run(divmod, 1, 0)
+
+
+async def test_a_failed_call_frees_its_arguments_without_the_collector() -> None:
+    def fail(data: set[int]) -> None:
+        raise OSError(len(data))
+
+    data = {1}
+    reference = weakref.ref(data)
+    gc.disable()
+    try:
+        with contextlib.suppress(OSError):
+            await run_in_thread(fail, data)
+        del data
+        with trio.fail_after(10):  # the thread may not have dropped its job yet
+            while reference() is not None:
+                await run_in_thread(int)
+    finally:
+        gc.enable()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import os
 import signal
 import subprocess
 import sys
+import weakref
 
 import pytest
 import trio
@@ -97,6 +100,24 @@ async def test_jobs_one_after_the_other(pool, tmp_path):
     statistics = pool.statistics()
     assert (statistics.jobs, statistics.failures, statistics.processes_started) == (4, 2, 1)
     assert (statistics.busy, statistics.waiting, statistics.workers) == (0, 0, 1)
+
+
+async def test_a_failed_job_frees_the_variables_of_its_caller(pool, tmp_path):
+    """The caller of a flush refers to its memtables, and a server collects no old cycles."""
+
+    async def flush(memtable):
+        await pool.execute(FlushJob(str(tmp_path), (SegmentInput(9),), 4, TableOptions()))
+
+    memtable = {1}
+    reference = weakref.ref(memtable)
+    gc.disable()
+    try:
+        with contextlib.suppress(FileNotFoundError):
+            await flush(memtable)
+        del memtable
+        assert reference() is None
+    finally:
+        gc.enable()
 
 
 async def test_killed_worker_is_replaced(pool, tmp_path):
