@@ -11,6 +11,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.search import arguments
 from meridian_resp.search.rows import Row
 
+#: Of one user, if no other has cursors.
 _CURSORS_MAX: Final = 128
 
 
@@ -64,11 +65,22 @@ class Cursors:
         if not cursor.rows:
             self.close(cursor)
         elif not cursor.identifier:
-            size = cursor.size_bytes + sum([one.size_bytes for one in self._open.values()])
-            if len(self._open) >= _CURSORS_MAX or size > arguments.RESULT_BYTES_MAX:
-                raise CommandError("Too many cursors are open, or their results are too large")
+            self._check_room(cursor)
             # JavaScript has exact integers of up to 53 bits.
             while not cursor.identifier or cursor.identifier in self._open:
                 cursor.identifier = self._draw_bits(52)
             self._open[cursor.identifier] = cursor
         return rows
+
+    def _check_room(self, new: Cursor) -> None:
+        """Cursors of other users count half, so a user takes at most half of the free room."""
+        count = size = 0.0
+        for cursor in (new, *self._open.values()):
+            weight = 1 if cursor.user == new.user else 0.5
+            count += weight
+            size += weight * cursor.size_bytes
+        if count > _CURSORS_MAX or size > arguments.RESULT_BYTES_MAX:
+            raise CommandError(
+                "Too many cursors are open, or their results are too large. Read them to the end, "
+                "or use FT.CURSOR DEL"
+            )

@@ -175,6 +175,16 @@ def test_a_cursor_belongs_to_its_user(rules: str) -> None:
     assert again.ask(in_script)[0] == [4, ["n", "2"]]
 
 
+@pytest.mark.parametrize("limit", ["count", "memory"])
+def test_one_user_leaves_cursors_for_others(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    client, start = filled(2), "FT.AGGREGATE i * WITHCURSOR COUNT 1"
+    client.ask(CREATE, "ACL SETUSER u on nopass +@all ~*")
+    if limit == "memory":
+        monkeypatch.setattr("meridian_resp.search.arguments.RESULT_BYTES_MAX", 8000)
+    assert client.pipeline(*[start] * 129)[-1].startswith("Too many cursors")
+    assert client.ask("AUTH u any", start)[0] == [2, []]
+
+
 def test_an_alias_cannot_be_taken_from_a_forbidden_index() -> None:
     client = filled(1)
     client.ask(CREATE, "FT.ALIASADD a i", "ACL SETUSER u on nopass +@all ~own:*", "AUTH u any")
