@@ -54,10 +54,11 @@ def config_get(context: Context, arguments: list[bytes]) -> Reply:
 
 
 @_command(
-    "SET", container="ft.config", arity=4, flags=_ADMINISTRATION,
+    "SET", container="ft.config", arity=4, flags=_ADMINISTRATION, categories=[],
     summary="Changes an option of search.", arguments=[Argument("option"), Argument("value")],
 )  # fmt: skip
 def config_set(context: Context, arguments: list[bytes]) -> Reply:
+    """It affects all users. So it is not in `@search`, although it is in Redis."""
     name, value = arguments[2].upper(), arguments[3]
     if name in _SETTINGS:
         try:

@@ -185,6 +185,16 @@ def test_one_user_leaves_cursors_for_others(limit: str, monkeypatch: pytest.Monk
     assert client.ask("AUTH u any", start)[0] == [2, []]
 
 
+@pytest.mark.parametrize(
+    ("rules", "may_set"), [("+@search", False), ("+@admin", True), ("+ft.config", True)]
+)
+def test_the_category_of_search_cannot_change_its_options(rules: str, may_set: bool) -> None:
+    client = Searcher()
+    client.ask(f"ACL SETUSER u on nopass ~* {rules}", "AUTH u any")
+    assert client.ask("FT.CONFIG SET TIMEOUT 1").startswith("OK" if may_set else "NOPERM")
+    assert client.ask("FT.CONFIG GET MINPREFIX") == [["MINPREFIX", "1"]]
+
+
 def test_an_alias_cannot_be_taken_from_a_forbidden_index() -> None:
     client = filled(1)
     client.ask(CREATE, "FT.ALIASADD a i", "ACL SETUSER u on nopass +@all ~own:*", "AUTH u any")
