@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import product
 from typing import Final, TypeAlias, Union
@@ -38,10 +39,16 @@ class Apply:
 
     def run(self, rows: list[Row], budget: Budget) -> Steps[list[Row]]:
         kept, expression = [], self.expression
+        uses = Counter(expression.names).items()
         for row in rows:
-            size = sum([value_bytes(row.values.get(name)) for name in expression.names])
-            size = expression.work_bytes(size)
-            value = expression.evaluate(row.values)
+            size = 0
+            for name, count in uses:
+                size += count * value_bytes(read := row.values.get(name))
+                if budget.spend(len(read) // 8 if isinstance(read, list) else 0):
+                    yield
+            if expression.is_too_large(size):
+                raise CommandError("ERR An expression would process too much text for one row")
+            value = yield from expression.evaluate(row.values, budget)
             if self.name is not None:
                 budget.hold(value_bytes(value))
                 row.values[self.name] = value
@@ -49,8 +56,7 @@ class Apply:
                     row.content.pop(self.name, None)
             if self.name is not None or value:
                 kept.append(row)
-            parts = len(value) if isinstance(value, list) else 0
-            if budget.spend(expression.steps + size // 256 + parts):
+            if budget.spend(2 + len(uses) + size // 256):
                 yield
         return kept
 

@@ -14,7 +14,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.numbers import parse_double
 from meridian_resp.search.arguments import Budget, shown
-from meridian_resp.search.expressions import Value, number_in
+from meridian_resp.search.expressions import EvaluationError, Value, number_in
 from meridian_resp.search.points import point
 from meridian_resp.search.schema import KEY, VECTOR_CODES, Field, Schema, Type, VectorOptions
 from meridian_resp.search.words import with_stem, words_of
@@ -149,15 +149,11 @@ def _check_filter(schema: Schema, key: bytes, content: Content, budget: Budget) 
             value = float(found[0]) if isinstance(found[0], (int, float)) else as_text(found[0])
             values[name] = number_in(value) if field.type is Type.NUMERIC else value
     texts = [one for name in schema.filter.names if isinstance(one := values.get(name), bytes)]
-    try:
-        size = schema.filter.work_bytes(sum(map(len, texts)))
-    except CommandError:
+    if schema.filter.is_too_large(sum(map(len, texts))):
         return "The values are too large for FILTER"
-    if budget.spend(schema.filter.steps + size // 256):
-        yield
     try:
-        return "" if schema.filter.evaluate(values) else FILTERED
-    except CommandError:  # a missing value, or one of another type
+        return "" if (yield from schema.filter.evaluate(values, budget)) else FILTERED
+    except EvaluationError:
         return FILTERED
 
 

@@ -45,6 +45,33 @@ def test_the_work_of_an_expression_for_one_row_is_limited(
     assert reply == expected or (isinstance(reply, Error) and expected in reply)
 
 
+@pytest.mark.parametrize(
+    ("start", "term"),
+    [
+        ("", "strlen(format(@f))"),
+        ("APPLY split(@l) AS l", "exists(@l)"),
+        ("", "contains(@l, 'a')"),
+    ],
+    ids=["function", "list", "occurrences"],
+)
+def test_one_row_of_an_expression_is_evaluated_in_slices(
+    client: Searcher, start: str, term: str
+) -> None:
+    """Counts the calls of functions in each tick."""
+    client.ask(["HSET", "d", "f", "%%" * 1000], "FT.INFO i")
+    client.send(f'FT.AGGREGATE i * LOAD 2 f l {start} FILTER "{"+".join([term] * 60)}" LIMIT 0 0')
+    ticks = 0
+    while not (replies := client.take()):
+        calls, ticks = count(), ticks + 1
+        sys.setprofile(lambda _, event, __, calls=calls: event.endswith("call") and next(calls))
+        try:
+            client.server.tick()
+        finally:
+            sys.setprofile(None)
+        assert next(calls) < 30_000
+    assert replies == [[1]] and (start or ticks > 5)
+
+
 def test_the_groups_of_a_row_are_made_in_slices(client: Searcher) -> None:
     client.ask("FT.INFO i")
     client.send("FT.AGGREGATE i * LOAD 1 l APPLY split(@l) AS l GROUPBY 8 l l n n n n n n")

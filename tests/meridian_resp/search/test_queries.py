@@ -322,7 +322,7 @@ def test_distances(kind: str, code: str, metric: str, distance: float) -> None:
          ["tag sport n 2 top boots", "tag winter n 1 top boots"]),
         ("GROUPBY 0 REDUCE TOLIST 1 price AS all", ["all ['10', '20.5', '-3']"]),
         ("LIMIT 0 1 APPLY \"format('%s:%s', upper(substr(@title, 0, 3)), 1/0)\" AS x",
-         ["title Running shoes x RUN:nan"]),
+         ["title Running shoes x RUN:inf"]),
     ],
 )  # fmt: skip
 def test_aggregation(shop: Searcher, stages: str, rows: list[str]) -> None:
