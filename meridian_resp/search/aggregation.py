@@ -15,6 +15,7 @@ from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.search.arguments import Arguments, Budget, shown, unsupported
 from meridian_resp.search.expressions import Expression, Value, number_in
 from meridian_resp.search.rows import ROW_BYTES, Items, Ranking, Row, position, value_bytes
+from meridian_resp.search.words import fold_case
 
 _OF_NUMBERS: Final = frozenset({"SUM", "AVG", "MIN", "MAX", "STDDEV", "QUANTILE"})
 _OF_DISTINCT: Final = frozenset({"COUNT_DISTINCT", "COUNT_DISTINCTISH", "TOLIST"})
@@ -59,6 +60,43 @@ class Apply:
             if budget.spend(2 + len(uses) + size // 256):
                 yield
         return kept
+
+
+@attrs.frozen
+class Fold:
+    """Replaces texts by their folded form. The reply keeps the original of the `kept` ones."""
+
+    names: list[bytes]
+    kept: frozenset[bytes]
+
+    def run(self, rows: list[Row], budget: Budget) -> Steps[list[Row]]:
+        for row in rows:
+            for name in self.names:
+                size = 0
+                if isinstance(text := row.values.get(name), bytes):
+                    row.values[name], size = fold_case(text), len(text)
+                    if name in self.kept:
+                        row.content = (row.content or {}) | {name: text}
+                        budget.hold(value_bytes(text))
+                if budget.spend(2 + size // 64):
+                    yield
+        return rows
+
+
+@attrs.frozen
+class Unfold:
+    """A LOAD after other stages: later ones get the originals of what `Fold` has kept."""
+
+    names: list[bytes]
+
+    def run(self, rows: list[Row], budget: Budget) -> Steps[list[Row]]:
+        for row in rows:
+            for name in self.names:
+                if row.content and name in row.content:
+                    row.values[name] = row.content.pop(name)
+            if budget.spend(1 + len(self.names)):
+                yield
+        return rows
 
 
 @attrs.define
@@ -111,9 +149,10 @@ class Reducer:
             return first.values.get(self.source)
         if self.function == "RANDOM_SAMPLE":
             return (yield from self._sample(rows, budget))
+        if self.function == "TOLIST":
+            return (yield from self._distinct(rows, budget))
         if self.function in _OF_DISTINCT:
-            items = yield from self._distinct(rows, budget)
-            return items if self.function == "TOLIST" else float(len(items))
+            return (yield from self._count_distinct(rows, budget))
         numbers: list[float] = []
         for row in rows:
             if (number := number_in(row.values.get(self.source))) is not None:
@@ -134,6 +173,16 @@ class Reducer:
             if budget.spend(2):
                 yield
         return items
+
+    def _count_distinct(self, rows: list[Row], budget: Budget) -> Steps[float]:
+        """A list counts as one value."""
+        seen: set[object] = set()
+        for row in rows:
+            value = row.values.get(self.source)
+            seen.add(tuple(value) if isinstance(value, list) else value)
+            if budget.spend(2 + (len(value) // 16 if isinstance(value, list) else 0)):
+                yield
+        return float(len(seen) - (None in seen))
 
     def _sample(self, rows: list[Row], budget: Budget) -> Steps[list[bytes | float]]:
         """Reservoir sampling."""
@@ -218,7 +267,7 @@ class Group:
                 groups.setdefault(identity, []).append(row)
                 if budget.spend(3 + len(self.names)):
                     yield
-        results, kept = [], set(self.names) - {one.name for one in self.reducers}
+        results = []
         for identity, members in groups.items():
             values: dict[bytes, Value] = dict(zip(self.names, identity, strict=True))
             for reducer in self.reducers:
@@ -227,7 +276,7 @@ class Group:
                 if budget.spend(4):
                     yield
             arrays = members[0].content
-            arrays = arrays and {name: arrays[name] for name in kept if name in arrays}
+            arrays = arrays and {name: arrays[name] for name in self.names if name in arrays}
             results.append(Row(b"", 0.0, values, arrays))
             if budget.spend(3):
                 yield
@@ -245,4 +294,4 @@ class Group:
         return product(*choices)
 
 
-Stage = Union[Apply, Arrange, Group]
+Stage = Union[Apply, Arrange, Group, Fold, Unfold]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from meridian_resp.errors import CommandError
@@ -12,11 +13,13 @@ from meridian_resp.keyspace.glob import matcher
 from meridian_resp.search.points import LATITUDE_MAX, distance_m
 from meridian_resp.search.query import Check, Node, Not, Pattern
 from meridian_resp.search.records import Cell
-from meridian_resp.search.schema import Field
+from meridian_resp.search.schema import Field, Type
 
 _METERS: Final = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
 _FUZZY_BYTES_MAX: Final = 64
 _BRACKET: Final = re.compile(rb"(\\.)|\[", re.DOTALL)
+_WIDE_LETTER: Final = re.compile(rb"[\x80-\xff][\x80-\xbf]{0,3}")
+_WIDE_LETTERS_MAX: Final = 127
 
 
 def tagged(field: Field, tags: set[bytes]) -> Node:
@@ -67,9 +70,19 @@ def affixed(fields: Sequence[Field], text: bytes, is_suffix: bool, is_prefix: bo
 
 
 def wildcard(fields: Sequence[Field], pattern: bytes) -> Pattern:
-    """`*` is any text, and `?` any byte."""
+    """`*` is any text. `?` is any letter of a word, or as in RediSearch any byte of a tag."""
     escaped = _BRACKET.sub(lambda found: found[1] or b"\\[", pattern)
-    return Pattern(fields, matcher(escaped), cost=2 + len(pattern) // 8)
+    cost = 2 + len(pattern) // 8
+    if b"?" not in pattern or any(field.type is Type.TAG for field in fields):
+        return Pattern(fields, matcher(escaped), cost=cost)
+    # The matcher compares bytes, so each letter beyond ASCII becomes one byte.
+    letters = dict.fromkeys(_WIDE_LETTER.findall(pattern))
+    if len(letters) > _WIDE_LETTERS_MAX:
+        raise CommandError(f"ERR A pattern may have {_WIDE_LETTERS_MAX} letters beyond ASCII")
+    codes = {letter: bytes([code]) for code, letter in enumerate(letters, 0x80)}
+    narrow = partial(_WIDE_LETTER.sub, lambda found: codes.get(found[0], b"\xff"))
+    matches = matcher(narrow(escaped))
+    return Pattern(fields, lambda term: matches(narrow(term)), cost=cost + 2)
 
 
 def similar(fields: Sequence[Field], word: bytes, edits: int) -> Pattern:

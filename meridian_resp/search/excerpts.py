@@ -13,7 +13,7 @@ from meridian_resp.search.arguments import Arguments, Budget
 from meridian_resp.search.query import Pattern, Words
 from meridian_resp.search.records import Cell
 from meridian_resp.search.schema import Field
-from meridian_resp.search.words import located_words, with_stem
+from meridian_resp.search.words import indexed_form, located_words
 
 #: As in RediSearch: the assumed size of a word, and the most words from one hit of a passage to
 #: the next.
@@ -102,7 +102,7 @@ class Excerpt:
         words, stems, spans = [], [], []
         for found, span in located_words(text) if self.sought else ():
             if found not in self.stop_words:
-                word, stem = with_stem(found, self.field.language)
+                word, stem = indexed_form(found, self.field.language)
                 words.append(word)
                 stems.append(stem)
                 spans.append(span)

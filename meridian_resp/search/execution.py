@@ -17,7 +17,7 @@ import msgspec
 
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.protocol.replies import Parts, bulk
-from meridian_resp.search.aggregation import Arrange
+from meridian_resp.search.aggregation import Apply, Group
 from meridian_resp.search.arguments import Budget
 from meridian_resp.search.excerpts import Excerpt
 from meridian_resp.search.expressions import Value
@@ -26,9 +26,9 @@ from meridian_resp.search.query import Run
 from meridian_resp.search.records import Content, Record, as_text, extract
 from meridian_resp.search.requests import SCORE, Request
 from meridian_resp.search.rows import ROW_BYTES, Entry, Ranking, Row, position, value_bytes
-from meridian_resp.search.schema import KEY, Field
+from meridian_resp.search.schema import Field
 from meridian_resp.search.snapshot import Snapshot
-from meridian_resp.search.words import lower
+from meridian_resp.search.words import fold_case
 from meridian_resp.types.json.texts import Json, encode, is_number
 
 #: Matches after a page that can replace those which change while the page is read.
@@ -127,7 +127,12 @@ def combine(
         return rows[start : start + page.limit], total
     for stage in request.stages:
         rows = yield from stage.run(rows, budget)
-        total = total if isinstance(stage, Arrange) else len(rows)
+        is_filter = isinstance(stage, Apply) and stage.name is None
+        total = len(rows) if is_filter or isinstance(stage, Group) else total
+    for row in rows if len(request.columns) > 1 else ():
+        row.values = dict.fromkeys([n for n in request.columns if n in row.values]) | row.values
+        if budget.spend(2 + (len(request.columns) + len(row.values)) // 8):
+            yield
     return rows, total
 
 
@@ -208,13 +213,15 @@ def _entry(request: Request, run: Run, record: Record, score: float) -> Entry:
             values[name] = distances[key]
     if request.has_scores and not request.is_search:
         values[SCORE] = score
-    if request.loads_key:
-        values[KEY] = key
+    if not request.is_search:
+        values |= dict.fromkeys(request.key_names, key)
     for name, field in request.indexed.items():
         if (cell := record.cells[field.place]) is not None:
             value = cell.value
-            if request.is_search and field.sorts_in_lower_case and isinstance(value, bytes):
-                value = lower(value[:4096])
+            if request.is_search and field.is_folded and isinstance(value, bytes):
+                value = fold_case(value[:4096])
+            elif cell.array and name in request.whole:
+                value = cell.array
             values[name] = value
     row = Row(key, score, values)
     return _order(request, row, True), key, row, record
@@ -242,6 +249,8 @@ def _complete(
         return row
     if request.is_search or request.has_arrays:
         row.content = {n: row.values[n] for n in request.shown_distances if n in row.values}
+    if request.is_search and row.content is not None:
+        row.content |= dict.fromkeys(request.key_names, row.key)
     if content is not None:
         yield from _load(request, content, row, budget)
     return row

@@ -17,7 +17,7 @@ from meridian_resp.search.arguments import Budget, shown
 from meridian_resp.search.expressions import EvaluationError, Value, number_in
 from meridian_resp.search.points import point
 from meridian_resp.search.schema import KEY, VECTOR_CODES, Field, Schema, Type, VectorOptions
-from meridian_resp.search.words import with_stem, words_of
+from meridian_resp.search.words import indexed_form, words_of
 from meridian_resp.types.json.paths import Path
 from meridian_resp.types.json.selection import Node, root_of, select
 from meridian_resp.types.json.texts import Json, encode, is_number
@@ -31,7 +31,7 @@ FILTERED: Final = "filtered"
 _RECORD_BYTES_MAX: Final = 256 << 20
 #: Estimated memory besides the contents, measured with CPython 3.11.
 _RECORD_BYTES: Final = 250
-_CELL_BYTES: Final = 170
+_CELL_BYTES: Final = 180
 _TERM_BYTES: Final = 48
 _WORD_BYTES: Final = 24
 
@@ -43,11 +43,13 @@ class Cell(msgspec.Struct, frozen=True, gc=False):
         value: the first one, for sorting and aggregation. None for vectors.
         terms: words in their order, tags, numbers, (longitude, latitude) or packed vectors.
         stems: of the words, in the same order.
+        array: the JSON text, if the path finds one array.
     """
 
     value: Value
     terms: tuple[Any, ...]
     stems: tuple[bytes, ...] = ()
+    array: bytes = b""
 
 
 class Record(msgspec.Struct, frozen=True, gc=False):
@@ -167,7 +169,9 @@ def _score(schema: Schema, content: Content, budget: Budget) -> Steps[float]:
 
 
 def _cell_bytes(field: Field, cell: Cell) -> int:
-    size = _CELL_BYTES + (len(cell.value) if isinstance(cell.value, bytes) else 0)
+    size = (
+        _CELL_BYTES + len(cell.array) + (len(cell.value) if isinstance(cell.value, bytes) else 0)
+    )
     if field.type is Type.TEXT:
         return size + _WORD_BYTES * len(cell.terms)
     if field.type in (Type.TAG, Type.VECTOR):
@@ -178,8 +182,9 @@ def _cell_bytes(field: Field, cell: Cell) -> int:
 def _cell(schema: Schema, field: Field, found: list[Json], budget: Budget) -> Steps[Cell]:
     terms: list[Any] = []
     stems: list[bytes] = []
+    array = b""
     if len(found) == 1 and isinstance(found[0], list) and field.vector is None:
-        found = found[0]
+        array, found = encode(found[0]), found[0]
     for value in found:
         if budget.spend(2):
             yield
@@ -200,9 +205,10 @@ def _cell(schema: Schema, field: Field, found: list[Json], budget: Budget) -> St
         else:
             terms.append(_number(value) if field.type is Type.NUMERIC else point(_string(value)))
     if field.type is Type.NUMERIC:
-        return Cell(terms[0] if terms else None, tuple(terms))
-    first = as_text(found[0]) if found and field.vector is None else None
-    return Cell(first, tuple(terms), tuple(stems))
+        return Cell(terms[0] if terms else None, tuple(terms), (), array)
+    first = found[0] if found and field.vector is None else None
+    is_word = isinstance(first, bool) and b"SORTABLE" in field.flags
+    return Cell(encode(first) if is_word else as_text(first), tuple(terms), tuple(stems), array)
 
 
 def _add_words(
@@ -218,7 +224,7 @@ def _add_words(
         stems.append(GAP)
     for found in words_of(text) if text or b"INDEXEMPTY" not in field.flags else [b""]:
         if found not in schema.stop_words:
-            word, stem = with_stem(found, field.language)
+            word, stem = indexed_form(found, field.language)
             words.append(word)
             stems.append(stem)
         if budget.spend(2):
@@ -252,6 +258,8 @@ def _number(value: Json) -> float:
 
 def _vector(options: VectorOptions, value: Json) -> bytes:
     layout = f"<{options.dimensions}{VECTOR_CODES[options.type]}"
+    if isinstance(value, list) and bool in set(map(type, value)):
+        raise ValueError
     if isinstance(value, list) and options.type == "BFLOAT16":
         wide = struct.unpack(f"<{len(value)}I", struct.pack(f"<{len(value)}f", *value))
         # Rounds to the nearest number, and from the middle to an even one.

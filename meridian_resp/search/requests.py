@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Final
 
 import attrs
@@ -14,8 +15,10 @@ from meridian_resp.search.aggregation import (
     Apply,
     Arrange,
     Draw,
+    Fold,
     Group,
     Stage,
+    Unfold,
     parse_reducer,
     property_name,
 )
@@ -23,10 +26,10 @@ from meridian_resp.search.arguments import Arguments, shown, unsupported
 from meridian_resp.search.excerpts import Excerpt, Summary, Tags, parse_summary, parse_tags
 from meridian_resp.search.expressions import parse_expression
 from meridian_resp.search.query import All, Node, Pattern, Query, Words
-from meridian_resp.search.schema import FIELDS_MAX, KEY, Field, Schema, Type
+from meridian_resp.search.schema import FIELDS_MAX, KEY, Field, Schema, Type, path_of
 from meridian_resp.search.snapshot import SCORERS
 from meridian_resp.search.syntax import QueryOptions, parse_query
-from meridian_resp.types.json.paths import Path, parse_path
+from meridian_resp.types.json.paths import Path
 
 SCORE: Final = b"__score"
 _STAGES_MAX: Final = 64
@@ -35,7 +38,7 @@ _EXPRESSION_BYTES_MAX: Final = 64 << 10
 _CURSOR_ROWS: Final = 1000
 _CURSOR_IDLE_MS_MAX: Final = 300_000
 _MISSING_OPTIONS: Final = frozenset({
-    "EXPANDER", "EXPLAINSCORE", "FORMAT", "NOSTOPWORDS", "PAYLOAD", "WITHPAYLOADS", "WITHSORTKEYS",
+    "EXPANDER", "EXPLAINSCORE", "FORMAT", "PAYLOAD", "WITHPAYLOADS", "WITHSORTKEYS",
 })  # fmt: skip
 
 
@@ -54,10 +57,13 @@ class Request:
 
     Attributes:
         indexed: by their names in rows, the attributes whose values come from the record.
+        whole: those of them whose value is a JSON array itself, not its first element.
         loads_all: the result has all fields of a hash, or the whole document.
+        key_names: under which the result has the name of the key.
         has_arrays: a value from a document is returned as a JSON array of all its path finds.
         shown_distances: the distances that FT.SEARCH returns.
         excerpts: by their names in the result, the texts for HIGHLIGHT and SUMMARIZE.
+        columns: in FT.AGGREGATE, the properties that come first in a row, in that order.
         page: of FT.SEARCH, with at most one property to sort by.
         keys: if not None, only these keys are searched.
         cursor_rows: 0 without a cursor.
@@ -67,9 +73,10 @@ class Request:
     is_search: bool
     query: Query = attrs.Factory(Query)
     indexed: dict[bytes, Field] = attrs.Factory(dict)
+    whole: set[bytes] = attrs.Factory(set)
     loads: list[Load] = attrs.Factory(list)
     loads_all: bool = False
-    loads_key: bool = False
+    key_names: list[bytes] = attrs.Factory(list)
     has_content: bool = True
     has_arrays: bool = False
     has_scores: bool = False
@@ -78,6 +85,7 @@ class Request:
     scorer: str = "BM25STD"
     page: Arrange = attrs.Factory(Arrange)
     stages: list[Stage] = attrs.Factory(list)
+    columns: list[bytes] = attrs.Factory(list)
     keys: set[bytes] | None = None
     timeout_ms: int = 0
     cursor_rows: int = 0
@@ -106,6 +114,8 @@ class _Parser:
         self._filters: list[Node] = []
         #: Of RETURN or LOAD: by the name in the result, what was asked for.
         self._wanted: dict[bytes, bytes] | None = None
+        #: By name, or None for `*`: the number of stages before its LOAD.
+        self._load_places: dict[bytes | None, int] = {}
         self._expression_bytes = 0
         #: Of HIGHLIGHT and SUMMARIZE, by attribute. None stands for all others.
         self._tags: dict[Field | None, Tags] = {}
@@ -137,6 +147,8 @@ class _Parser:
     def _common_option(self, option: str) -> bool:
         request, arguments, options = self._request, self._arguments, self._options
         if option == "PARAMS":
+            if options.parameters:
+                raise CommandError("Multiple PARAMS are not allowed. Give all in one list")
             items = arguments.counted(option)
             options.parameters = dict(zip(items[::2], items[1::2], strict=False))
             if len(items) != 2 * len(options.parameters):
@@ -149,6 +161,8 @@ class _Parser:
             options.slop = math.inf if slop < 0 else slop
         elif option == "INORDER":
             options.is_ordered = True
+        elif option == "NOSTOPWORDS":
+            options.drops_stop_words = False
         elif option == "VERBATIM":
             options.language = ""
         elif option == "LANGUAGE":
@@ -170,7 +184,9 @@ class _Parser:
         while given:
             source = given.take(option)
             source = source if self._request.is_search else property_name(source)
-            wanted[given.take("AS") if given.accept(b"AS") else source] = source
+            name = given.take("AS") if given.accept(b"AS") else source
+            wanted.setdefault(name, source)
+            self._load_places.setdefault(name, len(self._request.stages))
         if len(wanted) > FIELDS_MAX or sum(map(len, wanted.values())) > _PATH_BYTES_MAX:
             raise CommandError(f"ERR {option} has too many or too long fields")
 
@@ -178,10 +194,12 @@ class _Parser:
         """As in RediSearch, a name that is neither an attribute nor a JSONPath finds nothing."""
         if field := self._schema.fields.get(source):
             self._request.loads.append(Load(name, field.identifier, field.path))
+        elif source == KEY:
+            self._request.key_names.append(name)
         elif not self._schema.is_json:
             self._request.loads.append(Load(name, source, None))
         elif source.startswith(b"$"):
-            self._request.loads.append(Load(name, source, parse_path(source)))
+            self._request.loads.append(Load(name, source, path_of(source)))
 
     def _parse_limit(self, arrange: Arrange) -> None:
         arrange.offset = self._arguments.integer("LIMIT", 0, (1 << 31) - 1)
@@ -200,6 +218,8 @@ class _Parser:
         elif option == "LIMIT":
             self._parse_limit(request.page)
         elif option == "SORTBY":
+            if request.page.order:
+                raise CommandError("Multiple SORTBY steps are not allowed")
             name = property_name(arguments.take(option))
             is_descending = not arguments.accept(b"ASC") and arguments.accept(b"DESC")
             request.page.order = [(name, is_descending)]
@@ -299,6 +319,7 @@ class _Parser:
                 raise CommandError("LOAD cannot be applied after projectors or reducers")
             if arguments.accept(b"*"):
                 request.loads_all = True
+                self._load_places.setdefault(None, len(request.stages))
             else:
                 self._parse_wanted(option)
         elif option in ("APPLY", "FILTER"):
@@ -309,6 +330,11 @@ class _Parser:
                 group.reducers.append(parse_reducer(arguments, self._draw))
             if len(group.names) > _STAGES_MAX:
                 raise CommandError(f"ERR GROUPBY may have at most {_STAGES_MAX} properties")
+            taken = set(group.names)
+            for name in [reducer.name for reducer in group.reducers]:
+                if name in taken:
+                    raise CommandError(f"Property `{shown(name)}` specified more than once")
+                taken.add(name)
             request.stages.append(group)
         elif option == "SORTBY":
             self._parse_order(self._arrangement())
@@ -368,11 +394,9 @@ class _Parser:
         known = {*request.query.distance_names, *([SCORE] if request.has_scores else [])}
         for name, source in wanted.items():
             field = self._schema.fields.get(source)
-            if name == source == KEY:
-                request.loads_key = True
-            elif field is not None and field.type is not Type.VECTOR:
+            if field is not None and field.type is not Type.VECTOR:
                 request.indexed[name] = field
-            elif source == KEY or (source in known and name != source):
+            elif source in known and name != source:
                 raise unsupported(f"AS for {shown(source)} in LOAD")
             elif source not in known:
                 self._add_load(name, source)
@@ -388,8 +412,41 @@ class _Parser:
                 is_grouped, known = True, {*stage.names, *[one.name for one in stage.reducers]}
             elif isinstance(stage, Apply) and stage.name is not None:
                 known.add(stage.name)
-        for name, field in request.indexed.items() if request.has_arrays else ():
-            request.loads.append(Load(name, field.identifier, field.path))
+        for name, field in request.indexed.items():
+            if request.has_arrays:
+                request.loads.append(Load(name, field.identifier, field.path))
+            elif name in wanted or b"SORTABLE" not in field.flags:
+                request.whole.add(name)
+        if not is_grouped:
+            self._order_columns()
+        self._add_folding()
+
+    def _order_columns(self) -> None:
+        """Properties have the order in which the request first names them."""
+        request = self._request
+        names = [*request.query.distance_names, *([SCORE] if request.has_scores else [])]
+        for place, stage in enumerate([*request.stages, Arrange()]):
+            names += [name for name, at in self._load_places.items() if name and at == place]
+            names += _inputs(stage)
+            if isinstance(stage, Apply) and stage.name is not None:
+                names.append(stage.name)
+        request.columns = list(dict.fromkeys(names))
+
+    def _add_folding(self) -> None:
+        """As in RediSearch, stages get a SORTABLE text in lower case until a LOAD has read it."""
+        stages, folded = self._request.stages, []
+        loaded: dict[int, list[bytes]] = {}
+        for name, field in self._request.indexed.items():
+            sources = [name, None] if name == field.identifier else [name]
+            places = [self._load_places[one] for one in sources if one in self._load_places]
+            if field.is_folded and 0 not in places and name == field.name:
+                folded.append(name)
+                if places:
+                    loaded.setdefault(min(places), []).append(name)
+        for place in sorted(loaded, reverse=True):
+            stages.insert(place, Unfold(loaded[place]))
+        if folded:
+            stages.insert(0, Fold(folded, frozenset(chain.from_iterable(loaded.values()))))
 
 
 def _inputs(stage: Stage) -> Iterable[bytes]:
@@ -397,4 +454,5 @@ def _inputs(stage: Stage) -> Iterable[bytes]:
         return stage.expression.names
     if isinstance(stage, Arrange):
         return [name for name, _ in stage.order]
+    assert isinstance(stage, Group)
     return [*stage.names, *[name for r in stage.reducers for name in (r.source, r.by) if name]]

@@ -63,7 +63,9 @@ def value_bytes(value: Value) -> int:
 
 
 def position(value: Value, is_descending: bool) -> tuple[int, float | bytes]:
-    """Returns a key for sorting. Missing values are last in both directions."""
+    """Returns a key for sorting. Missing values are last, and a list is as its first element."""
+    if isinstance(value, list):
+        value = value[0] if value else None
     if isinstance(value, float) and value == value:
         return 0, -value if is_descending else value
     if not isinstance(value, bytes):

@@ -91,9 +91,11 @@ class Field:
     vector: VectorOptions | None = None
 
     @property
-    def sorts_in_lower_case(self) -> bool:
-        flags = self.flags
-        return b"SORTABLE" in flags and b"UNF" not in flags and b"CASESENSITIVE" not in flags
+    def is_folded(self) -> bool:
+        """Whether sorting and aggregation ignore the case. They never do for JSON."""
+        is_text = self.path is None and self.type in (Type.TEXT, Type.TAG)
+        is_exact = b"UNF" in self.flags or b"CASESENSITIVE" in self.flags
+        return is_text and b"SORTABLE" in self.flags and not is_exact
 
     def fold(self, text: bytes) -> bytes:
         """Returns a tag or word in the case in which it is indexed."""
@@ -161,6 +163,12 @@ def parse_schema(given: Sequence[bytes]) -> Schema:
     return schema
 
 
+def path_of(given: bytes) -> Path:
+    """Unlike in JSON commands, `$name` means `$.name`. Raises CommandError."""
+    lacks_dot = given.startswith(b"$") and given[1:2] not in b".["
+    return parse_path(b"$." + given[1:] if lacks_dot else given)
+
+
 def check_group(name: bytes) -> bytes:
     """Returns the name of a group of synonyms. Raises CommandError."""
     if len(name) > _GROUP_BYTES_MAX:
@@ -183,7 +191,7 @@ def _resolve_rules(schema: Schema) -> None:
     if (field := schema.score_field) is not None:
         if len(field.identifier) > _PATH_BYTES_MAX:
             raise CommandError("ERR The paths of the index are too long")
-        field.path = parse_path(field.identifier) if schema.is_json else None
+        field.path = path_of(field.identifier) if schema.is_json else None
         schema.identifiers.append(field.identifier)
 
 
@@ -234,7 +242,7 @@ def _parse_field(arguments: Arguments, schema: Schema) -> Field:
         raise unsupported("The type GEOSHAPE")
     if kind not in Type.__members__:
         raise CommandError(f"Invalid field type for field `{shown(name)}`")
-    path = parse_path(identifier) if schema.is_json else None
+    path = path_of(identifier) if schema.is_json else None
     field = Field(len(schema.fields), identifier, name, Type[kind], path)
     if field.type is Type.VECTOR:
         field.vector = _parse_vector(arguments)

@@ -2,7 +2,8 @@
 
 From dialect 2 on, `a b | c` is `(a b) | c`, and `-` and `@field:` apply to the next operand. In
 dialect 1, `|` binds tighter than a sequence, adjacent words are one operand, and `-` applies to
-the rest of its parentheses. The parser returns None for a part that has only stop words.
+the operands up to the next `-`, `~` or `"`. The other exceptions are results of the precedences in
+the grammar of RediSearch. The parser returns None for a part that has only stop words.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from meridian_resp.search.query import (
 )
 from meridian_resp.search.records import check_vector
 from meridian_resp.search.schema import Field, Schema, Type
-from meridian_resp.search.words import WORD, lower, unescape, words_of
+from meridian_resp.search.words import WORD, indexed_form, lower, unescape, with_stem, words_of
 
 #: A query is parsed at once. These limits keep that below a tenth of a second.
 _QUERY_BYTES_MAX: Final = 1 << 20
@@ -46,28 +47,42 @@ _OPERAND_COST: Final = 4
 _NESTING_MAX: Final = 64
 
 #: Spaces, and punctuation without a meaning.
-_IGNORED: Final = re.compile(rb"(?:[\x00- #&',./?^`+<!\x7f]|=(?!>)|>)*+")
+_IGNORED: Final = re.compile(rb"(?:[\x00- #&,./?^`+<>!\x7f]|=(?!>))++|'")
 _SPACES: Final = re.compile(rb"\s*+")
 _NUMBER: Final = rb"[+-]?\d++(?:\.\d++)?(?:[eE][+-]?\d++)?"
-_QUOTED: Final = rb'"((?:[^"\\]++|\\.)*+)"'
+_QUOTED: Final = rb"""\"(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'"""
 _TERM: Final = re.compile(rb"%b(?!%b)|\$?%b" % (_NUMBER, WORD, WORD))
 _AFFIXED: Final = re.compile(rb"(\*?)(%b)(\*?)" % _TERM.pattern)
-_PHRASE: Final = re.compile(_QUOTED + rb"|''", re.DOTALL)
+#: Quoted text with optional stars around it, in dialect 1 and in the later ones.
+_OLD_PHRASE: Final = re.compile(rb'()("(?:[^"\\]++|\\.)*+"|\'\')()', re.DOTALL)
+_PHRASE: Final = re.compile(rb"(\*?)(%b)(\*?)" % _QUOTED, re.DOTALL)
 _WILDCARD: Final = re.compile(rb"w'((?:[^'\\]++|\\.)++)'", re.DOTALL)
 _FUZZY: Final = re.compile(rb"(%%{1,3})(\$?%b)\1" % WORD)
 _NAMES: Final = re.compile(rb"@(%b(?:\|%b)*+)" % (WORD, WORD))
 _MISSING: Final = re.compile(rb"(?i:ismissing)\s*\(\s*@(%b)\s*\)" % WORD)
 _COMPARISON: Final = re.compile(rb"[<>=!]=|[<>]")
 _BOUND: Final = re.compile(rb",?\s*(\(?)\s*([+-]?)(\$%b|[\w.+-]++)" % WORD)
-_TAG: Final = re.compile(rb"(\*?)(?:%b|((?:[^\\|{}*]++|\\.)++))(\*?)" % _QUOTED, re.DOTALL)
+_TAG: Final = re.compile(
+    rb"(\*?)(?:(%b)(?=\*?\s*[|}])|((?:[^\\|{}*]++|\\.)++))(\*?)" % _QUOTED, re.DOTALL
+)
+#: An operator of texts at the start of a tag.
+_TAG_OPERATOR: Final = re.compile(rb"[%~(\"]|w'|-(?!\d)")
 #: A list of tags such as ids, which needs no loop. LangGraph sends up to 10,000 of them.
 _PLAIN_TAGS: Final = re.compile(rb"(?:(?:\w++|\\[-.:@/])++(?:\|(?!\})|(?=\})))++\}")
-_TAG_TEXT: Final = re.compile(rb"(?:\s*+(?:[^\\\s]++|\\.))*+", re.DOTALL)
+_TAG_WORD: Final = re.compile(rb"(?:[^\\\s]++|\\.)++", re.DOTALL)
 _PARAMETER: Final = re.compile(rb"\$%b" % WORD)
 _ATTRIBUTES: Final = re.compile(rb"=>\s*\{")
 _NEAREST: Final = re.compile(rb"=>\s*\[\s*(?i:KNN)\b")
 _RANGE: Final = re.compile(rb"(?i:VECTOR_RANGE)\b")
 _END: Final = re.compile(rb"[)|]|=>|\Z")
+#: In dialect 1, what else ends the operand of `-` and of `~`.
+_OLD_ENDS: Final = {b"-": re.compile(rb'[~"]|-(?!\d)'), b"~": re.compile(rb"~")}
+#: From dialect 2 on, numbers, parameters and patterns belong to the operand before them.
+_ATTACHED: Final = re.compile(
+    rb"%b(?!%b)|[$%%*]|(?:%b|%b)\*|%b" % (_NUMBER, WORD, WORD, _QUOTED, _WILDCARD.pattern),
+    re.DOTALL,
+)
+_CONDITION: Final = re.compile(rb"@|%b" % _MISSING.pattern)
 #: They tune the speed and the accuracy of RediSearch. An exact search has no use for them.
 _TUNING: Final = (b"ef_runtime", b"epsilon", b"hybrid_policy", b"batch_size")
 
@@ -88,6 +103,7 @@ class QueryOptions:
     dialect: int = 1
     slop: float = math.inf
     is_ordered: bool = False
+    drops_stop_words: bool = True
 
 
 def parse_query(text: bytes, schema: Schema, options: QueryOptions) -> Query:
@@ -107,9 +123,14 @@ class _Parser:
         self._parameters = options.parameters
         self._is_old = options.dialect == 1
         self._language = options.language
+        self._stop_words = schema.stop_words if options.drops_stop_words else frozenset()
+        self._phrase = _OLD_PHRASE if self._is_old else _PHRASE
         self._all = partial(All, slop=options.slop, is_ordered=options.is_ordered)
         self._query = Query()
-        self._at = self._nesting = self._cost = 0
+        self._at = self._nesting = self._cost = self._attributes_end = 0
+        self._answers: dict[tuple[bytes, int], bool] = {}
+        #: How many conditions on attributes have begun, and how many of them are not complete.
+        self._conditions = self._open_conditions = 0
         self._size = len(text)
         self._spend(0)
 
@@ -130,8 +151,15 @@ class _Parser:
     # --- tokens ---
 
     def _skip(self) -> None:
-        if not self._text.startswith(b"''", self._skip_spaces()):
-            self._match(_IGNORED)
+        while not self._is_at(self._phrase) and (found := self._match(_IGNORED)):
+            self._spend(found[0] == b"'")
+
+    def _is_at(self, pattern: re.Pattern[bytes]) -> bool:
+        """Each level of nesting may ask about the same long token, so answers are cached."""
+        question = pattern.pattern, self._skip_spaces()
+        if question not in self._answers:
+            self._answers[question] = pattern.match(self._text, self._at) is not None
+        return self._answers[question]
 
     def _skip_spaces(self) -> int:
         found = _SPACES.match(self._text, self._at)
@@ -160,7 +188,7 @@ class _Parser:
 
     def _is_at_end(self) -> bool:
         self._skip()
-        return _END.match(self._text, self._at) is not None
+        return self._is_at(_END)
 
     def _fail(self, problem: str = "Syntax error") -> NoReturn:
         near = shown(self._text[self._at : self._at + 20])
@@ -178,13 +206,13 @@ class _Parser:
         return value
 
     def _value(self, token: bytes) -> bytes:
-        """Returns the text of a term or of a parameter."""
+        """Returns the text of a term or of a parameter. Both may have escapes."""
         if not token.startswith(b"$"):
             return unescape(token)
         value = self._parameter(token)
         self._size += len(value)
-        self._spend(0)
-        return value
+        self._spend(value.count(b"\\") // _BYTES_PER_COST)
+        return unescape(value)
 
     # --- operators ---
 
@@ -193,21 +221,40 @@ class _Parser:
             return self._sequence(fields)
         return self._alternatives(fields)
 
-    def _sequence(self, fields: Sequence[Field]) -> Node | None:
+    def _sequence(self, fields: Sequence[Field], end: re.Pattern[bytes] = _END) -> Node | None:
         parse = self._alternatives if self._is_old else self._operand
         parts = [parse(fields)]
-        while not self._is_at_end():
+        while not (self._is_at_end() or self._is_at(end)):
             parts.append(parse(fields))
         return _combined(self._all, parts)
 
     def _alternatives(self, fields: Sequence[Field]) -> Node | None:
-        parse = self._operand if self._is_old else self._sequence
+        parse, before = self._operand if self._is_old else self._sequence, self._conditions
         parts = [parse(fields)]
-        self._skip()
-        while self._accept(b"|"):
-            parts.append(parse(fields))
-            self._skip()
+        while self._is_at_end() and self._accept(b"|"):
+            if self._is_old or len(parts) < 2 or self._conditions > before:
+                parts.append(parse(fields))
+                continue
+            # After three or more alternatives of text, a condition applies to all of them.
+            parts.append(self._sequence(fields, _CONDITION))
+            if not self._is_at_end():
+                is_text = self._conditions == before
+                joined, parts = (parts, []) if is_text else (parts[-1:], parts[:-1])
+                both = [_combined(Either, joined), self._sequence(fields)]
+                parts.append(_combined(self._all, both))
         return _combined(Either, parts)
+
+    def _argument(self, fields: Sequence[Field], operator: bytes) -> Node | None:
+        """Parses what follows `-`, `~` or the colon after the name of an attribute."""
+        if self._is_old:
+            end = _OLD_ENDS.get(operator)
+            return self._alternatives(fields) if end is None else self._sequence(fields, end)
+        parts = [self._operand(fields)]
+        if operator == b":" and self._at == self._attributes_end:
+            return parts[0]
+        while not self._is_at_end() and self._is_at(_ATTACHED):
+            parts.append(self._operand(fields))
+        return _combined(self._all, parts)
 
     def _operand(self, fields: Sequence[Field]) -> Node | None:
         self._spend(_OPERAND_COST)
@@ -215,27 +262,29 @@ class _Parser:
         if self._nesting > _NESTING_MAX:
             raise CommandError(f"ERR The query has more than {_NESTING_MAX} levels")
         self._skip()
-        scored, inner = self._query.scored, self._sequence if self._is_old else self._operand
+        scored = self._query.scored
         first = len(scored)
         if self._accept(b"("):
             node = self._group(fields)
             self._expect(b")")
         elif self._accept(b"~"):
-            node = inner(fields)
+            node = self._argument(fields, b"~")
             node = node and Maybe(node)
         elif not _TERM.match(self._text, self._at) and self._accept(b"-"):
-            node = inner(fields)
+            node = self._argument(fields, b"-")
             node = node and Not(node)
             while len(scored) > first:
                 scored.popitem()
         elif found := self._match(_MISSING):
+            self._conditions += 1
             node = self._missing(unescape(found[1]))
         elif found := self._match(_NAMES):
-            node = self._attribute([unescape(one) for one in re.findall(WORD, found[1])])
+            node = self._attribute([unescape(one) for one in re.findall(WORD, found[1])], fields)
         else:
             node = self._words(fields)
         if self._match(_ATTRIBUTES):
             self._attributes(node, first)
+            self._attributes_end = self._at
         self._nesting -= 1
         return node
 
@@ -275,14 +324,17 @@ class _Parser:
 
     def _words(self, fields: Sequence[Field]) -> Node | None:
         node: Words | Pattern
-        if found := self._match(_PHRASE):
+        if (found := self._match(self._phrase)) and (found[1] or found[3]):
+            word = lower(unescape(found[2][1:-1]))
+            node = conditions.affixed(fields, word, bool(found[1]), bool(found[3]))
+        elif found:
             words: list[bytes] = []
-            for word in words_of(found[1] or b""):
+            for word in words_of(text := found[2][1:-1]):
                 self._spend(1)
-                words += [] if word in self._schema.stop_words else [word]
-            if found[1] and not words:
+                words += [] if word in self._stop_words else [word]
+            if text and not words:
                 return None
-            self._check_empty(fields, found[1])
+            self._check_empty(fields, text)
             node = Words(fields, tuple(words) or (b"",), "")
         elif found := self._match(_WILDCARD):
             node = self._wildcard(fields, found[1])
@@ -293,21 +345,25 @@ class _Parser:
             if not (found[1] or found[3]):
                 return self._plain_words(fields, word)
             node = conditions.affixed(fields, word, bool(found[1]), bool(found[3]))
-        elif self._accept(b"*"):
+        elif not self._open_conditions and self._accept(b"*"):
             return EVERYTHING
         else:
             self._fail()
         return self._scored(node)
 
     def _plain_words(self, fields: Sequence[Field], first: bytes) -> Node | None:
+        """In dialect 1, adjacent words are one operand. A stop word or a later number ends it."""
         words = [first]
-        while self._is_old and not self._is_at_end():
+        while self._is_old and first not in self._stop_words and not self._is_at_end():
             found = _AFFIXED.match(self._text, self._at)
             if found is None or found[1] or found[3] or _WILDCARD.match(self._text, self._at):
                 break
+            is_late_number = len(words) > 1 and re.fullmatch(_NUMBER, found[2])
+            if is_late_number or lower(found[2]) in self._stop_words:
+                break
             self._spend(_OPERAND_COST)
             words.append(lower(self._value(self._need(_TERM)[0])))
-        left = [word for word in words if word not in self._schema.stop_words]
+        left = [word for word in words if word not in self._stop_words]
         return _combined(self._all, [self._word(fields, word) for word in left])
 
     def _word(self, fields: Sequence[Field], word: bytes) -> Node | None:
@@ -318,7 +374,21 @@ class _Parser:
             others |= self._schema.synonyms[group]
         forms = [Words(fields, (one,), "") for one in sorted(others - {word})]
         forms.append(Words(fields, (word,), self._language))
+        if (stem := with_stem(word, self._language)[1]) != word:
+            forms += self._unstemmed_forms(fields, word, stem)
         return _combined(Either, [self._scored(one) for one in forms])
+
+    def _unstemmed_forms(self, fields: Sequence[Field], word: bytes, stem: bytes) -> list[Words]:
+        """Returns the word and its stem as words, where the index lacks them under that stem."""
+        stemmed, forms = [field for field in fields if field.language], []
+        if indexed_form(word, self._language)[1] != stem:
+            forms.append(Words(stemmed, (word,), ""))
+        else:  # the word itself ranks above its other forms
+            self._scored(Words(stemmed, (word,), ""))
+        places = stemmed if indexed_form(stem, self._language)[1] != stem else []
+        if not self._open_conditions:
+            places = places + [field for field in fields if not field.language]
+        return [*forms, Words(places, (stem,), "")] if places else forms
 
     def _scored(self, node: Words | Pattern) -> Node:
         self._spend(len(node.fields) * (len(node.words) if isinstance(node, Words) else 1) // 4)
@@ -326,7 +396,7 @@ class _Parser:
         return node
 
     def _wildcard(self, fields: Sequence[Field], token: bytes) -> Pattern:
-        pattern = self._value(token) if _PARAMETER.fullmatch(token) else token
+        pattern = self._parameter(token) if _PARAMETER.fullmatch(token) else token
         self._spend(len(pattern) * 4)
         return conditions.wildcard(fields, fields[0].fold(pattern) if fields else pattern)
 
@@ -353,17 +423,21 @@ class _Parser:
             )
         return Not(Check(field, lambda cell: True))
 
-    def _attribute(self, names: list[bytes]) -> Node | None:
+    def _attribute(self, names: list[bytes], outer: Sequence[Field]) -> Node | None:
         """An attribute with NOINDEX matches nothing."""
         self._spend(len(names))
-        node = self._condition(names)
+        self._conditions += 1
+        self._open_conditions += 1
+        node = self._condition(names, outer)
+        self._open_conditions -= 1
         is_indexed = any(b"NOINDEX" not in self._field(name, None).flags for name in names)
         return node if is_indexed else NOTHING
 
-    def _condition(self, names: list[bytes]) -> Node | None:
+    def _condition(self, names: list[bytes], outer: Sequence[Field]) -> Node | None:
+        """Words are sought only in attributes that are also among the `outer` ones."""
         if len(names) == 1 and (found := self._match(_COMPARISON)):
             field = self._field(names[0], Type.NUMERIC)
-            return conditions.compared(field, found[0], self._bound()[0])
+            return conditions.compared(field, found[0], self._number())
         self._expect(b":")
         if len(names) == 1 and self._accept(b"{"):
             return self._tags(self._field(names[0], Type.TAG))
@@ -371,9 +445,12 @@ class _Parser:
             node = self._brackets(names[0])
             self._expect(b"]")
             return node
-        fields = [self._field(name, Type.TEXT) for name in dict.fromkeys(names)]
-        fields = [field for field in fields if b"NOINDEX" not in field.flags]
-        return self._alternatives(fields) if self._is_old else self._operand(fields)
+        named = {self._field(name, Type.TEXT) for name in names}
+        self._spend(len(outer) // 256)
+        fields = [field for field in outer if field in named]
+        if self._open_conditions > 1 and outer and not fields:
+            self._fail("An attribute is within the condition of another. Add parentheses to that")
+        return self._argument(fields, b":")
 
     def _tags(self, field: Field) -> Node:
         if found := _PLAIN_TAGS.match(self._text, self._at):
@@ -404,12 +481,20 @@ class _Parser:
 
     def _tag_text(self, quoted: bytes | None, plain: bytes, *, is_prefix: bool) -> bytes:
         if quoted is not None:
-            return unescape(quoted)
-        if not is_prefix and (trimmed := _TAG_TEXT.match(plain)):
-            plain = trimmed[0]
-        if plain == b"''":
-            return b""
-        return self._value(plain) if _PARAMETER.fullmatch(plain) else unescape(plain)
+            return unescape(quoted[1:-1])
+        if _TAG_OPERATOR.match(plain):
+            self._fail("Syntax error: put a backslash before the punctuation of a tag,")
+        words = _TAG_WORD.findall(plain)
+        self._spend(len(words) // 4)
+        if is_prefix and not plain.endswith(tuple(words[-1:])):
+            words.append(b"")
+        return b" ".join(
+            [self._value(w) if _PARAMETER.fullmatch(w) else unescape(w) for w in words]
+        )
+
+    def _number(self) -> float:
+        number, is_excluded = self._bound()
+        return self._fail("Expecting a number without a parenthesis") if is_excluded else number
 
     def _bound(self) -> tuple[float, bool]:
         """Returns a number, and whether it is excluded."""
@@ -421,15 +506,16 @@ class _Parser:
 
     def _brackets(self, name: bytes) -> Node:
         if self._match(_RANGE):
-            radius = self._bound()[0]
+            radius = self._number()
             if radius < 0:
                 self._fail("Negative radius")
             return self._near(name, radius)
         low = self._bound()
-        high = low if self._text.startswith(b"]", self._skip_spaces()) else self._bound()
+        is_single = not low[1] and self._text.startswith(b"]", self._skip_spaces())
+        high = low if is_single else self._bound()
         if self._text.startswith(b"]", self._skip_spaces()):
             return conditions.between(self._field(name, Type.NUMERIC), low, high)
-        radius, unit = self._bound()[0], self._value(self._need(_TERM)[0])
+        radius, unit = self._number(), self._value(self._need(_TERM)[0])
         return conditions.around(self._field(name, Type.GEO), low[0], high[0], radius, unit)
 
     # --- vectors ---

@@ -19,13 +19,24 @@ _WORD: Final = re.compile(WORD)
 _ESCAPE: Final = re.compile(rb"\\([\s!-/:-@\[-`{-~])")
 #: Longer words are their own stems.
 _STEMMED_BYTES_MAX: Final = 64
+#: Shorter words of a document are their own stems, as with MINSTEMLEN of RediSearch.
+_STEMMED_BYTES_MIN: Final = 4
 _CACHED_WORDS_MAX: Final = 16384
 
 
 def lower(text: bytes) -> bytes:
     if text.isascii():
         return text.lower()
-    return text.decode("utf-8", "surrogateescape").lower().encode("utf-8", "surrogateescape")
+    # Python has another small sigma for the end of a word, which a prefix would then miss.
+    letters = text.decode("utf-8", "surrogateescape").replace("\u03a3", "\u03c3")
+    return letters.lower().encode("utf-8", "surrogateescape")
+
+
+def fold_case(text: bytes) -> bytes:
+    """Returns the form in which RediSearch sorts and groups a SORTABLE text."""
+    if text.isascii():
+        return text.lower()
+    return text.decode("utf-8", "surrogateescape").casefold().encode("utf-8", "surrogateescape")
 
 
 def unescape(text: bytes) -> bytes:
@@ -47,6 +58,11 @@ def located_words(text: bytes) -> Iterator[tuple[bytes, tuple[int, int]]]:
 def with_stem(word: bytes, language: str) -> tuple[bytes, bytes]:
     """Returns a word and its stem. Frequent words share their objects, which saves memory."""
     return _with_stem(word, language) if len(word) <= _STEMMED_BYTES_MAX else (word, word)
+
+
+def indexed_form(word: bytes, language: str) -> tuple[bytes, bytes]:
+    """Like `with_stem`, for a word of a document."""
+    return with_stem(word, language if len(word) >= _STEMMED_BYTES_MIN else "")
 
 
 @lru_cache(_CACHED_WORDS_MAX)

@@ -102,11 +102,12 @@ def test_dialect_1_has_other_precedences(shop: Searcher, query: str, keys: str) 
         pytest.param("-" * 5000, "", "levels", id="negated"),
         pytest.param("x " * 5000, "", "too long", id="words"),
         pytest.param("x" * 300_000, "", "too long", id="bytes"),
-        pytest.param("$p " * 500, "PARAMS 2 p " + "x" * 3000, "too long", id="parameters"),
+        pytest.param("$long " * 500, "", "too long", id="parameters"),
     ],
 )  # fmt: skip
 def test_errors(shop: Searcher, query: str, options: str, error: str) -> None:
-    reply = shop.keys(query, *PARAMETERS, *options.split())
+    parameters = "PARAMS", 10, *PARAMETERS[2:], "long", "x" * 3000
+    reply = shop.keys(query, *parameters, *options.split())
     assert isinstance(reply, Error) and error in reply
 
 
@@ -116,8 +117,8 @@ def test_a_long_list_of_ids(shop: Searcher) -> None:
 
 
 def test_order_and_options(shop: Searcher) -> None:
-    assert shop.keys("boots | shoe | red") == "a b"
-    assert shop.keys("(boots)=>{$weight: 9} | shoe | red") == "b a"
+    assert shop.keys("boot | shoe | red") == "a b"
+    assert shop.keys("(boot)=>{$weight: 9} | shoe | red") == "b a"
     assert shop.keys("run") == "a b" and shop.keys("run", "VERBATIM") == ""
     assert shop.keys("*", "SORTBY", "title") == "b a c d"
     assert shop.keys("*", "SORTBY", "title", "DESC") == "c a b d"
@@ -134,7 +135,7 @@ def test_order_and_options(shop: Searcher) -> None:
     [
         ("boots | red", "DISMAX", [6, 1]), ("red ~boots", "DISMAX", [7, 1]),
         ("red | (shoe boots)", "DISMAX", [1, 1]), ("red @tags:{s*}", "DISMAX", [1, 1]),
-        ("red", "DOCSCORE", [1, 1]), ("boots", "BM25", [1.11225]),
+        ("red", "DOCSCORE", [1, 1]), ("boot", "BM25", [1.11225]),
     ],
 )  # fmt: skip
 def test_scorers(shop: Searcher, query: str, scorer: str, scores: list[float]) -> None:
@@ -261,7 +262,7 @@ def test_later_dialects_return_all_values_of_a_path(shop: Searcher, dialect: int
         ("FT.SEARCH i red RETURN 1 n SORTBY n", [2, "b", ["n", "[2]"], "a", ["n", "[9,1]"]]),
         ("FT.SEARCH i fox RETURN 1 t HIGHLIGHT", [1, "a", ["t", '[["red <b>fox</b>","den"]]']]),
         ("FT.AGGREGATE i fox LOAD 3 $.n AS all APPLY @n+@all AS sum",
-         [1, ["n", "[9,1]", "all", "[[9,1]]", "sum", "18"]]),
+         [1, ["all", "[[9,1]]", "n", "[9,1]", "sum", "18"]]),
         ("FT.AGGREGATE i fox APPLY @n*2 AS n", [1, ["n", "18"]]),
         ("FT.AGGREGATE i fox GROUPBY 1 @n REDUCE MAX 1 n AS m", [1, ["n", "[9,1]", "m", "9"]]),
     ]:  # fmt: skip
@@ -322,7 +323,7 @@ def test_distances(kind: str, code: str, metric: str, distance: float) -> None:
          ["tag sport n 2 top boots", "tag winter n 1 top boots"]),
         ("GROUPBY 0 REDUCE TOLIST 1 price AS all", ["all ['10', '20.5', '-3']"]),
         ("LIMIT 0 1 APPLY \"format('%s:%s', upper(substr(@title, 0, 3)), 1/0)\" AS x",
-         ["title Running shoes x RUN:inf"]),
+         ["title running shoes x RUN:inf"]),
     ],
 )  # fmt: skip
 def test_aggregation(shop: Searcher, stages: str, rows: list[str]) -> None:
