@@ -93,7 +93,7 @@ class QueryOptions:
 
     Attributes:
         language: for the stems of words; empty for no stemming.
-        fields: where words without `@field:` are searched.
+        fields: the only ones in which words are searched.
         slop, is_ordered: the defaults for `All`.
     """
 
@@ -108,7 +108,7 @@ class QueryOptions:
 
 def parse_query(text: bytes, schema: Schema, options: QueryOptions) -> Query:
     """Raises CommandError."""
-    return _Parser(text, schema, options).parse(options.fields)
+    return _Parser(text, schema, options).parse()
 
 
 def _combined(kind: Callable[[list[Node]], Node], parts: Sequence[Node | None]) -> Node | None:
@@ -123,6 +123,7 @@ class _Parser:
         self._parameters = options.parameters
         self._is_old = options.dialect == 1
         self._language = options.language
+        self._fields = options.fields
         self._stop_words = schema.stop_words if options.drops_stop_words else frozenset()
         self._phrase = _OLD_PHRASE if self._is_old else _PHRASE
         self._all = partial(All, slop=options.slop, is_ordered=options.is_ordered)
@@ -134,11 +135,11 @@ class _Parser:
         self._size = len(text)
         self._spend(0)
 
-    def parse(self, fields: Sequence[Field]) -> Query:
+    def parse(self) -> Query:
         query = self._query
         self._skip()
         if self._at < len(self._text):
-            query.root = self._group(fields) or NOTHING
+            query.root = self._group(self._fields) or NOTHING
         else:
             query.root = NOTHING
         if self._match(_NEAREST):
@@ -279,7 +280,7 @@ class _Parser:
             self._conditions += 1
             node = self._missing(unescape(found[1]))
         elif found := self._match(_NAMES):
-            node = self._attribute([unescape(one) for one in re.findall(WORD, found[1])], fields)
+            node = self._attribute([unescape(one) for one in re.findall(WORD, found[1])])
         else:
             node = self._words(fields)
         if self._match(_ATTRIBUTES):
@@ -423,18 +424,18 @@ class _Parser:
             )
         return Not(Check(field, lambda cell: True))
 
-    def _attribute(self, names: list[bytes], outer: Sequence[Field]) -> Node | None:
+    def _attribute(self, names: list[bytes]) -> Node | None:
         """An attribute with NOINDEX matches nothing."""
         self._spend(len(names))
         self._conditions += 1
         self._open_conditions += 1
-        node = self._condition(names, outer)
+        node = self._condition(names)
         self._open_conditions -= 1
         is_indexed = any(b"NOINDEX" not in self._field(name, None).flags for name in names)
         return node if is_indexed else NOTHING
 
-    def _condition(self, names: list[bytes], outer: Sequence[Field]) -> Node | None:
-        """Words are sought only in attributes that are also among the `outer` ones."""
+    def _condition(self, names: list[bytes]) -> Node | None:
+        """INFIELDS narrows the attributes of words. An enclosing `@name:` does not."""
         if len(names) == 1 and (found := self._match(_COMPARISON)):
             field = self._field(names[0], Type.NUMERIC)
             return conditions.compared(field, found[0], self._number())
@@ -446,11 +447,8 @@ class _Parser:
             self._expect(b"]")
             return node
         named = {self._field(name, Type.TEXT) for name in names}
-        self._spend(len(outer) // 256)
-        fields = [field for field in outer if field in named]
-        if self._open_conditions > 1 and outer and not fields:
-            self._fail("An attribute is within the condition of another. Add parentheses to that")
-        return self._argument(fields, b":")
+        self._spend(len(self._fields) // 256)
+        return self._argument([field for field in self._fields if field in named], b":")
 
     def _tags(self, field: Field) -> Node:
         if found := _PLAIN_TAGS.match(self._text, self._at):

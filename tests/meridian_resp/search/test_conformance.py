@@ -53,6 +53,17 @@ def test_the_reach_of_operators(client: Searcher, dialect: int, query: str, keys
     assert found(client, query, dialect=dialect) == keys
 
 
+@pytest.mark.parametrize("dialect", [1, 2])
+@pytest.mark.parametrize("query", ["@t:green | @u:den", '(@t:("green") | @u:("den"))'])
+def test_each_alternative_has_its_own_attribute(
+    client: Searcher, query: str, dialect: int
+) -> None:
+    """The second query is the form of RedisVL."""
+    assert found(client, query, dialect=dialect) == "a c d"
+    assert found(client, query, "INFIELDS", 1, "t", dialect=dialect) == "d"
+    assert found(client, query, "INFIELDS", 1, "u", dialect=dialect) == "a c"
+
+
 def test_parameters_may_have_escapes_and_be_words_of_a_tag(client: Searcher) -> None:
     assert found(client, "@g:{$p}", "PARAMS", 2, "p", r"x\-1") == "b"
     assert found(client, "$p", "PARAMS", 2, "p", r"mr\ owl") == "d"
@@ -70,7 +81,7 @@ def test_options_narrow_a_query(client: Searcher) -> None:
         "FT.SEARCH i @g:{-x}", "FT.SEARCH i @g:{%x%}", "FT.SEARCH i @t:*", "FT.SEARCH i @n:[(1]",
         "FT.SEARCH i @n>=(1", "FT.SEARCH i * SORTBY n SORTBY t",
         "FT.SEARCH i * PARAMS 2 a 1 PARAMS 2 b 2", "FT.AGGREGATE i * FILTER '@g < 5'",
-        "FT.AGGREGATE i * GROUPBY 1 @g REDUCE COUNT 0 AS g", "FT.SEARCH i '@t:green | @u:den'",
+        "FT.AGGREGATE i * GROUPBY 1 @g REDUCE COUNT 0 AS g",
     ],
 )  # fmt: skip
 def test_a_mistake_is_an_error(client: Searcher, command: str) -> None:
