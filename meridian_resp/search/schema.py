@@ -165,8 +165,8 @@ def parse_schema(given: Sequence[bytes]) -> Schema:
 
 def path_of(given: bytes) -> Path:
     """Unlike in JSON commands, `$name` means `$.name`. Raises CommandError."""
-    lacks_dot = given.startswith(b"$") and given[1:2] not in b".["
-    return parse_path(b"$." + given[1:] if lacks_dot else given)
+    lacks_dot = given.startswith(b"$") and given[1:2].strip() not in b".[*"
+    return parse_path(b"." + given[1:] if lacks_dot else given)
 
 
 def check_group(name: bytes) -> bytes:

@@ -166,3 +166,8 @@ def test_json_values() -> None:
     client.ask("FT.ALTER i SCHEMA ADD $.l AS m TAG SORTABLE")
     assert client.ask("FT.AGGREGATE i ant GROUPBY 1 @m") == [1, ["m", "x"]]
     assert client.ask("FT.AGGREGATE i ant LOAD 1 @m") == [1, ["m", '["x","y"]']]
+
+
+@pytest.mark.parametrize("path", ["$ .a", "$ ", "$" + "a" * 8191], ids=["dot", "space", "longest"])
+def test_a_path_of_a_stored_definition_stays_valid(path: str) -> None:
+    assert Searcher().ask(["FT.CREATE", "i", "ON", "JSON", "SCHEMA", path, "TAG"]) == "OK"
