@@ -1,7 +1,7 @@
 """The bytes of a batch of effects, with their only encoder and decoder.
 
     batch  := header effect*
-    header := format u8 = 1 | flags u8 = 0 | partition u16 | term u64 | sequence u64 | count u32
+    header := format u8 = 1 | flags u8 = 0 | zero u16 | start id u64 | previous id u64 | count u32
     effect := op u8 | key length u32 | value length u32 | key | value
     op     := 1 put (key = storage key, value = record)
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 FORMAT = 1
 OP_PUT = 1
 
-HEADER = struct.Struct(">BBHQQI")
+HEADER = struct.Struct(">BB2xQQI")
 EFFECT = struct.Struct(">BII")
 HEADER_BYTES = HEADER.size  # 24
 EFFECT_BYTES = EFFECT.size  # 9
@@ -36,34 +36,29 @@ _pack_effect = EFFECT.pack
 
 @frozen
 class BatchHeader:
-    """The store sets only `count`. The other fields are zero."""
+    """The ids link a batch to the one before it in the log. An id is 0 if it is unknown.
 
-    partition: int = 0
-    term: int = 0
-    sequence: int = 0
-    count: int = 0
+    Attributes:
+        start_id: the random number that the writing engine chose when it started.
+        previous_id: the start id of the previous batch.
+    """
+
+    start_id: int
+    previous_id: int
+    count: int
 
 
-def encode_batch(
-    batch: WriteBatch, *, partition: int = 0, term: int = 0, sequence: int = 0
-) -> bytes:
+def encode_batch(batch: WriteBatch, start_id: int = 0, previous_id: int = 0) -> bytes:
     """Returns the bytes of a batch (0.15 us per put of 100 bytes)."""
-    return b"".join(encode_parts(batch, partition, term, sequence))
-
-
-def encode_parts(
-    batch: WriteBatch, partition: int = 0, term: int = 0, sequence: int = 0
-) -> list[bytes]:
-    """Returns the parts of an encoded batch, for callers that join them with other bytes."""
     pack = _pack_effect
-    parts = [_pack_header(FORMAT, 0, partition, term, sequence, len(batch))]
+    parts = [_pack_header(FORMAT, 0, start_id, previous_id, len(batch))]
     # A plain loop takes 0.145 us per put of 100 bytes, comprehensions 0.17 to 0.21 us
     # (2026-11-22).
     for key, record in batch.entries:
         parts.append(pack(OP_PUT, len(key), len(record)))
         parts.append(key)
         parts.append(record)
-    return parts
+    return b"".join(parts)
 
 
 def decode_header(data: bytes | memoryview) -> BatchHeader:
@@ -75,10 +70,10 @@ def decode_header(data: bytes | memoryview) -> BatchHeader:
     """
     if len(data) < HEADER_BYTES:
         raise CorruptionError("", 0, f"batch of {len(data)} bytes is shorter than its header")
-    version, flags, partition, term, sequence, count = HEADER.unpack_from(data)
+    version, flags, start_id, previous_id, count = HEADER.unpack_from(data)
     if version != FORMAT or flags:
         raise FormatVersionError("batch", version, FORMAT)
-    return BatchHeader(partition, term, sequence, count)
+    return BatchHeader(start_id, previous_id, count)
 
 
 def iterate_effects(data: bytes | memoryview) -> Iterator[tuple[bytes, bytes]]:

@@ -4,9 +4,11 @@ The segments come from archives (wal/archive.py) and from data directories. They
 the new directory one by one, and an engine flushes them as it would after a crash. So the result
 is a state that the server once had, with the same log offsets, and can itself be continued later.
 
-A log has no id. These rules keep the segments of different servers, or of two servers that were
-started on copies of one directory, from being mixed:
+These rules keep the segments of different servers, or of two servers that were started on copies
+of one directory, from being mixed. Batches of earlier builds have no ids, and rely on the others.
 
+* Each batch must name the start id of the batch before it. One process writes only one history, so
+  an id and an offset identify all writes up to that offset. The same holds for a manifest.
 * The last segment of the copy must be among the later segments, with the same salt.
 * Of two files with one segment number, the records of one must be a prefix of the other's.
 * Each segment must begin where the previous one ends. It may supersede only records that were not
@@ -27,7 +29,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 from attrs import frozen
 
-from storage.batch_format import decode_batch
+from storage.batch_format import BatchHeader, decode_batch
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.errors import CorruptionError, LogGapError, RollForwardError
@@ -60,6 +62,7 @@ class LoggedBatch:
     """A record of the log. `time_ms` is the Unix time of its newest version."""
 
     segment: SegmentReader
+    header: BatchHeader
     end_offset: int
     time_ms: int
     entries: Sequence[Entry]
@@ -172,21 +175,28 @@ class GatheredLog:
         """Yields the records from `start` on.
 
         Raises:
-            RollForwardError: the log has a gap, two copies differ, or it is a cluster node's.
+            RollForwardError: the log has a gap, mixes histories, or is a cluster node's.
             CorruptionError, FormatVersionError, OSError: a segment cannot be read.
         """
         reader = LogReader(self, start)
-        last = start.first_number - 1
+        last, previous = start.first_number - 1, None
         try:
             for segment in reader.segments():
                 for payload in segment.payloads():
-                    yield _logged_batch(segment, payload)
+                    batch = _logged_batch(segment, payload)
+                    if previous and batch.header.previous_id not in (0, previous.header.start_id):
+                        raise _conflict(self._path_of(previous), self._path_of(batch))
+                    yield batch
+                    previous = batch
                 last = segment.header.number
         except CorruptionError:
             if last + 1 not in self.headers:  # a file is missing, not damaged
                 self._check_end(last, reader.end_offset)
             raise
         self._check_end(last, reader.end_offset)
+
+    def _path_of(self, batch: LoggedBatch) -> str:
+        return self._copies[batch.segment.name][-1].path
 
     def _check_end(self, last: int, end_offset: int) -> None:
         """Fails if a segment begins after the end of the records that could be read."""
@@ -288,6 +298,11 @@ class _Manifests:
                     self._unseen |= dict.fromkeys(records, files.directory)
 
     def note(self, batch: LoggedBatch) -> None:
+        """Raises RollForwardError if the tables of a directory end with another batch."""
+        known_ids = 0, batch.header.start_id
+        for directory, log in self._logs.items():
+            if log.base_offset == batch.end_offset and log.previous_id not in known_ids:
+                raise _conflict(directory, "the log before it")
         if self._unseen:
             for entry in batch.entries:
                 self._unseen.pop(entry, None)
@@ -308,9 +323,10 @@ class _Manifests:
 def _logged_batch(segment: SegmentReader, payload: bytes) -> LoggedBatch:
     if has_entries(payload):
         raise RollForwardError(f"{segment.name} is from a cluster node, not from a single server")
-    entries = decode_batch(payload)[1].entries
-    version = max([version_of(record) for _, record in entries], default=0)
-    return LoggedBatch(segment, segment.end_offset, version >> VERSION_COUNTER_BITS, entries)
+    header, batch = decode_batch(payload)
+    version = max([version_of(record) for _, record in batch.entries], default=0)
+    time_ms = version >> VERSION_COUNTER_BITS
+    return LoggedBatch(segment, header, segment.end_offset, time_ms, batch.entries)
 
 
 def _end_of_copy(base: FileSystem, start: LogState, log: GatheredLog) -> int:

@@ -247,9 +247,10 @@ class Store:
             return self.log.appended_offset
         if len(entries) > 1 and len(entries[0][1]) > _LONG_RECORD_BYTES:
             _coalesce(entries)
-        payload = encode_batch(batch)
+        previous_id = self.log.start_id_before(self.log.appended_offset)
+        payload = encode_batch(batch, self.log.start_id, previous_id)
         if len(payload) > _COALESCE_BYTES and _coalesce(entries):
-            payload = encode_batch(batch)
+            payload = encode_batch(batch, self.log.start_id, previous_id)
         end = self.append(payload)
         self.apply(entries, len(payload))
         return end
@@ -427,7 +428,7 @@ class Store:
             for header in headers
             if header.base_offset < durable
         ]
-        return LogState(first, base, durable, tuple(listed))
+        return LogState(first, base, durable, tuple(listed), self.log.start_id_before(base))
 
     # Open and close
 
@@ -444,9 +445,8 @@ class Store:
         for found in segments:
             seal = Seal(found.header, found.end_offset, found.memtable, found.groups, has_entries)
             self.seals.append(seal)
-        self.log.begin(
-            recovered.last_number, recovered.end_offset, recovered.durable_offset, writer
-        )
+        offsets = recovered.end_offset, recovered.durable_offset
+        self.log.begin(recovered.last_number, *offsets, writer, recovered.start_ids)
         self._is_open = True
         self._start_memtable(Memtable() if current is None else current.memtable)
         self.assess()

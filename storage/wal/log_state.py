@@ -2,9 +2,13 @@
 
     state   := first number u64 | base offset u64 | durable offset u64 | segment*
     segment := number u64 | salt u64
+    link    := base offset u64 | start id u64
 
 Only segments with durable records are listed, so a power failure cannot remove them. If a listed
 segment is missing, belongs to another log or is too short, the directory is damaged.
+
+The link is a value of its own, because earlier builds know only the state. They do not update the
+link, so it counts only if it has the base offset of the state.
 """
 
 from __future__ import annotations
@@ -18,6 +22,8 @@ from storage.manifest.edit import VersionEdit
 from storage.manifest.log import ManifestState
 
 _VALUE_NAME = "log"
+_LINK_NAME = "log link"
+_LINK = struct.Struct(">QQ")
 _HEAD = struct.Struct(">QQQ")
 _SEGMENT = struct.Struct(">QQ")
 
@@ -39,12 +45,14 @@ class LogState:
         base_offset: log offset at which that segment begins.
         durable_offset: log offset up to which everything is durable.
         segments: the segments with durable records, in order.
+        previous_id: the start id of the batch that ends at `base_offset`; 0 if it is unknown.
     """
 
     first_number: int = 1
     base_offset: int = 0
     durable_offset: int = 0
     segments: tuple[ListedSegment, ...] = ()
+    previous_id: int = 0
 
     def encode(self) -> bytes:
         head = _HEAD.pack(self.first_number, self.base_offset, self.durable_offset)
@@ -53,7 +61,8 @@ class LogState:
 
 def log_edit(log: LogState) -> VersionEdit:
     """Returns the edit that replaces the log state in the manifest."""
-    return VersionEdit(values={_VALUE_NAME: log.encode()})
+    link = _LINK.pack(log.base_offset, log.previous_id)
+    return VersionEdit(values={_VALUE_NAME: log.encode(), _LINK_NAME: link})
 
 
 def log_state(manifest: ManifestState) -> LogState:
@@ -63,8 +72,15 @@ def log_state(manifest: ManifestState) -> LogState:
         CorruptionError: it is malformed.
     """
     data = manifest.values.get(_VALUE_NAME, b"")
-    if len(data) < _HEAD.size or (len(data) - _HEAD.size) % _SEGMENT.size:
+    link = manifest.values.get(_LINK_NAME, bytes(_LINK.size))
+    if (
+        len(data) < _HEAD.size
+        or (len(data) - _HEAD.size) % _SEGMENT.size
+        or len(link) != _LINK.size
+    ):
         raise CorruptionError("manifest", None, "the state of the log is malformed")
     first_number, base_offset, durable_offset = _HEAD.unpack_from(data)
     segments = [ListedSegment(*part) for part in _SEGMENT.iter_unpack(data[_HEAD.size :])]
-    return LogState(first_number, base_offset, durable_offset, tuple(segments))
+    linked_offset, linked_id = _LINK.unpack(link)
+    previous_id = linked_id if linked_offset == base_offset else 0
+    return LogState(first_number, base_offset, durable_offset, tuple(segments), previous_id)

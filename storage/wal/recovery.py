@@ -73,6 +73,7 @@ class RecoveredLog:
         durable_offset: offset up to which the log was known to be durable.
         batches: number of batches replayed.
         dropped: description of a dropped unfinished write; empty if there was none.
+        start_ids: by the offset at which a segment ends, the start id of its last batch.
     """
 
     groups: GroupLogs
@@ -82,6 +83,7 @@ class RecoveredLog:
     durable_offset: int = 0
     batches: int = 0
     dropped: str = ""
+    start_ids: dict[int, int] = Factory(dict)
 
 
 @define
@@ -199,10 +201,11 @@ def recover_log(files: FileSystem, log: LogState, groups: GroupLogs | None = Non
     recovered = RecoveredLog(
         groups, found, log.first_number - 1, log.base_offset, reader.durable_offset
     )
+    recovered.start_ids[log.base_offset] = log.previous_id
     is_cut = False
     for segment in reader.segments():
         memtable = Memtable()
-        batches = 0
+        batches = start_id = 0
         for payload in segment.payloads():
             is_first = bool(found) and not batches
             if has_entries(payload):
@@ -210,7 +213,7 @@ def recover_log(files: FileSystem, log: LogState, groups: GroupLogs | None = Non
                 target = found[-1].memtable if is_first else memtable
                 groups.replay(payload, segment.end_offset, target)
             else:
-                replay_batch(payload, memtable)
+                start_id = replay_batch(payload, memtable)
             if is_first:
                 found[-1].groups = groups.take_states()
             batches += 1
@@ -222,6 +225,8 @@ def recover_log(files: FileSystem, log: LogState, groups: GroupLogs | None = Non
             is_cut = True
             continue
         recovered.batches += batches
+        if batches:
+            recovered.start_ids[segment.end_offset] = start_id
         found.append(
             RecoveredSegment(segment.header, segment.end_position, segment.end_offset, memtable)
         )
@@ -234,14 +239,15 @@ def recover_log(files: FileSystem, log: LogState, groups: GroupLogs | None = Non
     return recovered
 
 
-def replay_batch(payload: bytes, memtable: Memtable) -> None:
-    """Applies a log record that is a batch to a memtable.
+def replay_batch(payload: bytes, memtable: Memtable) -> int:
+    """Applies a log record that is a batch to a memtable; returns its start id.
 
     Raises:
         CorruptionError, FormatVersionError: it is malformed.
     """
-    _, batch = decode_batch(payload)
+    header, batch = decode_batch(payload)
     memtable.apply_logged(batch.entries, len(payload))
+    return header.start_id
 
 
 def reopen_last(

@@ -25,6 +25,7 @@ still room in the current segment. The bytes are described in docs/formats/wal.m
 from __future__ import annotations
 
 import contextlib
+import secrets
 from bisect import bisect_right
 from collections import deque
 from itertools import islice
@@ -37,7 +38,7 @@ from storage.wal.format import HEADER_BYTES, SegmentHeader
 from storage.wal.writer import SegmentWriter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from storage.files import File, FileSystem
 
@@ -117,6 +118,8 @@ class WriteAheadLog:
         marked_offset: offset in the newest durable mark that is itself durable.
         last_number: number of the open segment, the highest in use.
         sync_failed: a sync failed, and its records have not been written again yet.
+        start_id: marks the batches of this process (batch_format.py). It affects no decision, so
+            a simulation need not choose it.
     """
 
     def __init__(
@@ -134,6 +137,9 @@ class WriteAheadLog:
         self.marked_offset = 0
         self.last_number = 0
         self.sync_failed = False
+        self.start_id = secrets.randbits(64) | 1
+        self._recovered_offset = 0
+        self._recovered_ids: Mapping[int, int] = {}
         self._files = files
         self.resize(segment_bytes)
         self._salt = salt
@@ -158,13 +164,25 @@ class WriteAheadLog:
     # Start
 
     def begin(
-        self, last_number: int, offset: int, marked_offset: int, writer: SegmentWriter | None
+        self,
+        last_number: int,
+        offset: int,
+        marked_offset: int,
+        writer: SegmentWriter | None,
+        start_ids: Mapping[int, int] | None = None,
     ) -> None:
-        """Sets the state after recovery. All records are durable."""
+        """Sets the state after recovery (see `RecoveredLog`). All records are durable."""
+        self._recovered_offset, self._recovered_ids = offset, start_ids or {}
         self.last_number = last_number
         self.appended_offset = self.synced_offset = offset
         self.marked_offset = self._written_mark = marked_offset
         self.writer = writer
+
+    def start_id_before(self, offset: int) -> int:
+        """Returns the start id of the batch that ends at this offset; 0 if it is unknown."""
+        if offset > self._recovered_offset:
+            return self.start_id
+        return self._recovered_ids.get(offset, 0)
 
     # Append and rotate
 

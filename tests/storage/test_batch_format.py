@@ -21,16 +21,16 @@ def make_batch(entries: list[tuple[bytes, bytes]]) -> WriteBatch:
     return batch
 
 
-@given(ENTRIES, st.integers(0, 65535), st.integers(0, 2**64 - 1))
+@given(ENTRIES, st.integers(0, 2**64 - 1), st.integers(0, 2**64 - 1))
 def test_round_trip(
     entries: list[tuple[bytes, bytes]],
-    partition: int,
-    number: int,
+    start_id: int,
+    previous_id: int,
 ) -> None:
     batch = make_batch(entries)
-    data = encode_batch(batch, partition=partition, term=number, sequence=number)
+    data = encode_batch(batch, start_id, previous_id)
     header, found = decode_batch(data)
-    assert BatchHeader(partition, number, number, len(batch)) == header
+    assert BatchHeader(start_id, previous_id, len(batch)) == header
     assert entries == found.entries
 
 

@@ -11,6 +11,7 @@ from random import Random
 import pytest
 import trio
 
+from storage.batch_format import encode_batch
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.errors import (
@@ -23,13 +24,15 @@ from storage.errors import (
 from storage.filenames import segment_name, temporary_name
 from storage.files import FileSystem
 from storage.keys import SYSTEM_PREFIX, metadata_key, system_key
+from storage.manifest.edit import VersionEdit
 from storage.options import StorageOptions
 from storage.os_files import OsFileSystem
 from storage.records import WriteBatch, encode_string, encode_tombstone, is_tombstone, version_of
-from storage.roll_forward import roll_forward
-from tests.harness.crashable_files import CrashableFileSystem
+from storage.roll_forward import GatheredLog, roll_forward
+from storage.wal.log_state import LogState
+from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.effort import effort
-from tests.harness.failing_files import FailWhile, fail_at
+from tests.harness.failing_files import FailWhile, crash_at, fail_at
 
 State = dict[bytes, bytes]
 NEWEST = metadata_key(0, b"newest")
@@ -143,6 +146,8 @@ def test_any_time_is_restored_across_crashes_and_failed_syncs(tmp_path: Path, se
         else:
             server.engine.store.seal_nowait()
     server.run(4)
+    _, *batches = GatheredLog([server.archive, server.files]).batches(LogState())
+    assert all(batch.header.previous_id for batch in batches)
     for copied_ms, base in copies:
         *times, end_ms = [at for at in server.states if at > copied_ms]
         wanted_ms = rng.choice(times)
@@ -277,6 +282,96 @@ def test_directory_of_another_server_with_matching_offsets_is_refused(
     server.files = other.files
     with pytest.raises(RollForwardError, match="different histories"):
         server.restore(None)
+
+
+def end_segment(server: Server, restart: str = "") -> None:
+    """Archives the open segment. With `restart`, only the manifest has the end of the log."""
+    server.engine.store.seal_nowait()
+    server.work()
+    if restart == "kill":
+        server.start(server.files.process_clone())
+    elif restart == "power":
+        server.start(server.files.crash_clone(Random(0), "dropped"))
+
+
+@pytest.mark.parametrize("restart", ["", "kill", "power"])
+@pytest.mark.parametrize("relation", ["stranger", "copy"])
+def test_archives_of_two_servers_are_not_joined(
+    tmp_path: Path, relation: str, restart: str
+) -> None:
+    """One has segment 1, the other has segment 2, and their offsets match."""
+    first, second = Server(tmp_path / "first"), Server(tmp_path / "second")
+    if relation == "copy":
+        first.write()
+        second.start(first.copy())
+    second.now_ms += 5000 + first.now_ms % 10
+    for one in (first, second):
+        one.rng.seed(5)
+        one.write(2)
+        end_segment(one, restart)
+        one.write(2)
+        end_segment(one)
+    assert first.engine.appended_offset == second.engine.appended_offset
+    first.archived(2).unlink()
+    second.archived(1).unlink()
+    with pytest.raises(RollForwardError, match="different histories"):
+        list(roll_forward(None, [first.archive, second.archive], CrashableFileSystem()))
+
+
+def test_flushed_directory_of_another_server_is_refused(tmp_path: Path) -> None:
+    """It adds no write, but the result would pass for the newest state."""
+    first, second = Server(tmp_path / "first"), Server(tmp_path / "second")
+    second.now_ms += 5000
+    for one in (first, second):
+        one.write(2)
+        end_segment(one)
+    first.files = second.files
+    with pytest.raises(RollForwardError, match="different histories"):
+        first.restore(None)
+
+
+@pytest.mark.parametrize("batches", [0, 2])
+def test_log_continues_across_a_build_without_start_ids(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, batches: int
+) -> None:
+    """That build writes zeros for the ids, and leaves the id in the manifest as it is."""
+
+    def edit_without_id(log: LogState) -> VersionEdit:
+        return VersionEdit(values={"log": log.encode()})
+
+    server = Server(tmp_path)
+    server.run(3)
+    with monkeypatch.context() as earlier:
+        earlier.setattr("storage.store.encode_batch", lambda batch, *_: encode_batch(batch))
+        for module in ("installer", "flusher"):
+            earlier.setattr(f"storage.compaction.{module}.log_edit", edit_without_id)
+        server.start(server.copy())
+        server.write(batches)
+        end_segment(server)
+    server.start(server.copy())
+    server.run(3)
+    assert contents(server.restore(None)[0]) == server.states[server.now_ms]
+
+
+def test_crash_at_any_call_keeps_the_log_linked(tmp_path: Path) -> None:
+    is_finished, calls = False, 0
+    while not is_finished:
+        server = Server(tmp_path / str(calls))
+        server.write()
+        server.start(server.copy())
+        server.files.on_call = crash_at(server.files.calls + calls)
+        with suppress(SimulatedCrash):
+            server.write()
+            end_segment(server)
+            server.write()
+            is_finished = True
+        mode = ("kept", "dropped", "torn")[calls % 3]
+        server.start(server.files.crash_clone(server.rng, mode))
+        server.write()
+        batches = list(GatheredLog([server.archive, server.files]).batches(LogState()))
+        assert all(after.header.previous_id for after in batches[1:]), calls
+        assert batches[-1].time_ms == server.now_ms
+        calls += 1
 
 
 def test_started_copy_does_not_supersede_durable_writes(server: Server) -> None:

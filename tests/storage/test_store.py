@@ -67,7 +67,8 @@ def test_commits_are_read_back_across_seals() -> None:
         (seal.number, seal.base_offset) for seal in store.seals
     ]
     assert store.log_state(store.seals) == LogState(1, 0)
-    assert store.log_state([]) == LogState(3, store.log.appended_offset)
+    end, start_id = store.log.appended_offset, store.log.start_id
+    assert store.log_state([]) == LogState(3, end, previous_id=start_id)
 
 
 def test_sealing_nothing_does_nothing() -> None:
@@ -88,7 +89,7 @@ def test_superseded_long_values_are_not_encoded(
 ) -> None:
     encoded: list[int] = []
 
-    def count(batch: WriteBatch) -> bytes:
+    def count(batch: WriteBatch, *_: int) -> bytes:
         encoded.append(len(batch.entries))
         return encode_batch(batch)
 

@@ -255,15 +255,15 @@ def segment_lines(reader: SegmentReader) -> Iterator[Line]:
 
 def batch_line(payload: bytes, end_offset: int) -> Line:
     header = decode_header(payload)
-    place = f"partition {header.partition}, term {header.term}, sequence {header.sequence}"
+    start_id, previous_id = f"{header.start_id:x}", f"{header.previous_id:x}"
+    link = f"start id {start_id}, previous id {previous_id}"
     return Line(
-        f"batch up to offset {end_offset}: {header.count} effects, {place}",
+        f"batch up to offset {end_offset}: {header.count} effects, {link}",
         {
             "batch_end_offset": end_offset,
             "effects": header.count,
-            "partition": header.partition,
-            "term": header.term,
-            "sequence": header.sequence,
+            "start_id": start_id,
+            "previous_id": previous_id,
         },
     )
 

@@ -39,7 +39,7 @@ def test_batches_are_shown_in_words(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert main(["wal", "dump", str(path)]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "segment 1, begins at offset 0 of the log"
-    assert lines[1].endswith(": 2 effects, partition 0, term 0, sequence 0")
+    assert lines[1].endswith(": 2 effects, start id 0, previous id 0")
     assert 'put "a\\x00\\xff"' in lines[2]
     assert '13 bytes "quote \\" and \\xfe", version 2024-01-02T03:04:05.678Z/9' in lines[2]
     assert 'put "gone"' in lines[3]
