@@ -25,7 +25,7 @@ from storage.keys import DRAFT_MARKER, PREFIX_BYTES, SLOT_COUNT, TERMINATOR, ele
 from storage.memtable import SYSTEM_SHARD, Memtable, shards_of
 from storage.records import HAS_GENERATION, TOMBSTONE, generation_of
 from storage.sstable.run import SortedRun
-from storage.wal.log_state import log_state
+from storage.wal.log_state import LogState, log_state
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
@@ -47,6 +47,23 @@ _COMMIT_POLL_S: Final = 0.005
 #: Limits of a slice, which takes about half a millisecond.
 _SLICE_RECORDS: Final = 400
 _SLICE_BYTES: Final = 64 << 10
+_GENERATION_BYTES: Final = 8
+
+
+@frozen
+class LogPosition:
+    """Where pinned tables are in the log. They have all writes before `base_offset`, and none
+    after `end_offset`. Applying the writes in between again does no harm.
+
+    Attributes:
+        segment: number of the segment that begins at `base_offset`.
+        start_id: of the batch that ends at `end_offset`.
+    """
+
+    segment: int
+    base_offset: int
+    end_offset: int
+    start_id: int
 
 
 @frozen
@@ -59,6 +76,7 @@ class PinnedTables:
         keyspace: the keyspace id of a group; None without replication.
         system_records: of the same point in time; empty for a group.
         log_offset: without replication, the tables have exactly the log up to this offset.
+        position: None for a group, and if the last batch has no start id.
     """
 
     runs: tuple[SortedRun, ...]
@@ -67,28 +85,39 @@ class PinnedTables:
     keyspace: int | None
     system_records: Mapping[bytes, bytes]
     log_offset: int = 0
+    position: LogPosition | None = None
 
-    def slices(self, keyspaces: Collection[int]) -> Iterator[list[Entry]]:
+    def slices(
+        self, keyspaces: Collection[int], drafts: list[Entry] | None = None
+    ) -> Iterator[list[Entry]]:
         """Yields the live records of these keyspaces. A slice may be empty.
+
+        Args:
+            drafts: gets the draft markers and their elements, which later batches may make live.
 
         Raises:
             CorruptionError: a table is damaged.
         """
         wanted = {number.to_bytes(4) for number in keyspaces}
         # A metadata record precedes its elements, so this is the only prefix of live elements.
-        prefix = marker = b""
+        prefix = marker = draft = b""
         live: list[Entry] = []
         count = size = 0
         for key, record in self._newest():
             if record[0] & TOMBSTONE or key[2:PREFIX_BYTES] not in wanted:
                 pass
-            elif key.find(TERMINATOR, PREFIX_BYTES) + 2 == len(key):
+            elif (end := key.find(TERMINATOR, PREFIX_BYTES) + 2) == len(key):
                 live.append((key, record))
                 if record[0] & HAS_GENERATION:
                     prefix = element_prefix(key, generation_of(record))
                     marker = prefix + DRAFT_MARKER
             elif prefix and key.startswith(prefix) and key != marker:
                 live.append((key, record))
+            elif drafts is not None:
+                if key[end + _GENERATION_BYTES :] == DRAFT_MARKER:  # it precedes the elements
+                    draft = key[: end + _GENERATION_BYTES]
+                if draft and key.startswith(draft):
+                    drafts.append((key, record))
             count, size = count + 1, size + len(key) + len(record)
             if count >= _SLICE_RECORDS or size >= _SLICE_BYTES:
                 yield live
@@ -133,23 +162,30 @@ class BackupSource:
     @asynccontextmanager
     async def pin_all(self) -> AsyncIterator[PinnedTables]:
         """Pins all that was logged before the call, on an engine without groups."""
-        pin, recent, offset = None, Memtable(), 0
+        pin, recent, log = None, Memtable(), self._store.log
+        start, offset = LogState(), 0
         self.pinning += 1
         try:
             with trio.move_on_after(_FLUSH_WAIT_S), suppress(WriteRefusedError):
                 if not self._store.is_in_trouble:
                     await self._flush()
                     pin, manifest = await self._installer.pin()
-                    offset = log_state(manifest).base_offset
+                    start = log_state(manifest)
+                    offset = start.base_offset
         finally:
             self.pinning -= 1
         if pin is None:
             recent = self._store.copy_memtables()
-            pin, offset = self._tables.pin(), self._store.log.appended_offset
+            pin, offset = self._tables.pin(), log.appended_offset
+            start = self._store.log_state(self._store.seals)
         try:
+            end = max(offset, log.rewritten_offset)
+            position, start_id = None, log.start_id_before(end)
+            if start_id or not end:
+                position = LogPosition(start.first_number, start.base_offset, end, start_id)
             system_records = self._tables.system_records() | recent.shards[SYSTEM_SHARD]
             runs, slots = self._runs(_all_tables(pin)), ((0, SLOT_COUNT - 1),)
-            yield PinnedTables(runs, recent, slots, None, system_records, offset)
+            yield PinnedTables(runs, recent, slots, None, system_records, offset, position)
         finally:
             await self._installer.unpin(pin)
 

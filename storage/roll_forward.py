@@ -3,13 +3,15 @@
 The segments come from archives (wal/archive.py) and from data directories. They are copied into
 the new directory one by one, and an engine flushes them as it would after a crash. So the result
 is a state that the server once had, with the same log offsets, and can itself be continued later.
+The records of a backup can take the place of the copy.
 
 These rules keep the segments of different servers, or of two servers that were started on copies
 of one directory, from being mixed. Batches of earlier builds have no ids, and rely on the others.
 
 * Each batch must name the start id of the batch before it. One process writes only one history, so
   an id and an offset identify all writes up to that offset. The same holds for a manifest.
-* The last segment of the copy must be among the later segments, with the same salt.
+* The last segment of the copy must be among the later segments, with the same salt. For a backup,
+  a batch must begin at its offset and name its start id.
 * Of two files with one segment number, the records of one must be a prefix of the other's.
 * Each segment must begin where the previous one ends. It may supersede only records that were not
   durable.
@@ -23,7 +25,8 @@ from __future__ import annotations
 
 import os
 import zlib
-from contextlib import suppress
+from contextlib import closing, suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -33,21 +36,24 @@ from storage.batch_format import BatchHeader, decode_batch
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.errors import CorruptionError, LogGapError, RollForwardError
-from storage.filenames import CURRENT, FileKind, parse_name, segment_name
+from storage.filenames import CURRENT, FileKind, parse_name, segment_name, table_name
 from storage.group_logs import has_entries
-from storage.manifest.log import ManifestState, read_manifest
+from storage.manifest.edit import AddedTable, VersionEdit
+from storage.manifest.log import ManifestState, open_manifest, read_manifest
 from storage.options import StorageOptions
 from storage.records import VERSION_COUNTER_BITS, version_of
-from storage.table_set import decode_system_records
+from storage.sstable.builder import TableBuilder
+from storage.table_set import decode_system_records, encode_system_records
 from storage.wal.archive import ARCHIVED_NAME, GZIP_WINDOW_BITS
 from storage.wal.format import HEADER_BYTES, SegmentHeader, decode_header
-from storage.wal.log_state import LogState, log_state
+from storage.wal.log_state import LogState, log_edit, log_state
 from storage.wal.reader import SegmentReader
 from storage.wal.recovery import LogReader
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+    from storage.backups import LogPosition
     from storage.blocking import Result
     from storage.files import FileSystem
     from storage.read_view import Entry
@@ -63,9 +69,20 @@ class LoggedBatch:
 
     segment: SegmentReader
     header: BatchHeader
+    begin_offset: int
     end_offset: int
     time_ms: int
     entries: Sequence[Entry]
+
+
+@frozen
+class BackedUp:
+    """The live records and drafts of a server, in the order of their keys."""
+
+    directory: str
+    position: LogPosition
+    system_records: Mapping[bytes, bytes]
+    records: Iterable[Entry]
 
 
 @frozen
@@ -182,12 +199,13 @@ class GatheredLog:
         last, previous = start.first_number - 1, None
         try:
             for segment in reader.segments():
+                offset = segment.header.base_offset
                 for payload in segment.payloads():
-                    batch = _logged_batch(segment, payload)
+                    batch = _logged_batch(segment, offset, payload)
                     if previous and batch.header.previous_id not in (0, previous.header.start_id):
                         raise _conflict(self._path_of(previous), self._path_of(batch))
                     yield batch
-                    previous = batch
+                    previous, offset = batch, batch.end_offset
                 last = segment.header.number
         except CorruptionError:
             if last + 1 not in self.headers:  # a file is missing, not damaged
@@ -209,11 +227,11 @@ class GatheredLog:
 
 
 def roll_forward(
-    base: FileSystem | None,
+    base: FileSystem | BackedUp | None,
     logs: Sequence[FileSystem],
     target: FileSystem,
     is_too_late: Callable[[LoggedBatch], bool] | None = None,
-    check: Callable[[LoggedBatch], None] | None = None,
+    checks: Sequence[Callable[[LoggedBatch], None]] = (),
 ) -> Iterator[LoggedBatch]:
     """Builds a data directory from a copy and later segments; yields the last batch of each.
 
@@ -221,18 +239,20 @@ def roll_forward(
     ends. Otherwise it must be discarded. Do not call it in a Trio task.
 
     Args:
-        base: the copy. Without one, `logs` must begin with the first segment of the server.
+        base: the copy or backup. Without one, `logs` must begin with segment 1.
         logs: archives and data directories.
         is_too_late: the first batch for which it is true is left out, and all after it.
-        check: called with each batch that is added to the copy. It raises to end the recovery.
+        checks: called with each batch that is added to the copy. They raise to end the recovery.
 
     Raises:
         RollForwardError: the segments do not continue the copy, or no batch is too late.
         CorruptionError, FormatVersionError, OSError: a file cannot be read or written.
     """
-    copied = None if base is None else read_manifest(base)
+    copied = _manifest_of(base)
     start = LogState() if copied is None else log_state(copied)
-    manifests = _Manifests(logs, copied)  # first, because the log of a running server grows
+    offset = base.position.end_offset if isinstance(base, BackedUp) else start.base_offset
+    # First, because the log of a running server grows.
+    manifests = _Manifests(logs, copied, offset)
     log, base_end = _begin(base, logs, target, start)
     last: LoggedBatch | None = None
     is_reached = is_too_late is None
@@ -240,7 +260,11 @@ def roll_forward(
         if is_too_late is not None and is_too_late(batch):
             is_reached = True
             break
-        if check is not None and batch.end_offset > base_end:
+        if isinstance(base, BackedUp) and batch.begin_offset <= base_end < batch.end_offset:
+            link = batch.begin_offset, batch.header.previous_id
+            if link != (base_end, base.position.start_id):
+                raise _conflict(base.directory, "the log")
+        for check in checks if batch.end_offset > base_end else ():
             check(batch)
         if last is not None and batch.segment is not last.segment:
             _write_segment(target, last)
@@ -262,8 +286,24 @@ def roll_forward(
     yield last
 
 
+def _manifest_of(base: FileSystem | BackedUp | None) -> ManifestState | None:
+    """For a backup, the manifest has no tables yet."""
+    if isinstance(base, BackedUp):
+        return ManifestState().apply(_edit_of(base))
+    return None if base is None else read_manifest(base)
+
+
+def _edit_of(backup: BackedUp) -> VersionEdit:
+    start = LogState(backup.position.segment, backup.position.base_offset)
+    values = {**log_edit(start).values, **encode_system_records(backup.system_records)}
+    return VersionEdit(values=values)
+
+
 def _begin(
-    base: FileSystem | None, logs: Sequence[FileSystem], target: FileSystem, start: LogState
+    base: FileSystem | BackedUp | None,
+    logs: Sequence[FileSystem],
+    target: FileSystem,
+    start: LogState,
 ) -> tuple[GatheredLog, int]:
     """Fills the target with the copy; returns the whole log and the end offset of the copy."""
     log, base_end = GatheredLog(logs, start.first_number), 0
@@ -273,6 +313,14 @@ def _begin(
         if 1 not in log.headers:
             raise RollForwardError("the log lacks segment 1, so a copy of the directory is needed")
         trio.run(_flush, target, 0)  # creates the manifest
+    elif isinstance(base, BackedUp):
+        if all(header.base_offset > start.base_offset for header in log.headers.values()):
+            raise RollForwardError(
+                f"the backup continues in segment {start.first_number}, which the log lacks. The "
+                "backup is too old or too new for it, or from another server"
+            )
+        base_end = base.position.end_offset
+        _write_tables(base, target)
     else:
         base_end = _end_of_copy(base, start, log)
         log = GatheredLog([base, *logs], start.first_number)
@@ -281,19 +329,24 @@ def _begin(
 
 
 class _Manifests:
-    """Compares a log with the manifests of the data directories that it comes from."""
+    """Compares a log with the manifests of the data directories that it comes from.
 
-    def __init__(self, logs: Sequence[FileSystem], copied: ManifestState | None) -> None:
+    Args:
+        copied, copied_offset: the manifest of the copy, and the offset of its system records.
+    """
+
+    def __init__(
+        self, logs: Sequence[FileSystem], copied: ManifestState | None, copied_offset: int
+    ) -> None:
         self._logs: dict[str, LogState] = {}
         #: Flushed system records that the log has not shown yet, with their directory.
         self._unseen: dict[Entry, str] = {}
-        start = LogState() if copied is None else log_state(copied)
         known = {} if copied is None else decode_system_records(copied.values)
         for files in [files for files in logs if files.exists(CURRENT)]:
             with suppress(CorruptionError, OSError):  # that may be the reason for the recovery
                 state = read_manifest(files)
                 log = self._logs[files.directory] = log_state(state)
-                if log.base_offset >= start.base_offset:
+                if log.base_offset >= copied_offset:
                     records = decode_system_records(state.values).items() - known.items()
                     self._unseen |= dict.fromkeys(records, files.directory)
 
@@ -320,13 +373,13 @@ class _Manifests:
                 )
 
 
-def _logged_batch(segment: SegmentReader, payload: bytes) -> LoggedBatch:
+def _logged_batch(segment: SegmentReader, offset: int, payload: bytes) -> LoggedBatch:
     if has_entries(payload):
         raise RollForwardError(f"{segment.name} is from a cluster node, not from a single server")
     header, batch = decode_batch(payload)
     version = max([version_of(record) for _, record in batch.entries], default=0)
     time_ms = version >> VERSION_COUNTER_BITS
-    return LoggedBatch(segment, header, segment.end_offset, time_ms, batch.entries)
+    return LoggedBatch(segment, header, offset, segment.end_offset, time_ms, batch.entries)
 
 
 def _end_of_copy(base: FileSystem, start: LogState, log: GatheredLog) -> int:
@@ -354,6 +407,26 @@ def _copy_tables(base: FileSystem, target: FileSystem, listed: Iterable[SegmentH
         if kind not in (FileKind.SEGMENT, FileKind.LOCK, FileKind.TEMPORARY):
             offsets = range(0, base.size(name), _COPY_BYTES)
             _write_file(target, name, (base.read(name, at, _COPY_BYTES) for at in offsets))
+
+
+def _write_tables(backup: BackedUp, target: FileSystem) -> None:
+    """Writes the records to the last level, where they need no compaction."""
+    options, added = StorageOptions(target.directory), []
+    level, records = options.levels_max - 1, iter(backup.records)
+    with closing(open_manifest(target)) as manifest:
+        number = manifest.append(_edit_of(backup)).next_file_number
+        for first in records:
+            file = target.create(table_name(number))
+            builder = TableBuilder(file, options.table_options(level), number=number)
+            with closing(file):
+                for key, record in chain([first], records):
+                    builder.add(key, record)
+                    if builder.bytes_written >= options.table_bytes:
+                        break
+                added.append(AddedTable(level, builder.finish()))
+            number += 1
+        target.sync_dir()
+        manifest.append(VersionEdit(added=tuple(added), next_file_number=number))
 
 
 def _write_segment(target: FileSystem, last: LoggedBatch) -> None:

@@ -23,9 +23,10 @@ from meridian_resp.keyspace.system_records import (
 )
 from meridian_resp.protocol.replies import Reply, array, bulk, integer
 from meridian_resp.session.session import InternalSession
-from meridian_resp.transfer.backups import Opened
+from meridian_resp.transfer.backups import Continuation, Opened
 from storage.codec import checksum
 from storage.errors import StorageError, WriteRefusedError
+from storage.keys import SYSTEM_PREFIX
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
@@ -50,10 +51,14 @@ _NOT_OPEN: Final = "TRYAGAIN This backup is not open here, or is at another bloc
 
 @attrs.define(eq=False)
 class _Backup:
-    """`owner` is None for a client of another node, `next_number` while a block is being read."""
+    """`owner` is None for a client of another node, `next_number` while a block is being read.
+
+    `slices` adds to `drafts`, which each block empties.
+    """
 
     pin: AsyncExitStack
     slices: Iterator[list[Entry]]
+    drafts: list[Entry]
     owner: Session | None
     used_at_s: float
     next_number: int | None = 0
@@ -105,9 +110,11 @@ class Backups:
                 pinning = self._source.pin_all() if log is None else self._source.pin_group(log)
                 tables = await pin.enter_async_context(pinning)
                 opened = self.describe(tables)
+                drafts: list[Entry] = []
                 self._open[opened.identifier] = _Backup(
                     pin.pop_all(),
-                    tables.slices(opened.keyspaces),
+                    tables.slices(opened.keyspaces, drafts),
+                    drafts,
                     None if isinstance(session, InternalSession) else session,
                     self._context.server.monotonic(),
                 )
@@ -134,6 +141,10 @@ class Backups:
         else:
             ids, libraries = [tables.keyspace], dict(self._libraries.all_sources())
             indexes = dict(self._indexes.all_sources())
+        log: Continuation | msgspec.UnsetType = msgspec.UNSET
+        if port is None and tables.position is not None:
+            named = {key[len(SYSTEM_PREFIX) :].decode(): one for key, one in records.items()}
+            log = Continuation(tables.position, named)
         return Opened(
             identifier=context.random.getrandbits(63),
             cluster="" if cluster_map is None else str(cluster_map.cluster),
@@ -142,15 +153,17 @@ class Backups:
             keyspaces=ids,
             libraries=libraries,
             indexes=indexes,
+            log=log,
         )
 
-    def read(self, identifier: int, number: int) -> Steps[Reply]:
+    def read(self, identifier: int, number: int, *, with_drafts: bool) -> Steps[Reply]:
         backup = self._open.get(identifier)
         if backup is None or backup.is_over or backup.next_number != number:
             raise CommandError(_NOT_OPEN)
         # If this block is not finished, its records are gone, so no further one may be read.
         backup.next_number, backup.used_at_s = None, self._context.server.monotonic()
         entries: list[Entry] = []
+        drafts: list[Entry] = []
         size, is_last = 0, False
         try:
             for _ in range(_BLOCK_SLICES):
@@ -159,7 +172,9 @@ class Backups:
                     is_last = True
                     break
                 entries += more
-                size += sum([len(key) + len(record) for key, record in more])
+                drafts += backup.drafts
+                size += sum([len(key) + len(record) for key, record in more + backup.drafts])
+                backup.drafts.clear()
                 if size >= _BLOCK_BYTES:
                     break
                 yield
@@ -170,5 +185,7 @@ class Backups:
             if is_last or backup.next_number is None:
                 backup.is_over = True
                 self._wakeup.ring()
-        block = msgspec.msgpack.encode(entries)
-        return array([integer(is_last), integer(checksum(block)), bulk(block)])
+        items = [integer(is_last)]
+        for block in map(msgspec.msgpack.encode, [entries, drafts] if with_drafts else [entries]):
+            items += integer(checksum(block)), bulk(block)
+        return array(items)

@@ -57,7 +57,7 @@ class BackupPort(Protocol):
     async def open(self, session: Session, log: GroupLog | None) -> bytes:
         """Pins a partition, or without `log` all databases; returns the reply of BACKUP-OPEN."""
 
-    def read(self, identifier: int, number: int) -> Steps[Reply]:
+    def read(self, identifier: int, number: int, *, with_drafts: bool) -> Steps[Reply]:
         """Returns the reply of BACKUP-READ."""
 
 

@@ -37,6 +37,7 @@ from meridian_resp.session.outcomes import Later, Slices
 from meridian_resp.session.primary_port import LinkState
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.transfer.restored import ElementCheck, checked_value
+from storage.backups import LogPosition
 from storage.errors import CorruptionError
 from storage.group_state import Slots
 from storage.keys import DRAFT_MARKER, element_prefix
@@ -91,6 +92,13 @@ _ELEMENTS: Final = Argument(
 )  # fmt: skip
 
 
+class Continuation(msgspec.Struct, frozen=True):
+    """What point-in-time recovery needs besides keys and drafts. The records are by name."""
+
+    position: LogPosition
+    system_records: dict[str, bytes]
+
+
 class Opened(msgspec.Struct, frozen=True, kw_only=True):
     """The reply of BACKUP-OPEN, as JSON.
 
@@ -99,6 +107,7 @@ class Opened(msgspec.Struct, frozen=True, kw_only=True):
         keyspaces: the keyspace id of each database.
         libraries: the code of the function libraries, by name.
         indexes: the definitions of the search indexes, by name.
+        log: only from a single server.
     """
 
     identifier: int
@@ -108,6 +117,7 @@ class Opened(msgspec.Struct, frozen=True, kw_only=True):
     keyspaces: list[int]
     libraries: dict[str, bytes]
     indexes: dict[str, bytes] = {}
+    log: Continuation | msgspec.UnsetType = msgspec.UNSET
 
 
 def checked_slot(context: Context, arguments: list[bytes]) -> int:
@@ -136,15 +146,22 @@ def backup_open(context: Context, arguments: list[bytes]) -> Later:
 
 
 @command(
-    "BACKUP-READ", container="meridian", arity=5, flags=_READING, group=Group.SERVER,
+    "BACKUP-READ", container="meridian", arity=-5, flags=_READING, group=Group.SERVER,
     since="0.1.0", summary="Returns the next block of records of a backup.", complexity="O(1)",
     categories=_CATEGORIES,
-    arguments=[_SLOT, Argument("id", "integer"), Argument("number", "integer")],
+    arguments=[
+        _SLOT, Argument("id", "integer"), Argument("number", "integer"),
+        Argument("drafts", "pure-token", "DRAFTS", optional=True),
+    ],
 )  # fmt: skip
 def backup_read(context: Context, arguments: list[bytes]) -> Slices:
-    """MERIDIAN BACKUP-READ slot id number."""
+    """MERIDIAN BACKUP-READ slot id number [DRAFTS]."""
     checked_slot(context, arguments)
-    return Slices(context.server.backups.read(*map(integer_argument, arguments[3:])))
+    identifier, number = map(integer_argument, arguments[3:5])
+    options = [option.upper() for option in arguments[5:]]
+    if options not in ([], [b"DRAFTS"]):
+        raise CommandError(SYNTAX)
+    return Slices(context.server.backups.read(identifier, number, with_drafts=bool(options)))
 
 
 @command(

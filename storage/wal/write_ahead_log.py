@@ -118,6 +118,8 @@ class WriteAheadLog:
         marked_offset: offset in the newest durable mark that is itself durable.
         last_number: number of the open segment, the highest in use.
         sync_failed: a sync failed, and its records have not been written again yet.
+        rewritten_offset: offset after the last rewrite. Tables may have records up to there, even
+            if the manifest says that they end earlier.
         start_id: marks the batches of this process (batch_format.py). It affects no decision, so
             a simulation need not choose it.
     """
@@ -137,6 +139,7 @@ class WriteAheadLog:
         self.marked_offset = 0
         self.last_number = 0
         self.sync_failed = False
+        self.rewritten_offset = 0
         self.start_id = secrets.randbits(64) | 1
         self._recovered_offset = 0
         self._recovered_ids: Mapping[int, int] = {}
@@ -383,7 +386,7 @@ class WriteAheadLog:
         self.writer = writer
         self._drop_copies()
         # The offsets of the records have grown by the length of the opening record, if any.
-        self.appended_offset = self.synced_offset = writer.appended_offset
+        self.appended_offset = self.synced_offset = self.rewritten_offset = writer.appended_offset
         self.marked_offset = self._written_mark = writer.header.base_offset
         self.sync_failed = False
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import errno
 import gzip
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -28,7 +30,7 @@ from storage.manifest.edit import VersionEdit
 from storage.options import StorageOptions
 from storage.os_files import OsFileSystem
 from storage.records import WriteBatch, encode_string, encode_tombstone, is_tombstone, version_of
-from storage.roll_forward import GatheredLog, roll_forward
+from storage.roll_forward import BackedUp, GatheredLog, roll_forward
 from storage.wal.log_state import LogState
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.effort import effort
@@ -112,8 +114,24 @@ class Server:
         trio.run(self.engine.sync)
         return self.files.process_clone()
 
+    async def flush(self) -> None:
+        await self.engine.background_step()
+        self.engine.store.seal_nowait()
+        while self.engine.store.seals:
+            await self.engine.background_step()
+
+    def back_up(self, flush: Callable[[], Awaitable[None]] | None = None) -> BackedUp:
+        async def read() -> BackedUp:
+            async with self.engine.backups.pin_all() as tables:
+                records = [entry for part in tables.slices([0]) for entry in part]
+            assert tables.position is not None
+            return BackedUp("backup", tables.position, tables.system_records, records)
+
+        self.engine.backups._flush = flush or self.flush
+        return trio.run(read)
+
     def restore(
-        self, base: FileSystem | None, until_ms: int | None = None
+        self, base: FileSystem | BackedUp | None, until_ms: int | None = None
     ) -> tuple[CrashableFileSystem, int]:
         target = CrashableFileSystem()
         is_too_late = None if until_ms is None else lambda batch: batch.time_ms >= until_ms
@@ -125,24 +143,32 @@ class Server:
         return path
 
 
+async def refuse_flush() -> None:
+    """The backup then reads the memtables, and ends in the middle of a segment."""
+    raise WriteRefusedError("the disk is full")
+
+
 # In history 18, a failed sync supersedes the whole first segment.
 @pytest.mark.parametrize("seed", effort([0, 1, 18], list(range(100))))
 def test_any_time_is_restored_across_crashes_and_failed_syncs(tmp_path: Path, seed: int) -> None:
     server = Server(tmp_path, seed)
     rng = server.rng
-    copies: list[tuple[int, FileSystem | None]] = [(0, None)]
+    copies: list[tuple[int, FileSystem | BackedUp | None]] = [(0, None)]
     for _ in range(12):
         server.run(rng.randrange(1, 4))
         server.write(rng.randrange(3))
         event = rng.choice(["copy", "power", "kill", "sync", "flush"])
         if event == "copy":
             copies.append((max(server.states), server.copy()))
+            copies.append((max(server.states), server.back_up(refuse_flush)))
         elif event == "power":
             server.start(server.files.crash_clone(rng, rng.choice(["dropped", "torn"])))
         elif event == "kill":
             server.start(server.files.process_clone())
         elif event == "sync":
             server.fail_one_sync()
+        elif seed % 2:
+            copies.append((max(server.states), server.back_up()))
         else:
             server.engine.store.seal_nowait()
     server.run(4)
@@ -399,10 +425,82 @@ def test_full_disk_ends_the_recovery(server: Server) -> None:
         list(roll_forward(None, [server.archive], target))
 
 
-def test_error_at_any_write_fails_or_changes_nothing(tmp_path: Path) -> None:
+def test_backup_of_another_history_is_refused(tmp_path: Path) -> None:
+    first, second = Server(tmp_path / "first"), Server(tmp_path / "second")
+    second.now_ms += 5000
+    backups = []
+    for one in (first, second):
+        one.write(2)
+        backups.append(one.back_up())
+        one.write(2)
+    assert backups[0].position.end_offset == backups[1].position.end_offset
+    with pytest.raises(RollForwardError, match="different histories"):
+        first.restore(backups[1])
+
+
+def test_backup_with_writes_that_a_power_failure_took_is_refused(server: Server) -> None:
+    trio.run(server.engine.sync)
+    server.write()
+    backup = server.back_up(refuse_flush)
+    server.start(server.files.crash_clone(Random(0), "dropped"))
+    server.run(3)
+    with pytest.raises(RollForwardError, match="different histories"):
+        server.restore(backup)
+
+
+def test_backup_needs_its_segment_and_no_earlier_one(server: Server) -> None:
+    backup = server.back_up()
+    server.run(10)
+    for number in range(1, backup.position.segment):
+        server.archived(number).unlink()
+    assert contents(server.restore(backup)[0]) == server.states[server.now_ms]
+    server.archived(backup.position.segment).unlink()
+    with pytest.raises(RollForwardError, match="which the log lacks"):
+        server.restore(backup)
+
+
+def test_backup_that_is_ahead_of_the_manifest_is_continued(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The server has flushed nothing since, as on a full disk. The result has several tables."""
+    small_tables = partial(StorageOptions, table_bytes_override=2048)
+    monkeypatch.setattr("storage.roll_forward.StorageOptions", small_tables)
+    server.write(10)
+    backup = server.back_up(refuse_flush)
+    server.write()
+    restored, _ = server.restore(backup)
+    assert sum(name.endswith(".sst") for name in restored.names()) > 3
+    assert contents(restored) == server.states[server.now_ms]
+
+
+def test_backup_knows_of_writes_that_a_failed_sync_has_moved(tmp_path: Path) -> None:
+    """Its tables have them, but by the manifest they are still to be flushed."""
+
+    async def flush_and_rewrite() -> None:
+        engine = server.engine
+        engine.store.seal_nowait()
+        engine._flusher._sync = refuse_flush
+        await engine.background_step()
+        engine.store.note_sync_error(OSError(errno.EIO, "lost"))
+        await engine.sync()
+
+    server = Server(tmp_path)
+    server.write()
+    trio.run(server.engine.sync)
+    server.write(3)
+    backup, backed_up_ms = server.back_up(flush_and_rewrite), server.now_ms
+    assert backup.position.base_offset < backup.position.end_offset
+    server.write(2)
+    with pytest.raises(RollForwardError, match="no write that was made after"):
+        server.restore(backup, backed_up_ms)
+    assert contents(server.restore(backup)[0]) == server.states[server.now_ms]
+
+
+@pytest.mark.parametrize("is_backup", [False, True])
+def test_error_at_any_write_fails_or_changes_nothing(tmp_path: Path, is_backup: bool) -> None:
     server = Server(tmp_path)
     server.run(2)
-    base = server.copy()
+    base = server.back_up() if is_backup else server.copy()
     server.run(5)
     calls, failures = server.restore(base)[0].calls, 0
     for number in range(1, calls, effort(5, 1)):

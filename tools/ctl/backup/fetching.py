@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Generator, Iterator
-from typing import Final
+from contextlib import contextmanager
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -18,8 +19,11 @@ from storage.codec import checksum
 from storage.errors import CorruptionError
 from storage.group_state import other_slots
 from storage.keys import SLOT_COUNT
-from tools.connection import Connection, ConnectionLost, ErrorReply, as_list
+from tools.connection import Connection, ConnectionLost, ErrorReply, Request, as_list
 from tools.ctl.backup.files import (
+    DRAFTS,
+    BlockWriter,
+    Drafts,
     Manifest,
     Part,
     PartWriter,
@@ -40,6 +44,7 @@ _PAUSE_S_MAX: Final = 10.0
 _SLOW_S: Final = 0.05
 _PIPELINE_BLOCKS_MAX: Final = 16
 _PIPELINE_BYTES_MAX: Final = 8 << 20
+_EMPTY_BLOCK: Final = msgspec.msgpack.encode([])
 
 
 class Fetching:
@@ -60,6 +65,7 @@ class Fetching:
         self._connection: Connection | None = None
         self._first: Opened | None = None
         self._parts: list[Part] = []
+        self._drafts: Drafts | None = None
 
     def run(self) -> Generator[Line, None, Manifest]:
         """Yields progress and damage. Raises Failure, ConnectionLost, ErrorReply or OSError."""
@@ -78,6 +84,8 @@ class Fetching:
             libraries=first.libraries,
             indexes=first.indexes,
             parts=self._parts,
+            log=first.log or None,
+            drafts=self._drafts,
         )
 
     def _connected(self) -> Connection:
@@ -116,15 +124,25 @@ class Fetching:
 
     def _fetch(self, slot: int) -> Generator[Line, None, Part]:
         opened = self._open(slot)
-        path = os.path.join(self._directory, part_name(slot))
+        with self._new_file(part_name(slot)) as file, self._new_file(DRAFTS) as drafts_file:
+            writer = PartWriter(file, opened.slots, opened.keyspaces, opened.time_ms)
+            drafts = BlockWriter(drafts_file)
+            yield from self._copy(slot, opened, writer, drafts)
+            if drafts.size_bytes:
+                self._drafts = Drafts(drafts.size_bytes, drafts.finish(), drafts.block_bytes_max)
+            return writer.finish()
+
+    @contextmanager
+    def _new_file(self, name: str) -> Iterator[BinaryIO]:
+        """Creates a file. Removes it after a failure, or if it stays empty."""
+        path, is_kept = os.path.join(self._directory, name), False
         with create(path) as file:
             try:
-                writer = PartWriter(file, opened.slots, opened.keyspaces, opened.time_ms)
-                yield from self._copy(slot, opened, writer)
-                return writer.finish()
-            except BaseException:
-                os.unlink(path)
-                raise
+                yield file
+                is_kept = file.tell() > 0
+            finally:
+                if not is_kept:
+                    os.unlink(path)
 
     def _open(self, slot: int) -> Opened:
         # At QUORUM, the reply proves that the node was still the leader after the request.
@@ -144,34 +162,42 @@ class Fetching:
             raise ErrorReply(f"TRYAGAIN The partition of slot {slot} has changed")
         return opened
 
-    def _copy(self, slot: int, opened: Opened, writer: PartWriter) -> Generator[Line, None, None]:
+    def _copy(
+        self, slot: int, opened: Opened, writer: PartWriter, drafts: BlockWriter
+    ) -> Iterator[Line]:
         due_at, pace = self._pace.clock(), self._pace
-        for block in self._blocks(slot, opened):
-            writer.add(block)
+        for blocks in self._blocks(slot, opened):
+            writer.add(blocks[0])
+            if opened.log and blocks[1] != _EMPTY_BLOCK:
+                drafts.add(blocks[1])
             if self._ticker.is_due():
                 yield self._progress(opened, writer)
             if self._bytes_per_s:
-                due_at = max(due_at, pace.clock() - 1) + len(block) / self._bytes_per_s
+                due_at = max(due_at, pace.clock() - 1) + sum(map(len, blocks)) / self._bytes_per_s
                 pace.sleep(min(max(due_at - pace.clock(), 0), _PAUSE_S_MAX))
 
-    def _blocks(self, slot: int, opened: Opened) -> Iterator[bytes]:
-        """A request waits for the turns of all other clients. A pipeline does so only once."""
+    def _blocks(self, slot: int, opened: Opened) -> Iterator[list[bytes]]:
+        """Yields each block, and with it one of drafts if the backup has a position in the log.
+
+        A request waits for the turns of all other clients. A pipeline does so only once.
+        """
         number, count, longest, clock = 0, 1, 1, self._pace.clock
-        request = "MERIDIAN", "BACKUP-READ", slot, opened.identifier
+        request: Request = "MERIDIAN", "BACKUP-READ", slot, opened.identifier
+        options = ["DRAFTS"] if opened.log else []
         while True:
-            asked_at, requests = clock(), [(*request, number + n) for n in range(count)]
+            asked_at, requests = clock(), [(*request, number + n, *options) for n in range(count)]
             answers = list(self._connected().pipeline(requests))
             if clock() - asked_at > _SLOW_S and not self._bytes_per_s:
                 count = min(2 * count, _PIPELINE_BLOCKS_MAX)
             for answer in answers:
-                is_last, expected, content = as_list(checked(answer))
-                block, number = as_bytes(content), number + 1
-                if checksum(block) != expected:
+                is_last, *items = as_list(checked(answer))
+                blocks, number = [as_bytes(block) for block in items[1::2]], number + 1
+                if [checksum(block) for block in blocks] != items[::2]:
                     raise ConnectionLost("a block was damaged on its way")
-                yield block
+                yield blocks
                 if is_last:
                     return  # the requests beyond it were refused
-                longest = max(longest, len(block))
+                longest = max(longest, sum(map(len, blocks)))
             count = max(1, min(count, _PIPELINE_BYTES_MAX // longest))
 
     def _progress(self, opened: Opened, writer: PartWriter) -> Line:
@@ -181,7 +207,7 @@ class Fetching:
         slots += sum([count_slots(part.slots) for part in self._parts])
         counts = [writer.contents.counts, *[part.counts for part in self._parts]]
         keys = sum([sum(one.keys) for one in counts])
-        written = writer.size_bytes + sum([part.size_bytes for part in self._parts])
+        written = writer.blocks.size_bytes + sum([part.size_bytes for part in self._parts])
         return Line(
             f"{bar_of(slots, SLOT_COUNT)} backing up: {plural(keys, 'key')}, {size(written)}",
             {

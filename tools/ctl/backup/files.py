@@ -11,12 +11,13 @@ import hashlib
 import os
 import struct
 from collections.abc import Iterator
-from typing import Annotated, BinaryIO, Final
+from typing import Annotated, BinaryIO, ClassVar, Final
 
 import msgspec
 import zstandard
 
 from meridian_resp.keyspace.collection import Element, Unloaded
+from meridian_resp.transfer.backups import Continuation
 from meridian_resp.transfer.restored import ElementCheck, checked_value
 from meridian_resp.types import collection_classes
 from storage.codec import checksum
@@ -32,6 +33,7 @@ MANIFEST: Final = "backup.manifest"
 #: The name if keys are damaged, so that no script or older tool takes the backup for complete.
 INCOMPLETE_MANIFEST: Final = "incomplete.manifest"
 PART_SUFFIX: Final = ".part"
+DRAFTS: Final = "drafts"
 #: Limit for a backup, and for each of its parts.
 DAMAGED_MAX: Final = 100_000
 _MAGIC: Final = b"meridian-backup "
@@ -91,14 +93,29 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def name(self) -> str:
         return part_name(self.slots[0][0])
 
+    @property
+    def block_bytes_max(self) -> int:
+        return self.counts.block_bytes_max
+
+
+class Drafts(msgspec.Struct, frozen=True):
+    """The file with the elements that no key had yet. Only point-in-time recovery needs them."""
+
+    size_bytes: int
+    sha256: str
+    block_bytes_max: int
+    name: ClassVar[str] = DRAFTS
+
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """`cluster` is empty for a single server."""
+    """`cluster` is empty for a single server. Only its backup may have `log` and `drafts`."""
 
     cluster: str
     libraries: dict[str, bytes]
     parts: list[Part]
     indexes: dict[str, bytes] = {}
+    log: Continuation | None = None
+    drafts: Drafts | None = None
 
     @property
     def keys(self) -> int:
@@ -302,13 +319,12 @@ class Contents:
         return CorruptionError("", None, f"{_describe(self._name, self._database)} {problem}")
 
 
-class PartWriter:
-    """Writes the blocks of one part to a new file."""
+class BlockWriter:
+    """Writes blocks to a new file."""
 
-    def __init__(self, file: BinaryIO, slots: Slots, keyspaces: list[int], time_ms: int) -> None:
-        self.contents = Contents(slots, keyspaces)
+    def __init__(self, file: BinaryIO) -> None:
+        self.block_bytes_max = 0
         self._file = file
-        self._slots, self._keyspaces, self._time_ms = slots, keyspaces, time_ms
         self._hash = hashlib.sha256()
         self._compressor = zstandard.ZstdCompressor(level=1)
 
@@ -317,37 +333,54 @@ class PartWriter:
         return self._file.tell()
 
     def add(self, block: bytes) -> None:
-        """Raises CorruptionError."""
-        self.contents.add(block)
+        self.block_bytes_max = max(self.block_bytes_max, len(block))
         packed = self._compressor.compress(block)
         for piece in (_FRAME.pack(len(packed), checksum(packed)), packed):
             self._file.write(piece)
             self._hash.update(piece)
 
+    def finish(self) -> str:
+        """Fsyncs the file; returns its SHA-256."""
+        self._file.flush()
+        os.fsync(self._file.fileno())
+        return self._hash.hexdigest()
+
+
+class PartWriter:
+    """Checks the blocks of one part, and writes them to a new file."""
+
+    def __init__(self, file: BinaryIO, slots: Slots, keyspaces: list[int], time_ms: int) -> None:
+        self.contents = Contents(slots, keyspaces)
+        self.blocks = BlockWriter(file)
+        self._slots, self._keyspaces, self._time_ms = slots, keyspaces, time_ms
+
+    def add(self, block: bytes) -> None:
+        """Raises CorruptionError."""
+        self.contents.add(block)
+        self.blocks.add(block)
+
     def finish(self) -> Part:
         """Fsyncs the file."""
         self.contents.end_key()
-        self._file.flush()
-        os.fsync(self._file.fileno())
         return Part(
             slots=self._slots,
             time_ms=self._time_ms,
             keyspaces=self._keyspaces,
             counts=self.contents.counts,
-            size_bytes=self.size_bytes,
-            sha256=self._hash.hexdigest(),
+            size_bytes=self.blocks.size_bytes,
+            sha256=self.blocks.finish(),
             damaged=tuple(self.contents.damaged),
         )
 
 
-def read_blocks(directory: str, part: Part) -> Iterator[tuple[bytes, int]]:
+def read_blocks(directory: str, part: Part | Drafts) -> Iterator[tuple[bytes, int]]:
     """Yields each block after checking its checksum, with its size in the file.
 
     Raises:
         CorruptionError: the file is missing or damaged.
     """
     path, running = os.path.join(directory, part.name), hashlib.sha256()
-    bytes_max = part.counts.block_bytes_max
+    bytes_max = part.block_bytes_max
     if not os.path.exists(path):
         raise CorruptionError(part.name, None, "the file is missing")
     with open(path, "rb") as file:

@@ -12,7 +12,13 @@ from typing import TYPE_CHECKING, Final
 
 from tools.connection import as_list
 from tools.ctl.backup.fetching import Fetching
-from tools.ctl.backup.files import Manifest, read_manifest, sync_directory, write_manifest
+from tools.ctl.backup.files import (
+    Manifest,
+    read_blocks,
+    read_manifest,
+    sync_directory,
+    write_manifest,
+)
 from tools.ctl.backup.restoring import Restoring, check, check_fit
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
@@ -109,6 +115,9 @@ def run_verify(directory: str) -> Iterator[Line]:
     """Checks every byte of a backup."""
     manifest = read_manifest(directory)
     damaged = yield from check(directory, manifest, Pace())
+    if manifest.drafts is not None:
+        for _ in read_blocks(directory, manifest.drafts):
+            pass
     listed = {(key.database, key.name) for key in manifest.damaged}
     if not listed.issuperset((key.database, key.name) for key in damaged):
         found = plural(len(damaged), "damaged key")

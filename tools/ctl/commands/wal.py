@@ -21,10 +21,18 @@ from storage.errors import CorruptionError, DirectoryLockedError, LogGapError, S
 from storage.filenames import CURRENT, LOCK, FileKind
 from storage.group_logs import has_entries
 from storage.os_files import OsFileSystem
-from storage.roll_forward import GatheredLog, LoggedBatch, SegmentFile, is_archived, roll_forward
+from storage.roll_forward import (
+    BackedUp,
+    GatheredLog,
+    LoggedBatch,
+    SegmentFile,
+    is_archived,
+    roll_forward,
+)
 from storage.wal.log_state import LogState
 from storage.wal.reader import SegmentReader
-from tools.ctl.backup.files import sync_directory
+from tools.ctl.backup.continuing import Continuing
+from tools.ctl.backup.files import is_backup, sync_directory
 from tools.ctl.commands import add_command, add_group
 from tools.ctl.commands.verify import check
 from tools.ctl.data_files import open_directory, open_file
@@ -49,7 +57,8 @@ def add(commands: Commands) -> None:
     restore.add_argument(
         "--copy",
         metavar="DIR",
-        help="an earlier copy of the data directory; not needed if the log begins with segment 1",
+        help="a backup, or an earlier copy of the data directory; not needed if the log begins "
+        "with segment 1",
     )
     restore.add_argument(
         "--log",
@@ -140,11 +149,17 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
     with explained("Nothing was restored"), ExitStack() as stack:
         logs = [open_directory(path) for path in options.log]
         target = stack.enter_context(_unfinished(os.path.normpath(options.directory)))
-        base = None if options.copy is None else open_directory(options.copy)
-        if base is not None:
+        base: OsFileSystem | BackedUp | None = None
+        checks: list[Callable[[LoggedBatch], None]] = [_refuse_repair]
+        if options.copy is not None and is_backup(options.copy):
+            backup = Continuing(options.copy)
+            base = yield from backup.open()
+            checks.append(backup.check)
+        elif options.copy is not None:
+            base = open_directory(options.copy)
             yield from _check_copy(base, stack)
         time_ms = 0
-        for last in roll_forward(base, logs, target, options.before, _refuse_repair):
+        for last in roll_forward(base, logs, target, options.before, checks):
             number, time_ms = last.segment.header.number, last.time_ms
             text = f"segment {number}: up to {time_text(time_ms)}"
             yield Line(text, {"segment": number, "last_ms": time_ms}, is_progress=True)
@@ -169,10 +184,7 @@ def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:
     if base.exists(DIRECTORY_NAME):
         raise Failure(f"{base.directory} is from a cluster node, not from a single server")
     if not base.exists(CURRENT):
-        raise Failure(
-            f"{base.directory} is not a data directory. A backup of meridian-ctl backup cannot "
-            "be continued with the log"
-        )
+        raise Failure(f"{base.directory} is neither a data directory nor a backup")
     if base.exists(LOCK):  # `base.lock` would write to it, and a snapshot may be read-only
         descriptor = os.open(os.path.join(base.directory, LOCK), os.O_RDONLY)
         stack.callback(os.close, descriptor)

@@ -12,7 +12,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from meridian_resp.keyspace.system_records import KEYSPACES_KEY, recount
+from meridian_resp.keyspace.system_records import KEYSPACES_KEY, encode_keyspaces, recount
+from meridian_resp.transfer.backups import Continuation
+from storage.backups import LogPosition
 from storage.engine import Engine
 from storage.entry_format import encode_effects
 from storage.filenames import segment_name
@@ -30,6 +32,7 @@ from tests.tools.ctl.directories import (
     make_directory,
 )
 from tools.ctl.__main__ import main
+from tools.ctl.backup.files import Manifest, PartWriter, part_name, write_manifest
 from tools.ctl.output import Failure
 from tools.ctl.transfer.server import explained
 
@@ -175,6 +178,44 @@ def test_restore_does_not_cross_an_accepted_loss(
     offset = capsys.readouterr().err.partition("--before ")[2].partition(",")[0]
     assert main([*restore, str(tmp_path / "before"), "--before", offset]) == 0
     assert main([*restore, str(tmp_path / "after"), "--copy", str(copy)]) == 0
+
+
+def test_backup_without_a_position_is_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    backup = Path(__file__).parents[3] / "golden" / "backup-1"
+    add_segments(tmp_path, 1)
+    restore = ["wal", "restore", str(tmp_path / "new"), "--log", str(tmp_path)]
+    assert main([*restore, "--copy", str(backup)]) == 1
+    assert "has no position in the log" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("keyspace", "code"), [(1, 1), (2, 0)], ids=["loaded", "flushed"])
+def test_backup_is_not_continued_with_a_snapshot_that_it_lacks(
+    tmp_path: Path, keyspace: int, code: int
+) -> None:
+    """A replica has reserved keyspace 1 for a snapshot, and no database has it yet."""
+    data, backup = tmp_path / "data", tmp_path / "backup"
+    engine = Engine(StorageOptions(str(data), workers=0, segment_bytes_override=4096))
+    reserved, replaced = encode_keyspaces(1, [0], 2), encode_keyspaces(2, [keyspace], 3)
+    ends = []
+
+    async def write() -> None:
+        async with engine.maintenance():
+            for record in (reserved, replaced):
+                batch = WriteBatch()
+                batch.put(KEYSPACES_KEY, record)
+                ends.append(engine.store.commit(batch))
+
+    trio.run(write)
+    backup.mkdir()
+    with open(backup / part_name(0), "wb") as file:
+        part = PartWriter(file, ((0, 16383),), [0], 0).finish()
+    position = LogPosition(1, 0, ends[0], engine.store.log.start_id)
+    log = Continuation(position, {"keyspaces": reserved})
+    write_manifest(str(backup), Manifest(cluster="", libraries={}, parts=[part], log=log))
+    restore = ["wal", "restore", str(tmp_path / "new"), "--log", str(data)]
+    assert main([*restore, "--copy", str(backup)]) == code
 
 
 def test_sources_may_be_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
