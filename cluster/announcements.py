@@ -1,4 +1,7 @@
-"""Announces an epoch of the map to all live members, and waits until they use it."""
+"""Announces an epoch of the map to all live members, and waits until they use it.
+
+In the same way, it waits until they have added their own libraries or indexes to the map.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,10 @@ _PAUSE_MAX_S = 0.5
 
 @define
 class _Announcement:
+    """With a `noun`, `epoch` is the newest one of the members that have confirmed."""
+
     epoch: int
+    noun: str
     expires_at: float
     ask_at: float
     pause_s: float = _FIRST_PAUSE_S
@@ -30,21 +36,26 @@ class _Announcement:
 
 
 class Announcements:
-    """Answers `AnnounceEpoch`. The id of the request is the token of its messages."""
+    """Answers `AnnounceEpoch` and `AwaitShared`. A request's id is the token of its messages."""
 
     def __init__(self, state: ControlState) -> None:
         self._state = state
         self._pending: dict[int, _Announcement] = {}
 
-    def begin(self, request_id: int, epoch: int) -> None:
+    def begin(self, request_id: int, epoch: int, noun: str = "") -> None:
         now = self._state.now
-        self._pending[request_id] = _Announcement(epoch, now + TIMEOUT_S, now)
+        self._pending[request_id] = _Announcement(epoch, noun, now + TIMEOUT_S, now)
         self.on_deadline(now)
 
     def on_node_state(self, node: NodeId, reply: NodeStateReply) -> None:
         pending = self._pending.get(reply.token)
         is_ours = reply.cluster == self._state.bootstrap.cluster
-        if pending is not None and is_ours and reply.epoch >= pending.epoch:
+        if pending is None or pending.noun in reply.unshared:
+            return
+        if pending.noun:
+            pending.epoch = max(pending.epoch, reply.epoch if is_ours else 0)
+            pending.confirmed.add(node)
+        elif is_ours and reply.epoch >= pending.epoch:
             pending.confirmed.add(node)
 
     def deadline(self) -> float | None:
@@ -62,15 +73,14 @@ class Announcements:
                 continue
             del self._pending[request_id]
             if lagging:
-                text = f"ERR The change is committed, but {lagging[0].label} does not use it yet"
-                self._state.outbox.refuse(request_id, text)
+                self._state.outbox.refuse(request_id, _refusal(pending, lagging[0]))
             else:
                 self._state.outbox.answer(request_id, Done())
 
     def _lagging(self, pending: _Announcement) -> list[MapMember]:
         state, current = self._state, self._state.map
         assert current is not None, "the control plane ends when it loses its map"
-        if current.epoch < pending.epoch:
+        if current.epoch < pending.epoch or pending.noun in state.data.unshared():
             return [current.members[state.own_id]]
         live = {member.node for member in state.live_members()}
         awaited = live - pending.confirmed - {state.own_id}
@@ -86,3 +96,12 @@ class Announcements:
                 endpoint = state.endpoint_of(member.node) or member.endpoint
                 state.outbox.put(SendDatagram(endpoint, packet))
                 state.outbox.send(endpoint, NodeStateRequest(request_id))
+
+
+def _refusal(pending: _Announcement, member: MapMember) -> str:
+    if not pending.noun:
+        return f"ERR The change is committed, but {member.label} does not use it yet"
+    return (
+        f"TRYAGAIN {member.label} has not added each {pending.noun} of its own to the cluster "
+        "map yet, or does not answer. See its log"
+    )

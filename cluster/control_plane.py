@@ -220,6 +220,8 @@ class ControlPlane:
                 self._recovery.accept_old_copies(request_id, request)
             case requests.AnnounceEpoch(epoch):
                 self._announcements.begin(request_id, epoch)
+            case requests.AwaitShared(noun):
+                self._announcements.begin(request_id, 0, noun)
             case requests.CommitPlan():
                 self._rebalancing.commit(request_id, request)
             case requests.DelSlots() | requests.FlushSlots():
@@ -279,6 +281,7 @@ class ControlPlane:
             state.data.key_count(),
             state.log.leaderless_ms(state.now),
             state.log.status.last_index,
+            state.data.unshared(),
         )
 
     def _on_datagram(self, event: events.DatagramReceived) -> None:

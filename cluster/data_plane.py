@@ -67,5 +67,8 @@ class DataPort(Protocol):
     def copies(self) -> list[SlotSet]:
         """Returns the slots of each copy on this node; nothing if all copies are empty."""
 
+    def unshared(self) -> tuple[str, ...]:
+        """Returns "library" and "index" if this node has one that it must still add to the map."""
+
     def report(self) -> NodeReport:
         """Returns the current state of the partitions on this node."""

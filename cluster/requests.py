@@ -102,6 +102,15 @@ class AnnounceEpoch:
 
 
 @frozen
+class AwaitShared:
+    """Waits until no live member names this noun in `DataPort.unshared`, and this node has the
+    newest of their maps.
+    """
+
+    noun: str
+
+
+@frozen
 class ShowLoss:
     """Describes the effect of `AcceptLoss` for these nodes."""
 
@@ -141,7 +150,14 @@ class ScaleSuspicions:
 
 #: Requests whose handling depends on whether the node is in a cluster.
 MemberRequest = Union[
-    MapCommand, DelSlots, FlushSlots, CommitPlan, AnnounceEpoch, ShowLoss, AcceptOldCopies
+    MapCommand,
+    DelSlots,
+    FlushSlots,
+    CommitPlan,
+    AnnounceEpoch,
+    AwaitShared,
+    ShowLoss,
+    AcceptOldCopies,
 ]
 Request = Union[
     MemberRequest,

@@ -164,6 +164,8 @@ class NodeStateReply(msgspec.Struct, frozen=True, array_like=True, tag=19):
     leaderless_ms: int | None
     #: The last index of the sender's metadata log.
     last_index: Number = 0
+    #: See `DataPort.unshared`. Nodes before version 9 skip it, so it is sent at any version.
+    unshared: tuple[str, ...] = ()
 
 
 class ClusterRecovered(msgspec.Struct, frozen=True, array_like=True, tag=8):

@@ -49,6 +49,11 @@ class SlotData:
         has_keys = any(log.may_have_keys for log in logs)
         return [SlotSet(log.slots) for log in logs if has_keys]
 
+    def unshared(self) -> tuple[str, ...]:
+        numbered = self._keyspace.numbered
+        records = {"library": numbered.libraries, "index": numbered.indexes}
+        return tuple([noun for noun, record in records.items() if record.entries])
+
     def require_one_database(self) -> None:
         """Checks that no keys would be inaccessible on a cluster node.
 

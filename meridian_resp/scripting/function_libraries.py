@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from meridian_resp.errors import BUSY, CommandError
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.protocol.replies import (
     OK,
@@ -25,6 +26,8 @@ from meridian_resp.protocol.replies import (
 from meridian_resp.scripting.catalog import Catalog, Function, Sources, library_name
 from meridian_resp.scripting.library_store import FUNCTIONS, LibraryStore
 from meridian_resp.scripting.scripts import FLAGS, NEGATIVE_KEYS, TOO_MANY_KEYS, Scripts
+from meridian_resp.session.outcomes import Later
+from meridian_resp.transfer.payloads import write_libraries
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -50,6 +53,7 @@ class FunctionLibraries:
     def call(self, command: list[bytes], *, is_read_only: bool) -> bytes:
         function = self.catalog.functions(self.store.sources()).get(command[1].lower())
         if function is None:
+            self.store.all_sources()  # it may be on its way to the map
             raise CommandError("ERR Function not found")
         count = parse_int64(command[2])
         if count is None:
@@ -110,6 +114,17 @@ class FunctionLibraries:
 
     def codes(self) -> list[bytes]:
         return list(self.store.all_sources().values())
+
+    def dump(self) -> Outcome:
+        def reply() -> bytes:
+            return bulk(finish(write_libraries(self.codes())))
+
+        async def work() -> bytes:
+            await self.store.wait_complete()
+            return reply()
+
+        may_wait = self._is_shared and not self._context.server.is_in_transaction
+        return Later(work) if may_wait else reply()
 
     def counts(self) -> tuple[int, int]:
         sources = self.store.sources()

@@ -10,11 +10,11 @@ from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_su
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.jobs import finish
-from meridian_resp.protocol.replies import OK, Reply, bulk
+from meridian_resp.protocol.replies import OK, Reply
 from meridian_resp.scripting.catalog import TOO_LARGE
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
-from meridian_resp.transfer.payloads import PayloadReader, write_libraries
+from meridian_resp.transfer.payloads import PayloadReader
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -106,9 +106,9 @@ def function_list(context: Context, arguments: list[bytes]) -> Reply:
     since="7.0.0", summary="Returns all libraries as a payload for FUNCTION RESTORE.",
     complexity="O(N) for N functions", categories=["@scripting"],
 )  # fmt: skip
-def function_dump(context: Context, arguments: list[bytes]) -> Reply:
+def function_dump(context: Context, arguments: list[bytes]) -> Outcome:
     """FUNCTION DUMP."""
-    return bulk(finish(write_libraries(context.server.functions.codes())))
+    return context.server.functions.dump()
 
 
 @command(

@@ -16,7 +16,7 @@ import attrs
 import trio
 
 from cluster.metadata import libraries
-from cluster.requests import AnnounceEpoch, ClusterRequestRefused
+from cluster.requests import AnnounceEpoch, AwaitShared, ClusterRequestRefused
 from meridian_resp.commands.cluster.arguments import refusal_text
 from meridian_resp.errors import NOT_IN_MULTI, CommandError, append_failed
 from meridian_resp.session.outcomes import Later
@@ -130,6 +130,15 @@ class LibraryStore:
         if self.is_sharing:
             raise CommandError(_SHARING)
         return self.sources()
+
+    async def wait_complete(self) -> None:
+        """Waits until `sources` has the libraries of all live nodes. Raises CommandError."""
+        port = self._server.cluster
+        if port is not None and port.map() is not None:
+            try:
+                await port.request(AwaitShared(self._subject.noun))
+            except ClusterRequestRefused as refusal:
+                raise CommandError(refusal_text(refusal)) from None
 
     def change(self, edit: Edit, reply: bytes) -> bytes | Later:
         """Changes the libraries and returns the reply. `edit` may be called several times."""

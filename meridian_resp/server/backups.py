@@ -109,6 +109,10 @@ class Backups:
             async with AsyncExitStack() as pin:
                 pinning = self._source.pin_all() if log is None else self._source.pin_group(log)
                 tables = await pin.enter_async_context(pinning)
+                # The tool takes the definitions from the part with slot 0.
+                if any(first == 0 for first, _ in tables.slots):
+                    await self._libraries.wait_complete()
+                    await self._indexes.wait_complete()
                 opened = self.describe(tables)
                 drafts: list[Entry] = []
                 self._open[opened.identifier] = _Backup(

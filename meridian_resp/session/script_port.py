@@ -75,6 +75,9 @@ class FunctionPort(Protocol):
     def codes(self) -> list[bytes]:
         """Returns the code of all libraries."""
 
+    def dump(self) -> Outcome:
+        """Returns the reply of FUNCTION DUMP."""
+
     def describe(self, matches: Matcher | None, *, with_code: bool) -> Reply:
         """Returns the reply of FUNCTION LIST. `matches` gets names in lower case."""
 

@@ -20,6 +20,7 @@ from cluster.metadata.views import SlotView
 from cluster.replication.messages import JournalRecord
 from cluster.requests import (
     Answer,
+    AwaitShared,
     ClusterRequestRefused,
     CollectReports,
     Done,
@@ -193,6 +194,8 @@ class FakeCluster:
     def _answer(self, request: Request) -> Answer:
         if isinstance(request, CollectReports):
             return Done()
+        if isinstance(request, AwaitShared):  # it changes nothing
+            return self.answer(request)
         self.asked.append(request)
         self.on_request(request)
         return self.answer(request)

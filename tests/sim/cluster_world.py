@@ -54,12 +54,16 @@ class SimulatedData:
         self.keys: dict[int, int] = {}
         self.former_copies: list[SlotSet] = []
         self.reported = NodeReport()
+        self.unshared_nouns: tuple[str, ...] = ()
 
     def key_count(self) -> int:
         return sum(self.keys.values())
 
     def copies(self) -> list[SlotSet]:
         return self.former_copies
+
+    def unshared(self) -> tuple[str, ...]:
+        return self.unshared_nouns
 
     def report(self) -> NodeReport:
         return self.reported

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cluster.metadata.commands import SetSetting
 from cluster.metadata.libraries import OUTDATED, command_for, libraries_of
 from cluster.options import NodeLimits
-from cluster.requests import AnnounceEpoch
+from cluster.requests import AnnounceEpoch, AwaitShared
 from tests.cluster.control.calm_world import formed, map_of
 
 LIBRARIES = {"a": bytes(range(256))}
@@ -21,6 +21,27 @@ def test_all_live_members_have_an_announced_change() -> None:
     assert [libraries_of(map_of(each)) for each in live] == 6 * [LIBRARIES]
     assert OUTDATED in world.refused(live[1], command_for({}, {"b": b"code"}))
     assert "no spaces" in world.refused(live[1], SetSetting("library a", ""))
+
+
+def test_a_live_member_with_an_unshared_index_is_named() -> None:
+    world = formed()
+    first, second, third = world.machines
+    third.data.unshared_nouns = ("index",)
+    world.must(first, AwaitShared("library"))
+    for machine in (first, third):
+        text = world.refused(machine, AwaitShared("index"))
+        assert text.startswith("TRYAGAIN") and "has not added each index" in text
+    world.world.crash(third, "kept")
+    world.must(second, AwaitShared("index"))
+
+
+def test_a_node_waits_for_the_map_with_what_another_has_shared() -> None:
+    world = formed(7)
+    for number, machine in enumerate(world.machines[1:]):
+        before = libraries_of(map_of(world.machines[0]))
+        world.must(world.machines[0], command_for(before, {"a": b"%d" % number}))
+        world.must(machine, AwaitShared("library"))
+        assert libraries_of(map_of(machine)) == {"a": b"%d" % number}
 
 
 def test_a_missing_epoch_is_reported_before_the_request_times_out() -> None:

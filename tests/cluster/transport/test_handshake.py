@@ -146,7 +146,7 @@ def test_a_recorded_handshake_does_not_verify_again() -> None:
 def test_a_hello_changed_on_the_way_does_not_verify() -> None:
     initiator, acceptor = side(OURS, is_outgoing=True), side(THEIRS, is_outgoing=False)
     initiator.take()
-    forged = encode_hello(Hello(identity_of(1, protocol_max=9), bytes((2,)) * 32))
+    forged = encode_hello(Hello(identity_of(1, protocol_max=200), bytes((2,)) * 32))
     acceptor.receive(MAGIC + encode_frame(forged))
     initiator.receive(acceptor.take())
     acceptor.receive(initiator.take())

@@ -47,7 +47,7 @@ def test_a_message_round_trips(message: PeerMessage) -> None:
 
 
 def test_fields_of_a_later_version_are_ignored() -> None:
-    longer = msgspec.msgpack.encode([19, 7, b"c" * 16, 9, 300, None, 0, "new"])
+    longer = msgspec.msgpack.encode([19, 7, b"c" * 16, 9, 300, None, 0, [], "new"])
     assert encode_message(decode_message(longer)) != longer
 
 

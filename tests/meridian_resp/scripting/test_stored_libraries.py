@@ -12,10 +12,11 @@ from trio.abc import Clock
 
 from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import INDEXES_PROTOCOL
-from cluster.requests import RequestRefused
+from cluster.requests import Answer, AwaitShared, Done, Request, RequestRefused
+from meridian_resp.routing.slot_data import SlotData
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at
-from tests.harness.joined_servers import joined
+from tests.harness.joined_servers import JoinedServers, joined
 from tests.harness.simulated_server import SimulatedServer, line, request
 
 NOT_FOUND = b"-ERR Function not found\r\n"
@@ -24,6 +25,10 @@ NOT_FOUND = b"-ERR Function not found\r\n"
 def load(result: object, name: str = "f") -> bytes:
     code = f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
     return request("FUNCTION", "LOAD", "REPLACE", code)
+
+
+def refuse_changes(asked: Request) -> Answer:
+    return RequestRefused("no leader") if isinstance(asked, ChangeLibraries) else Done()
 
 
 def test_a_crash_keeps_the_acknowledged_libraries() -> None:
@@ -81,11 +86,12 @@ async def test_a_joining_node_with_a_failing_disk_shares_its_libraries_once(
 @pytest.mark.parametrize(
     ("change", "copy"),
     [
+        (load(1), "FCALL f 0"),
         (load(1), "FUNCTION DUMP"),
         (load(1), "MERIDIAN BACKUP-OPEN 0"),
         ("FT.CREATE books SCHEMA title TEXT", "MERIDIAN BACKUP-OPEN 0"),
     ],
-    ids=["export", "backup", "backup of an index"],
+    ids=["call", "export", "backup", "backup of an index"],
 )
 async def test_no_copy_lacks_what_is_on_its_way_to_the_map(
     autojump_clock: Clock, change: str | bytes, copy: str
@@ -94,7 +100,7 @@ async def test_no_copy_lacks_what_is_on_its_way_to_the_map(
         port, current = servers[1].cluster, replace(servers.map, protocol=INDEXES_PROTOCOL)
         port.set_map(None)
         assert await servers.ask(1, change) in ("f", "OK")
-        answer, port.answer = port.answer, lambda _: RequestRefused("no leader")
+        answer, port.answer = port.answer, refuse_changes
         servers.set_map(current)
         await servers.settle()
         assert (await servers.ask(1, copy)).startswith("TRYAGAIN The functions or indexes")
@@ -103,11 +109,36 @@ async def test_no_copy_lacks_what_is_on_its_way_to_the_map(
         assert '"libraries"' in await servers.ask(1, "MERIDIAN BACKUP-OPEN 0")
 
 
-async def test_no_backup_waits_for_an_upgrade(autojump_clock: Clock) -> None:
-    """The map cannot get this index before version 8."""
-    async with joined() as servers:
-        servers[1].cluster.set_map(None)
-        assert await servers.ask(1, "FT.CREATE books FILTER @year>0 SCHEMA year NUMERIC") == "OK"
+async def test_no_backup_lacks_an_index_that_waits_for_an_upgrade(autojump_clock: Clock) -> None:
+    """The map cannot get this index before version 8. Its node leads no partition."""
+    async with joined(4) as servers:
+        servers[4].cluster.set_map(None)
+        assert await servers.ask(4, "FT.CREATE books FILTER @year>0 SCHEMA year NUMERIC") == "OK"
         servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
         await servers.settle()
-        assert '"libraries"' in await servers.ask(1, "MERIDIAN BACKUP-OPEN 0")
+        ask_members(servers)
+        assert await servers.ask(2, "MERIDIAN BACKUP-OPEN 0") == "TRYAGAIN index"
+        assert await servers.ask(2, "FUNCTION LIST") == []
+
+
+async def test_no_copy_lacks_a_library_of_another_node(autojump_clock: Clock) -> None:
+    async with joined(4) as servers:
+        servers[4].cluster.set_map(None)
+        assert await servers.ask(4, load(1)) == "f"
+        ask_members(servers)
+        for copy in ("FUNCTION DUMP", "MERIDIAN BACKUP-OPEN 0"):
+            assert await servers.ask(2, copy) == "TRYAGAIN library"
+
+
+def ask_members(servers: JoinedServers) -> None:
+    """Answers requests in place of the control plane."""
+
+    def answer(asked: Request) -> Answer:
+        for one in servers.running.values():
+            data = SlotData(one.node.keyspace, one.engine, lambda: None, float)
+            if isinstance(asked, AwaitShared) and asked.noun in data.unshared():
+                return RequestRefused(f"TRYAGAIN {asked.noun}")
+        return Done()
+
+    for server in servers.running.values():
+        server.cluster.answer = answer
