@@ -53,10 +53,10 @@ _GENERATION_BYTES: Final = 8
 @frozen
 class LogPosition:
     """Where pinned tables are in the log. They have all writes before `base_offset`, and none
-    after `end_offset`. Applying the writes in between again does no harm.
+    after `end_offset`.
 
     Attributes:
-        segment: number of the segment that begins at `base_offset`.
+        segment: no segment with a lower number has later writes.
         start_id: of the batch that ends at `end_offset`.
     """
 
@@ -182,7 +182,7 @@ class BackupSource:
             end = max(offset, log.rewritten_offset)
             position, start_id = None, log.start_id_before(end)
             if start_id or not end:
-                position = LogPosition(start.first_number, start.base_offset, end, start_id)
+                position = LogPosition(start.first_number, offset, end, start_id)
             system_records = self._tables.system_records() | recent.shards[SYSTEM_SHARD]
             runs, slots = self._runs(_all_tables(pin)), ((0, SLOT_COUNT - 1),)
             yield PinnedTables(runs, recent, slots, None, system_records, offset, position)

@@ -260,10 +260,13 @@ def roll_forward(
         if is_too_late is not None and is_too_late(batch):
             is_reached = True
             break
-        if isinstance(base, BackedUp) and batch.begin_offset <= base_end < batch.end_offset:
-            link = batch.begin_offset, batch.header.previous_id
-            if link != (base_end, base.position.start_id):
-                raise _conflict(base.directory, "the log")
+        manifests.note(batch)
+        if isinstance(base, BackedUp):
+            if batch.end_offset <= start.base_offset:
+                continue
+            _check_link(base, batch)
+            if last is None:
+                _write_tables(base, target, batch.segment.header)
         for check in checks if batch.end_offset > base_end else ():
             check(batch)
         if last is not None and batch.segment is not last.segment:
@@ -272,7 +275,6 @@ def roll_forward(
                 trio.run(_flush, target, last.segment.header.number)
             yield last
         last = batch
-        manifests.note(batch)
     if not is_reached:
         raise RollForwardError("the log ends before that point, so writes may be missing")
     # The tables do not show the time of their last write. Only a later batch proves that they
@@ -286,15 +288,22 @@ def roll_forward(
     yield last
 
 
+def _check_link(backup: BackedUp, batch: LoggedBatch) -> None:
+    end, start_id = backup.position.end_offset, backup.position.start_id
+    is_next = batch.begin_offset <= end < batch.end_offset
+    if is_next and (batch.begin_offset, batch.header.previous_id) != (end, start_id):
+        raise _conflict(backup.directory, "the log")
+
+
 def _manifest_of(base: FileSystem | BackedUp | None) -> ManifestState | None:
     """For a backup, the manifest has no tables yet."""
     if isinstance(base, BackedUp):
-        return ManifestState().apply(_edit_of(base))
+        start = LogState(base.position.segment, base.position.base_offset)
+        return ManifestState().apply(_edit_of(base, start))
     return None if base is None else read_manifest(base)
 
 
-def _edit_of(backup: BackedUp) -> VersionEdit:
-    start = LogState(backup.position.segment, backup.position.base_offset)
+def _edit_of(backup: BackedUp, start: LogState) -> VersionEdit:
     values = {**log_edit(start).values, **encode_system_records(backup.system_records)}
     return VersionEdit(values=values)
 
@@ -305,7 +314,7 @@ def _begin(
     target: FileSystem,
     start: LogState,
 ) -> tuple[GatheredLog, int]:
-    """Fills the target with the copy; returns the whole log and the end offset of the copy."""
+    """Fills the target with a copy; returns the whole log and the end offset of the base."""
     log, base_end = GatheredLog(logs, start.first_number), 0
     # Without the copy, since an earlier recovery may have made superseded records durable.
     log.check_superseded()
@@ -320,7 +329,6 @@ def _begin(
                 "backup is too old or too new for it, or from another server"
             )
         base_end = base.position.end_offset
-        _write_tables(base, target)
     else:
         base_end = _end_of_copy(base, start, log)
         log = GatheredLog([base, *logs], start.first_number)
@@ -409,12 +417,17 @@ def _copy_tables(base: FileSystem, target: FileSystem, listed: Iterable[SegmentH
             _write_file(target, name, (base.read(name, at, _COPY_BYTES) for at in offsets))
 
 
-def _write_tables(backup: BackedUp, target: FileSystem) -> None:
-    """Writes the records to the last level, where they need no compaction."""
+def _write_tables(backup: BackedUp, target: FileSystem, segment: SegmentHeader) -> None:
+    """Writes the records to the last level, and lets the log begin with this segment.
+
+    It must have the first write that the backup may lack. The flush of an earlier one would hide
+    newer metadata records for a while, and compaction could then drop their elements.
+    """
+    start = LogState(segment.number, segment.base_offset)
     options, added = StorageOptions(target.directory), []
     level, records = options.levels_max - 1, iter(backup.records)
     with closing(open_manifest(target)) as manifest:
-        number = manifest.append(_edit_of(backup)).next_file_number
+        number = manifest.append(_edit_of(backup, start)).next_file_number
         for first in records:
             file = target.create(table_name(number))
             builder = TableBuilder(file, options.table_options(level), number=number)

@@ -25,11 +25,20 @@ from storage.errors import (
 )
 from storage.filenames import segment_name, temporary_name
 from storage.files import FileSystem
-from storage.keys import SYSTEM_PREFIX, metadata_key, system_key
+from storage.keys import DRAFT_MARKER, SYSTEM_PREFIX, element_prefix, metadata_key, system_key
 from storage.manifest.edit import VersionEdit
 from storage.options import StorageOptions
 from storage.os_files import OsFileSystem
-from storage.records import WriteBatch, encode_string, encode_tombstone, is_tombstone, version_of
+from storage.records import (
+    Record,
+    RecordType,
+    WriteBatch,
+    encode_record,
+    encode_string,
+    encode_tombstone,
+    is_tombstone,
+    version_of,
+)
 from storage.roll_forward import BackedUp, GatheredLog, roll_forward
 from storage.wal.log_state import LogState
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
@@ -474,13 +483,14 @@ def test_backup_that_is_ahead_of_the_manifest_is_continued(
 
 
 def test_backup_knows_of_writes_that_a_failed_sync_has_moved(tmp_path: Path) -> None:
-    """Its tables have them, but by the manifest they are still to be flushed."""
+    """Its tables have all but the last one, but by the manifest they are still to be flushed."""
 
     async def flush_and_rewrite() -> None:
         engine = server.engine
         engine.store.seal_nowait()
         engine._flusher._sync = refuse_flush
         await engine.background_step()
+        server.write()
         engine.store.note_sync_error(OSError(errno.EIO, "lost"))
         await engine.sync()
 
@@ -490,6 +500,8 @@ def test_backup_knows_of_writes_that_a_failed_sync_has_moved(tmp_path: Path) -> 
     server.write(3)
     backup, backed_up_ms = server.back_up(flush_and_rewrite), server.now_ms
     assert backup.position.base_offset < backup.position.end_offset
+    server.work()
+    assert server.engine.store.seal_nowait()
     server.write(2)
     with pytest.raises(RollForwardError, match="no write that was made after"):
         server.restore(backup, backed_up_ms)
@@ -513,3 +525,35 @@ def test_error_at_any_write_fails_or_changes_nothing(tmp_path: Path, is_backup: 
         else:
             assert contents(target) == server.states[server.now_ms], number
     assert failures
+
+
+def test_segments_that_a_backup_has_do_not_cost_it_a_collection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Applied again, they show the key deleted and its draft without a marker."""
+
+    def commit(*entries: tuple[bytes, bytes]) -> None:
+        batch = WriteBatch()
+        batch.entries += entries
+        server.engine.store.commit(batch)
+
+    flushing_singly = partial(StorageOptions, segment_bytes_override=4096)
+    monkeypatch.setattr("storage.roll_forward.StorageOptions", flushing_singly)
+    server, key = Server(tmp_path), metadata_key(0, b"late")
+    marker, element = (element_prefix(key, 7) + suffix for suffix in (DRAFT_MARKER, b"\x01f"))
+    record = encode_record(Record(7, b"", RecordType.ELEMENT))
+    commit((marker, record), (element, record))
+    end_segment(server)
+    commit((key, encode_tombstone(8)))
+    for _ in range(8):
+        server.write(14)
+        server.engine.store.seal_nowait()
+        trio.run(server.engine._keeper.step)
+    summary = encode_record(Record(9, b"", RecordType.HASH, generation=7))
+    commit((key, summary), (marker, encode_tombstone(9)))
+    backup = server.back_up(refuse_flush)
+    server.run(8)
+    end_segment(server)
+    server.write()
+    assert element in contents(server.copy())
+    assert contents(server.restore(backup)[0]) == contents(server.copy())
