@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Generator, Iterator
 
-from meridian_resp.keyspace.system_records import KEYSPACES_KEY, decode_keyspaces, keyspace_ids
+from meridian_resp.keyspace.system_records import KEYSPACES_KEY, decode_keyspaces
 from storage.keys import system_key
 from storage.read_view import Entry
 from storage.roll_forward import BackedUp, LoggedBatch
@@ -32,8 +32,8 @@ class Continuing:
         self._records = {
             system_key(name): record for name, record in manifest.log.system_records.items()
         }
-        self._keyspaces = manifest.parts[0].keyspaces
-        _, self._next_keyspace = keyspace_ids(self._records.get(KEYSPACES_KEY), 0)
+        record = self._records.get(KEYSPACES_KEY)
+        self._keyspaces, self._next_keyspace = decode_keyspaces(record) if record else ([], 0)
 
     def open(self) -> Generator[Line, None, BackedUp]:
         """Checks every key, and yields progress. Raises Failure."""

@@ -190,14 +190,16 @@ def test_backup_without_a_position_is_refused(
     assert "has no position in the log" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("keyspace", "code"), [(1, 1), (2, 0)], ids=["loaded", "flushed"])
+@pytest.mark.parametrize(
+    ("keyspace", "code"), [(2, 1), (3, 0), (1, 0)], ids=["loaded", "flushed", "configured again"]
+)
 def test_backup_is_not_continued_with_a_snapshot_that_it_lacks(
     tmp_path: Path, keyspace: int, code: int
 ) -> None:
-    """A replica has reserved keyspace 1 for a snapshot, and no database has it yet."""
+    """A replica has reserved keyspace 2 for a snapshot. Database 1 is empty and not configured."""
     data, backup = tmp_path / "data", tmp_path / "backup"
     engine = Engine(StorageOptions(str(data), workers=0, segment_bytes_override=4096))
-    reserved, replaced = encode_keyspaces(1, [0], 2), encode_keyspaces(2, [keyspace], 3)
+    reserved, replaced = encode_keyspaces(1, [0, 1], 3), encode_keyspaces(2, [0, keyspace], 4)
     ends = []
 
     async def write() -> None:
