@@ -88,6 +88,12 @@ class NamedRecord:
         #: It is replaced, not changed in place.
         self.entries: Mapping[str, bytes] = {}
         self._stored: Mapping[str, bytes] = {}
+        #: Entries that the cluster map has got. Adding them again could undo a FUNCTION DELETE.
+        self.shared: Mapping[str, bytes] = {}
+
+    @property
+    def is_unshared(self) -> bool:
+        return bool(self.entries) and self.entries is not self.shared
 
     def open(self) -> None:
         self.entries = decode_named(self._state.store.get(self._key))

@@ -52,7 +52,7 @@ class SlotData:
     def unshared(self) -> tuple[str, ...]:
         numbered = self._keyspace.numbered
         records = {"library": numbered.libraries, "index": numbered.indexes}
-        return tuple([noun for noun, record in records.items() if record.entries])
+        return tuple([noun for noun, record in records.items() if record.is_unshared])
 
     def require_one_database(self) -> None:
         """Checks that no keys would be inaccessible on a cluster node.

@@ -96,8 +96,6 @@ class LibraryStore:
         self._checked = checked
         self._sync = sync
         self._sharing = trio.Lock()
-        #: Own libraries that the map has got. Adding them again could undo a FUNCTION DELETE.
-        self._added: Sources = {}
         #: The libraries of the map, and the settings from which they were read.
         self._shared: Sources = {}
         self._settings: Mapping[str, str] = {}
@@ -120,7 +118,7 @@ class LibraryStore:
         """Whether `sources` lacks own libraries that the map can get without an upgrade."""
         port, own, subject = self._server.cluster, self._own.entries, self._subject
         current = None if port is None else port.map()
-        if current is None or not own or own is self._added:
+        if current is None or not self._own.is_unshared:
             return False
         needed = map(subject.protocol_of, own.values()) if subject.protocol_of else ()
         return current.protocol >= max([subject.protocol, *needed])
@@ -214,9 +212,9 @@ class LibraryStore:
         async with self._sharing:
             own = self._own.entries
             if own and port.map() is not None:
-                if own is not self._added:
+                if self._own.is_unshared:
                     await self._commit(port, self._with_own)
-                    self._added = own
+                    self._own.shared = own
                 await self._save_own({})
 
     def _with_own(self, shared: Sources) -> Sources:

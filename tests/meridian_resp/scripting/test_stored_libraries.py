@@ -81,6 +81,8 @@ async def test_a_joining_node_with_a_failing_disk_shares_its_libraries_once(
         port.set_map(replace(servers.map, protocol=2))
         await trio.sleep(3)
         assert sum(isinstance(asked, ChangeLibraries) for asked in port.asked) == 1
+        ask_members(servers)
+        assert '"libraries"' in await servers.ask(2, "MERIDIAN BACKUP-OPEN 0")
 
 
 @pytest.mark.parametrize(
