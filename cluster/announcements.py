@@ -1,6 +1,7 @@
 """Announces an epoch of the map to all live members, and waits until they use it.
 
-In the same way, it waits until they have added their own libraries or indexes to the map.
+In the same way, it waits until they have added their own libraries or indexes to the map. Here a
+member that does not answer is left out like a dead one, so that it cannot prevent backups.
 """
 
 from __future__ import annotations
@@ -19,20 +20,25 @@ from cluster.transport.messages import NodeStateReply, NodeStateRequest
 #: Longer than gossip usually needs to declare a crashed member dead. Together with the last pause,
 #: it must stay below `NodeLimits.request_timeout_s`, or the client gets a generic timeout instead.
 TIMEOUT_S = 13.0
+_SILENCE_S = 3.0
 _FIRST_PAUSE_S = 0.01
 _PAUSE_MAX_S = 0.5
 
 
 @define
 class _Announcement:
-    """With a `noun`, `epoch` is the newest one of the members that have confirmed."""
+    """With a `noun`, `epoch` is the newest one of the members that have confirmed.
+
+    `sharing` has the members that have named the noun in a reply.
+    """
 
     epoch: int
     noun: str
-    expires_at: float
+    began_at: float
     ask_at: float
     pause_s: float = _FIRST_PAUSE_S
     confirmed: set[NodeId] = field(factory=set)
+    sharing: set[NodeId] = field(factory=set)
 
 
 class Announcements:
@@ -44,15 +50,17 @@ class Announcements:
 
     def begin(self, request_id: int, epoch: int, noun: str = "") -> None:
         now = self._state.now
-        self._pending[request_id] = _Announcement(epoch, noun, now + TIMEOUT_S, now)
+        self._pending[request_id] = _Announcement(epoch, noun, now, now)
         self.on_deadline(now)
 
     def on_node_state(self, node: NodeId, reply: NodeStateReply) -> None:
         pending = self._pending.get(reply.token)
         is_ours = reply.cluster == self._state.bootstrap.cluster
-        if pending is None or pending.noun in reply.unshared:
+        if pending is None:
             return
-        if pending.noun:
+        if pending.noun in reply.unshared:
+            pending.sharing.add(node)
+        elif pending.noun:
             pending.epoch = max(pending.epoch, reply.epoch if is_ours else 0)
             pending.confirmed.add(node)
         elif is_ours and reply.epoch >= pending.epoch:
@@ -66,14 +74,14 @@ class Announcements:
             if now < pending.ask_at:
                 continue
             lagging = self._lagging(pending)
-            if lagging and now < pending.expires_at:
+            if lagging and now < pending.began_at + TIMEOUT_S:
                 self._ask(request_id, lagging)
                 pending.ask_at = now + pending.pause_s
                 pending.pause_s = min(2 * pending.pause_s, _PAUSE_MAX_S)
                 continue
             del self._pending[request_id]
             if lagging:
-                self._state.outbox.refuse(request_id, _refusal(pending, lagging[0]))
+                self._state.outbox.refuse(request_id, self._refusal(pending, lagging[0]))
             else:
                 self._state.outbox.answer(request_id, Done())
 
@@ -84,6 +92,8 @@ class Announcements:
             return [current.members[state.own_id]]
         live = {member.node for member in state.live_members()}
         awaited = live - pending.confirmed - {state.own_id}
+        if pending.noun and state.now >= pending.began_at + _SILENCE_S:
+            awaited &= pending.sharing
         return [member for member in current.members.values() if member.node in awaited]
 
     def _ask(self, request_id: int, members: list[MapMember]) -> None:
@@ -97,11 +107,13 @@ class Announcements:
                 state.outbox.put(SendDatagram(endpoint, packet))
                 state.outbox.send(endpoint, NodeStateRequest(request_id))
 
-
-def _refusal(pending: _Announcement, member: MapMember) -> str:
-    if not pending.noun:
-        return f"ERR The change is committed, but {member.label} does not use it yet"
-    return (
-        f"TRYAGAIN {member.label} has not added each {pending.noun} of its own to the cluster "
-        "map yet, or does not answer. See its log"
-    )
+    def _refusal(self, pending: _Announcement, member: MapMember) -> str:
+        if not pending.noun:
+            return f"ERR The change is committed, but {member.label} does not use it yet"
+        assert self._state.map is not None
+        if self._state.map.epoch < pending.epoch:
+            return f"TRYAGAIN {member.label} does not have the newest cluster map. See its log"
+        return (
+            f"TRYAGAIN {member.label} has not added each {pending.noun} of its own to the cluster "
+            "map yet. See its log, or stop it"
+        )

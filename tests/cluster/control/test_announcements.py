@@ -35,6 +35,19 @@ def test_a_live_member_with_an_unshared_index_is_named() -> None:
     world.must(second, AwaitShared("index"))
 
 
+def test_a_live_member_that_cannot_be_reached_is_left_out() -> None:
+    """Gossip reaches it through the third node, so it is never declared dead."""
+    world = formed()
+    first, second, _ = world.machines
+    world.network.blocked |= {(0, 1), (1, 0)}
+    world.run(20.0)
+    assert len(first.state.live_members()) == 3
+    began = world.network.now
+    world.must(first, AwaitShared("library"))
+    world.must(second, AwaitShared("library"))
+    assert world.network.now - began < 8
+
+
 def test_a_node_waits_for_the_map_with_what_another_has_shared() -> None:
     world = formed(7)
     for number, machine in enumerate(world.machines[1:]):
