@@ -10,7 +10,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cluster.metadata.commands import DropCopies, SetCopies, SetHome
-from cluster.metadata.partition_changes import is_changing_home, started, with_partitions
+from cluster.metadata.partition_changes import (
+    is_changing_home,
+    started,
+    with_partitions,
+    with_target,
+)
 from cluster.metadata.rejection import require
 from cluster.metadata.values import (
     COPIES_PREFIX,
@@ -18,6 +23,7 @@ from cluster.metadata.values import (
     REPLICAS_MAX,
     TAKEN_BACK_PREFIX,
     ClusterMap,
+    MapPartition,
     Placements,
     replicas_in,
 )
@@ -25,6 +31,8 @@ from cluster.slots import SlotSet
 
 #: The first protocol version with remote copies.
 PROTOCOL = 5
+#: The first protocol version in which a switchover keeps the copies that a running move leaves.
+KEEPING_PROTOCOL = 9
 FAILOVER_RUNS = "a failover is not finished yet; see meridian-ctl status"
 
 
@@ -95,7 +103,28 @@ def set_home(current: ClusterMap, command: SetHome) -> ClusterMap:
         unfinished = [p.slots for p in current.partitions.values() if is_changing_home(current, p)]
         slots = SlotSet.union([current.slots_in(TAKEN_BACK_PREFIX + home), *unfinished])
         current = current.with_slots_in(TAKEN_BACK_PREFIX + home, slots)
+    if current.protocol >= KEEPING_PROTOCOL:
+        kept = [_with_leaving_voters(current, p) for p in current.partitions.values()]
+        current = with_partitions(current, *kept)
     return with_home(current, name)
+
+
+def _with_leaving_voters(current: ClusterMap, partition: MapPartition) -> MapPartition:
+    """Places the voters that a running move at home leaves, until `DropCopies`.
+
+    Only their vote keeps their copies, and a switchover ends it without waiting for the new ones.
+    """
+    home = current.home_datacenter
+    placed = partition.replicas(home)
+    leaving = tuple(
+        node
+        for node in current.voters_of(partition)
+        if node not in placed and current.members[node].datacenter == home
+    )
+    if not (placed and leaving):
+        return partition
+    placements = tuple(sorted({**dict(partition.placements), home: placed + leaving}.items()))
+    return with_target(replace(partition, placements=placements), partition.target)
 
 
 def with_home(current: ClusterMap, name: str) -> ClusterMap:

@@ -97,6 +97,18 @@ def test_a_switchover_postpones_only_moves_off_its_live_nodes(copied: ClusterMap
     assert 0 in moves_to_start(current, current.members.keys() - {OTHERS[0]}, 32)
 
 
+@pytest.mark.parametrize(("protocol", "is_kept"), [(8, False), (9, True)])
+def test_a_switchover_places_the_voters_that_a_move_leaves(protocol: int, is_kept: bool) -> None:
+    current = run(first_map(protocol), commands.SetCopies("dc2", 3))
+    partition = current.partitions[0]
+    (spare,) = set(HOME) - set(partition.voters)
+    new = (("dc1", (spare, *partition.voters[1:])), partition.placements[1])
+    plan = commands.PlanMoves((commands.PlannedChange(0, new),), current.epoch)
+    current = run(current, plan, commands.StartMoves((0,)), commands.SetHome("dc2"))
+    assert (partition.voters[0] in current.partitions[0].replicas("dc1")) == is_kept
+    assert current.partitions[0].target == new
+
+
 def test_a_dead_remote_node_holds_up_no_move_at_home(copied: ClusterMap) -> None:
     draining = run(
         copied,

@@ -492,3 +492,25 @@ def test_a_move_in_the_new_home_keeps_the_old_copy_during_a_switchover() -> None
     script.stalled.clear()
     assert script.run_ticks(until=is_moved)
     assert script.maps.newest.partitions[1].voters == ("F",)
+
+
+def test_a_move_in_the_old_home_keeps_the_old_copy_during_a_switchover() -> None:
+    first = datacenter_map({"dc1": "AB", "dc2": "E"}, ["AE"])
+    script = Script(maps=DatacenterMaps(first))
+    script.write(b"1")
+    assert script.is_healed()
+    script.isolate("B")
+    script.maps.move(1, "B")
+    script.maps.do_duties(reports_of(script.processes))
+    assert script.maps.apply(SetHome("dc2"))
+
+    def is_moved() -> bool:
+        script.maps.do_duties(reports_of(script.processes))
+        assert script.stores["A"].logs or script.stores["B"].logs
+        return not script.maps.newest.has_moves and not script.find_difference()
+
+    assert not script.run_ticks(until=is_moved, seconds=1)
+    assert script.leader() == "E"
+    script.stalled.clear()
+    assert script.run_ticks(until=is_moved)
+    assert script.checkers.logs(1).keys() == set("BE")
