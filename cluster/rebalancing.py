@@ -21,11 +21,11 @@ from cluster.metadata import commands, failover
 from cluster.metadata.partition_changes import apply_wanted_owners, splittable
 from cluster.metadata.values import ClusterMap, MemberState
 from cluster.placement.planning import (
-    awaiting_copies,
     copies_to_drop,
     live_members,
     make_cluster_plan,
     moves_to_start,
+    needs_reports,
     replacement,
 )
 from cluster.reporting import Reporting
@@ -102,10 +102,12 @@ class Rebalancing:
             return self._failover(current)
         if removal := self._removal(current, live):
             return removal
-        if is_copying := bool(awaiting_copies(current)):
-            numbers = copies_to_drop(current, self._fresh_reports(current))
-            if numbers:
+        if is_copying := needs_reports(current):
+            reports = self._fresh_reports(current)
+            if numbers := copies_to_drop(current, reports):
                 return commands.DropCopies(numbers, current.epoch)
+            if numbers := moves_to_start(current, live, options.moves_max, reports.values()):
+                return commands.StartMoves(numbers)
         if self._idle_for == (current.epoch, live):
             if not is_copying and all(
                 m.state is not MemberState.LEAVING for m in current.members.values()

@@ -52,7 +52,7 @@ class CopyReport(Value, frozen=True):
 
 
 class RemoteReport(Value, frozen=True):
-    """A copy in another datacenter that is in sync with the reporting leader.
+    """A copy in another datacenter, or another learner, that is in sync with the reporting leader.
 
     Attributes:
         lag_ms: the age of the oldest sampled tick that its node has not acknowledged.

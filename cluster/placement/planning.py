@@ -110,8 +110,7 @@ def copies_to_drop(current: ClusterMap, reports: Mapping[NodeId, NodeReport]) ->
     That is the case when all new copies are in sync, or if one is and none of the old ones is.
     """
     known = {node: it for node, it in reports.items() if isinstance(it, CopiesReport)}
-    in_sync = {(copy.number, copy.node) for report in known.values() for copy in report.remote}
-    in_sync |= {(p.number, n) for it in known.values() for p in it.partitions for n in p.in_sync}
+    in_sync = _copies_in_sync(known.values())
     slots = {(c.number, node): c.slots for node, report in known.items() for c in report.held}
 
     def is_done(partition: MapPartition, name: str, placed: Collection[NodeId]) -> bool:
@@ -133,13 +132,28 @@ def copies_to_drop(current: ClusterMap, reports: Mapping[NodeId, NodeReport]) ->
     )
 
 
+def _copies_in_sync(reports: Iterable[NodeReport]) -> set[tuple[int, NodeId]]:
+    known = [report for report in reports if isinstance(report, CopiesReport)]
+    in_sync = {(copy.number, copy.node) for report in known for copy in report.remote}
+    return in_sync | {(p.number, n) for it in known for p in it.partitions for n in p.in_sync}
+
+
+def needs_reports(current: ClusterMap) -> bool:
+    """Whether `copies_to_drop` or `moves_to_start` depends on the state of the copies."""
+    queued = [p for p in current.partitions.values() if p.planned]
+    return any(started(current, p) == p or is_changing_home(current, p) for p in queued)
+
+
 def awaiting_copies(current: ClusterMap) -> list[MapPartition]:
     """Returns the partitions whose started move waits for new remote copies."""
     return [p for p in current.partitions.values() if p.planned and started(current, p) == p]
 
 
 def moves_to_start(
-    current: ClusterMap, live: Collection[NodeId], moves_max: int
+    current: ClusterMap,
+    live: Collection[NodeId],
+    moves_max: int,
+    reports: Iterable[NodeReport] = (),
 ) -> tuple[int, ...]:
     """Returns the queued moves that may start, those of partitions with the fewest copies first.
 
@@ -155,12 +169,12 @@ def moves_to_start(
         room = 0  # start them in batches, because every node must process each new map
     skipped = current.splitting() | {p.number for p in awaiting_copies(current)}
     queued = [p for p in partitions if p.planned and p.number not in skipped]
-    numbers = []
+    numbers, in_sync = [], _copies_in_sync(reports)
     for partition in sorted(queued, key=lambda p: sum(node in live for node in p.voters)):
         wanted = voters_wanted(partition.planned, current.home_datacenter)
         if set(wanted) != set(partition.voters) and awaited_nodes(current, partition, live):
             continue
-        if _awaits_switchover(current, partition, live):
+        if _awaits_switchover(current, partition, live, in_sync):
             continue
         if current.is_moving(partition) or not new_voters(current, partition):
             numbers.append(partition.number)
@@ -171,17 +185,23 @@ def moves_to_start(
 
 
 def _awaits_switchover(
-    current: ClusterMap, partition: MapPartition, live: Collection[NodeId]
+    current: ClusterMap,
+    partition: MapPartition,
+    live: Collection[NodeId],
+    in_sync: Collection[tuple[int, NodeId]],
 ) -> bool:
     """Whether a move would drop copies in the new home before their replacements are in sync.
 
     Until they vote, only their placement keeps them. But a switchover to a node that is down
-    cannot finish without the move.
+    cannot finish without the move. Nor can one whose only lagging nodes the move replaces.
     """
     home = current.home_datacenter
-    placed = partition.replicas(home)
-    is_dropping = not set(placed) <= set(replicas_in(partition.planned, home))
-    return is_dropping and is_changing_home(current, partition) and all(n in live for n in placed)
+    placed = set(partition.replicas(home))
+    staying = placed.intersection(replicas_in(partition.planned, home))
+    if staying == placed or not is_changing_home(current, partition):
+        return False
+    ready = {node for node in placed if (partition.number, node) in in_sync}
+    return placed.issubset(live) and not (ready and ready == staying)
 
 
 def new_voters(current: ClusterMap, partition: MapPartition) -> list[NodeId]:

@@ -103,10 +103,10 @@ def mark_ticks(state: NodeState, layout: Layout) -> None:
 
 
 def _report_remote(state: NodeState) -> Iterator[RemoteReport]:
-    """Yields the remote copies that are in sync with the groups led here."""
+    """Yields the remote copies and other learners that are in sync with the groups led here."""
     for number, group in state.copies.items():
         if group.role is Role.LEADER:
-            for link in group.remote_in_sync:
+            for link in dict.fromkeys(group.remote_in_sync + group.learners_in_sync):
                 if state.is_alive(link.peer):
                     yield RemoteReport(number, NodeId(link.peer), _lag_ms(state, link))
 

@@ -514,3 +514,23 @@ def test_a_move_in_the_old_home_keeps_the_old_copy_during_a_switchover() -> None
     script.stalled.clear()
     assert script.run_ticks(until=is_moved)
     assert script.checkers.logs(1).keys() == set("BE")
+
+
+def test_a_switchover_does_not_hold_up_the_move_off_a_node_that_cannot_catch_up() -> None:
+    first = datacenter_map({"dc1": "ABC", "dc2": "EFGH"}, ["ABCEFG"])
+    script = Script(maps=DatacenterMaps(first))
+    script.write(b"1")
+    assert script.is_healed()
+    script.disks["G"].is_full = True
+    script.write(b"2")
+    assert script.maps.apply(SetHome("dc2"))
+    script.maps.move(1, "EFH")
+
+    def is_switched() -> bool:
+        script.maps.do_duties(reports_of(script.processes))
+        return set(script.maps.newest.partitions[1].voters) == set("EFH")
+
+    assert script.run_ticks(until=is_switched)
+    script.disks["G"].is_full = False
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * 3

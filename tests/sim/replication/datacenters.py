@@ -83,7 +83,7 @@ class DatacenterMaps(Maps):
                 return False
             assert self.apply(failover.choose_sources(current, orphans, reports))
             return True
-        if numbers := moves_to_start(current, current.members, 32):
+        if numbers := moves_to_start(current, current.members, 32, reports.values()):
             self.apply(commands.StartMoves(numbers))
         elif numbers := copies_to_drop(current, reports):
             self.apply(commands.DropCopies(numbers, current.epoch))
