@@ -12,6 +12,8 @@ request creates a *new cluster* from its current map, with itself as the only vo
 Older copies of data directories are accepted in the same way. Their nodes stay members of the new
 cluster, and follow it when they start.
 
+The new map also gets the splits and moves that only the remaining copies show (later_changes.py).
+
 Changing the voters in place would be unsafe: a majority that returns could continue with the same
 cluster id, terms and epochs.
 """
@@ -32,6 +34,7 @@ from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.journal.records import Record, RecordKind
 from cluster.metadata.commands import AcceptLoss, AcceptOldCopy
 from cluster.metadata.group import initial_group
+from cluster.metadata.later_changes import describe_later_changes, with_later_changes
 from cluster.metadata.loss import describe_loss, partitions_at_risk
 from cluster.metadata.member_changes import accept_old_copy
 from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted
@@ -39,7 +42,7 @@ from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import ClusterMap, Predecessor
 from cluster.old_copies import OldCopies
 from cluster.reporting import Reporting
-from cluster.reports import NodeReport
+from cluster.reports import COPIES_PROTOCOL, CopiesReport, NodeReport
 from cluster.requests import (
     AcceptOldCopies,
     Answer,
@@ -84,7 +87,7 @@ class Recovery:
 
     def on_deadline(self, now: float) -> None:
         for request_id, survey in list(self._surveys.items()):
-            if now >= survey.expires_at or not survey.asked:
+            if now >= survey.expires_at or self._is_complete(survey):
                 self._conclude(request_id)
             elif now >= survey.send_at:
                 survey.send_at = min(now + _RESEND_S, survey.expires_at)
@@ -147,6 +150,7 @@ class Recovery:
         }
         expires_at = state.now + state.options.survey_timeout_s
         self._surveys[request_id] = _Survey(request, lost, asked, expires_at, state.now)
+        self._reporting.collect()
 
     def on_node_state(self, node: NodeId, start: int, reply: NodeStateReply) -> None:
         survey = self._surveys.get(reply.token)
@@ -156,8 +160,11 @@ class Recovery:
                 self._follow(successor)
         elif survey is not None and node in survey.asked and self._state.is_known(node, start):
             survey.replies[node] = reply
-            if len(survey.replies) == len(survey.asked):
+            if self._is_complete(survey):
                 self._conclude(reply.token)
+
+    def _is_complete(self, survey: _Survey) -> bool:
+        return len(survey.replies) == len(survey.asked) and self._reporting.deadline() is None
 
     def on_recovered(self, node: NodeId, successor: ClusterMap) -> None:
         """Asks the sender, at its known address, to confirm that it is in the new cluster."""
@@ -210,9 +217,15 @@ class Recovery:
         leaderless_ms = [reply.leaderless_ms for reply in survey.replies.values()]
         leaderless_ms.append(state.log.leaderless_ms(state.now))
         has_leader = 0 in leaderless_ms
-        if not has_leader and (error := self._check_remaining(survey, current, leaderless_ms)):
-            state.outbox.refuse(request_id, error)
-        elif has_leader and not survey.lost:
+        reports, later = self._reporting.reports, []
+        if not has_leader:
+            if error := self._check_remaining(survey, current, leaderless_ms):
+                state.outbox.refuse(request_id, error)
+                return
+            later = describe_later_changes(current, survey.lost, reports)
+            is_removal = not isinstance(survey.request, AcceptOldCopies)
+            current = with_later_changes(current, survey.lost if is_removal else (), reports)
+        if has_leader and not survey.lost:
             state.outbox.answer(request_id, _REMOVED_ALREADY)
         elif isinstance(survey.request, AcceptOldCopies):
             if has_leader:
@@ -220,7 +233,7 @@ class Recovery:
             else:
                 self._continue_with_old_copies(request_id, survey.lost, current)
         elif isinstance(survey.request, ShowLoss):
-            text = _describe(survey.lost, current, self._reporting.reports, has_leader=has_leader)
+            text = _describe(survey.lost, current, reports, later, has_leader=has_leader)
             state.outbox.answer(request_id, Done(text, current.epoch))
         elif any(
             partition.epoch > survey.request.at_epoch
@@ -257,6 +270,9 @@ class Recovery:
                 f"ERR the metadata log has had no leader for only {shortest_ms / 1000:.0f} s and "
                 "may elect one; try again in a moment"
             )
+        for node in sorted({*survey.asked, self._state.own_id}):
+            if not _lists_copies(self._reporting.reports.get(node), current):
+                return f"ERR {node} has not reported its copies yet; try again in a moment"
         return ""
 
     def _propose_old_copies(self, request_id: int, nodes: tuple[NodeId, ...]) -> None:
@@ -338,15 +354,25 @@ class Recovery:
         state.restart(Restart(records, is_same_node=True, answers=answers))
 
 
+def _lists_copies(report: NodeReport | None, current: ClusterMap) -> bool:
+    """A node lists its copies only after it has opened them, which a start delays."""
+    if report is None:
+        return False
+    return (
+        isinstance(report, CopiesReport) or not report.copies or current.protocol < COPIES_PROTOCOL
+    )
+
+
 def _describe(
     lost: tuple[NodeId, ...],
     current: ClusterMap,
     reports: Mapping[NodeId, NodeReport],
+    warnings: list[str],
     *,
     has_leader: bool,
 ) -> str:
     lines = [f"{node} at {current.members[node].endpoint} will be removed." for node in lost]
-    lines += describe_loss(current, lost, reports)
+    lines += describe_loss(current, lost, reports, warnings)
     if not has_leader:
         lines.append(
             "Most voters of the metadata log are lost. A new cluster continues with the "

@@ -6,6 +6,9 @@ from cluster.encoding import Number, Value
 from cluster.identity import NodeId
 from cluster.slots import SlotSet
 
+#: The first protocol version in which reports always list the copies.
+COPIES_PROTOCOL = 9
+
 
 class PartitionReport(Value, frozen=True):
     """A partition as its leader sees it.
@@ -64,7 +67,7 @@ class RemoteReport(Value, frozen=True):
 
 
 class CopiesReport(NodeReport, frozen=True):
-    """The report of a node whose cluster has copies in other datacenters.
+    """The report of a node with a map. Before `COPIES_PROTOCOL`, only if there are remote copies.
 
     Attributes:
         epoch: of the map that the node's groups follow.

@@ -9,7 +9,7 @@ orphan instead, and continues from one of them (failover.py).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -79,15 +79,17 @@ def describe_loss(
     current: ClusterMap,
     nodes: Collection[NodeId],
     reports: Mapping[NodeId, NodeReport] | None = None,
+    warnings: Sequence[str] = (),
 ) -> list[str]:
     """Returns what happens to the data if these nodes are given up, in sentences.
 
     Args:
         reports: of the remaining members; needed if there are copies in other datacenters.
+        warnings: of losses that the map does not show.
     """
     lost, total = partitions_lost_with(current, nodes), len(current.partitions)
     at_risk = len(partitions_at_risk(current, nodes))
-    lines, numbers = [], {partition.number for partition in lost}
+    lines, numbers = [*warnings], {partition.number for partition in lost}
     if (home := _next_home(current, nodes)) != current.home_datacenter:
         lines.append(f"Datacenter {home} becomes the home.")
     if lost and current.copies:
@@ -229,7 +231,8 @@ def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
     left = with_partitions(left, *(_without(left, partition, nodes) for partition in affected))
     # Cancel their moves: without the lost nodes, a move could reduce the number of replicas.
     moving = [left.partitions[partition.number] for partition in affected]
-    left = with_partitions(left, *(placed_on_voters(left, p) for p in moving if left.is_moving(p)))
+    moving = [p for p in moving if left.is_moving(p) or not p.placements]
+    left = with_partitions(left, *(placed_on_voters(left, partition) for partition in moving))
     return with_empty_partitions(left, [partition.slots for partition in lost.values()])
 
 

@@ -14,7 +14,7 @@ from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.link import Link
 from cluster.replication.state import NodeState
-from cluster.reports import CopiesReport, CopyReport, NodeReport, RemoteReport
+from cluster.reports import COPIES_PROTOCOL, CopiesReport, CopyReport, NodeReport, RemoteReport
 from cluster.slots import SlotSet
 from storage.group_state import SplitPart, encode_split
 
@@ -35,14 +35,15 @@ def freeze(state: NodeState, layout: Layout) -> None:
 
 
 def extend_report(state: NodeState, report: NodeReport) -> NodeReport:
-    """Adds the state of the copies to a report, if other datacenters have copies."""
-    if state.layout is None or not state.layout.map.copies:
+    """Adds the state of the copies to a report."""
+    current = None if state.layout is None else state.layout.map
+    if current is None or not (current.copies or current.protocol >= COPIES_PROTOCOL):
         return report
     return CopiesReport(
         report.copies,
         report.partitions,
         report.commands_per_s,
-        epoch=state.layout.map.epoch,
+        epoch=current.epoch,
         is_frozen=_is_frozen(state),
         held=tuple(_report_copies(state)),
         remote=tuple(_report_remote(state)),

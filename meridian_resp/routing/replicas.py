@@ -302,6 +302,14 @@ class Replicas:
         served = self.served.get(partition.number)
         return served is not None and served.slots == partition.slots
 
+    def is_ahead_of_map(self, number: int) -> bool:
+        """Returns whether this node's copy has split off slots that the map still gives to it."""
+        partition = None if self.map is None else self.map.partitions.get(number)
+        if partition is None:
+            return False
+        slots = self.core.groups[number].slots
+        return slots != partition.slots and bool(partition.slots - slots)
+
     def will_serve(self, number: int, term: int, slot: int) -> bool:
         """Returns whether this node leads a group in this term, and the group has the slot."""
         group = self.core.groups.get(number)

@@ -81,6 +81,8 @@ class SlotData:
             sent[transfer.group] += transfer.done_bytes
         partitions = []
         for number, led in replicas.core.statistics().led.items():
+            if replicas.is_ahead_of_map(number):
+                continue  # it does not serve all slots of the partition
             log = replicas.core.groups[number].log
             keys = max(0, log.counts.keys)
             size = engine.snapshots.size_bytes(log.slots) + round(keys * unflushed_per_key)

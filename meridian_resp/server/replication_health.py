@@ -54,6 +54,7 @@ class ReplicationHealth:
             leaderless=tuple(sorted(leaderless)),
             degraded=tuple(sorted(degraded - leaderless)),
             connected=tuple(map(NodeId, sorted(self._connections.by_node.keys() - missing))),
+            ahead=tuple(sorted(filter(self._replicas.is_ahead_of_map, self._replicas.served))),
         )
 
     def log_changes(self, now: float) -> None:

@@ -121,17 +121,22 @@ class ReplicationStatus:
         leaderless: partitions whose leader cannot be reached, or that have none.
         degraded: other partitions with a replica that cannot be reached or is catching up.
         connected: the other nodes that answer on a data connection.
+        ahead: partitions led here whose log has a split that the map lacks.
     """
 
     partitions: int
     leaderless: tuple[int, ...]
     degraded: tuple[int, ...]
     connected: tuple[NodeId, ...]
+    ahead: tuple[int, ...] = ()
 
     @property
     def unserved(self) -> list[str]:
-        """A sentence about the partitions without a leader, if there are any."""
-        return self._describe(self.leaderless, "have no leader, so only reads at ONE work")
+        """Sentences about the partitions that are not served, if there are any."""
+        return [
+            *self._describe(self.leaderless, "have no leader, so only reads at ONE work"),
+            *self._describe(self.ahead, "have a split that this node's map lacks"),
+        ]
 
     @property
     def troubles(self) -> list[str]:

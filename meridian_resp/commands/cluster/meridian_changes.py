@@ -149,14 +149,7 @@ def meridian_decommission(context: Context, arguments: list[bytes]) -> Later:
 )  # fmt: skip
 def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN LOSS node ..."""
-    port = cluster_of(context)
-    shows = ask(context, requests.ShowLoss(_nodes(context, arguments[2:])))
-
-    async def work() -> Reply:
-        await collect_reports(port)  # they say which remote copies are left
-        return await shows.work()
-
-    return Later(work) if map_of(context).copies else shows
+    return ask(context, requests.ShowLoss(_nodes(context, arguments[2:])))
 
 
 @command(

@@ -18,6 +18,7 @@ from cluster.metadata.commands import (
 from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
 from cluster.recovery import Recovery
+from cluster.reports import CopiesReport, CopyReport, NodeReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.harness.crashable_files import CrashableFileSystem
@@ -140,6 +141,24 @@ def test_without_a_majority_all_remaining_members_must_answer() -> None:
     world.run(15.0)
     accept(world, asked, nodes)
     world.run_until(world.is_agreed)
+
+
+def test_the_new_map_has_the_splits_and_voters_that_only_the_copies_show() -> None:
+    world = with_keys(5)
+    nodes = lose(world, world.machines[:3])
+    asked, other = world.machines[3:]
+    other.data.reported = NodeReport(copies=2)
+    assert "has not reported its copies" in world.refused(asked, r.ShowLoss(nodes))
+    parent = next(p for p in map_of(asked).partitions.values() if set(p.voters) == set(nodes))
+    low, high = parent.slots.pieces(2)
+    held = CopyReport(low, parent.number, 2, 9, 2), CopyReport(high, 130, 2, 9, 3)
+    other.data.reported = CopiesReport(2, held=held)
+    assert "2 partitions were split or moved after" in accept(world, asked, nodes)
+    world.run_until(world.is_agreed)
+    current = map_of(other)
+    for copy in held:
+        partition = current.partitions[copy.number]
+        assert (partition.slots, current.voters_of(partition)) == (copy.slots, (other.node,))
 
 
 def test_recovery_waits_for_a_possible_election() -> None:

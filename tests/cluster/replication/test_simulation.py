@@ -60,6 +60,12 @@ def test_histories_with_datacenters() -> None:
     assert counts["failovers"] and counts["switchovers"] and not counts["undecided"]
 
 
+@pytest.mark.slow
+def test_histories_with_a_recovery_from_an_old_map() -> None:
+    for seed in range(effort(32, 500)):
+        run_seed(seed, has_old_maps=True)
+
+
 def test_histories_with_the_storage_engine() -> None:
     for seed in range(effort(8, 200)):
         run_seed(seed, has_engine=True)

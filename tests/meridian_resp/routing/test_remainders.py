@@ -1,4 +1,4 @@
-"""What clients get from a replica that has only the records from before a split."""
+"""What clients get from a replica that has only the records from before a split, or its map."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from cluster.overview import Overview
 from cluster.replication import installs
 from tests.harness.fake_cluster import node_id
-from tests.harness.joined_servers import joined
+from tests.harness.joined_servers import JoinedServers, joined
 from tests.meridian_resp.routing.test_disk_space import MANY, fill, follow, save
+from tests.sim.datacenter_servers import reports_of
 
 
 @pytest.mark.parametrize("is_loss_accepted", [False, True])
@@ -49,3 +51,16 @@ async def test_a_remainder_answers_only_at_one_until_a_loss_is_accepted(
         await follow(servers, maps)
         for level in ("ONE", "QUORUM"):
             assert await servers.ask(3, f"CONSISTENCY {level} EXISTS {key}") == is_loss_accepted
+
+
+async def test_a_split_that_the_map_lacks_is_logged_and_shown(
+    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    maps = await fill(servers)
+    maps.split(1)
+    await follow(servers, maps)
+    servers.set_map(maps.all[0])
+    await trio.sleep(10)
+    assert "1 of 3 partitions have a split that this node's map lacks (1)" in caplog.text
+    overview = Overview(maps.all[0], maps.all[0].members, reports_of(servers))
+    assert overview.unserved() == ["1 of 3 partitions have no leader and are not served: 1"]

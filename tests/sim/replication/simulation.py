@@ -13,6 +13,7 @@ from tests.sim.replication.datacenters import DatacenterWorld
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
 from tests.sim.replication.missed_splits import MissedSplitWorld
+from tests.sim.replication.old_maps import OldMapWorld
 from tests.sim.replication.world import World
 
 #: One of so many histories has voters that miss splits.
@@ -25,6 +26,7 @@ def run_seed(
     *,
     has_engine: bool = False,
     has_datacenters: bool = False,
+    has_old_maps: bool = False,
 ) -> Counter[str]:
     """Run one history and return what happened in it.
 
@@ -37,6 +39,8 @@ def run_seed(
     kind, changes = DatacenterWorld if has_datacenters else World, {}
     if seed % MISSED_SPLITS_EVERY == 1:
         kind, changes = MissedSplitWorld, {"has_datacenters": has_datacenters}
+    if has_old_maps:
+        kind, changes = OldMapWorld, {"has_datacenters": has_datacenters}
     world = kind(seed, changes=changes, trace=trace, make_disk=EngineDisk if has_engine else Disk)
     try:
         world.run()
@@ -44,6 +48,7 @@ def run_seed(
         replay = f"python -m tests.sim.replication.simulation --first {seed} --trace"
         replay += " --engine" if has_engine else ""
         replay += " --datacenters" if has_datacenters else ""
+        replay += " --old-maps" if has_old_maps else ""
         raise AssertionError(f"{error}\nreplay with: {replay}") from error
     return world.counts
 
@@ -56,6 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--trace", action="store_true", help="print what happens")
     parser.add_argument("--engine", action="store_true", help="run the real storage engine")
     parser.add_argument("--datacenters", action="store_true", help="remote copies and failovers")
+    parser.add_argument("--old-maps", action="store_true", help="recoveries from an old map")
     options = parser.parse_args(arguments)
     logging.disable(logging.ERROR)  # the storage engine reports each fault
     counts: Counter[str] = Counter()
@@ -66,6 +72,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print if options.trace else None,
             has_engine=options.engine,
             has_datacenters=options.datacenters,
+            has_old_maps=options.old_maps,
         )
     seconds = time.monotonic() - started
     print(f"{options.seeds} histories in {seconds:.1f} s without a violation: {dict(counts)}")

@@ -1,0 +1,122 @@
+"""Adds to a recovered map what the remaining copies show of later maps.
+
+A follower applies splits and changes of voters from its leader's log, also while its own map is
+older. If all nodes with the later maps are then lost, the recovered map must learn of these
+changes. Otherwise the split partitions are not served, and their numbers are given out again.
+
+Only the node that creates the new cluster runs this (cluster/recovery.py), so it is no command of
+the metadata log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from cluster.identity import NodeId
+from cluster.metadata.values import ClusterMap, MapPartition
+from cluster.reports import CopiesReport, CopyReport, NodeReport
+from cluster.slots import SlotSet
+
+_Held = Sequence[tuple[NodeId, CopyReport]]
+
+
+def with_later_changes(
+    current: ClusterMap, lost: Sequence[NodeId], reports: Mapping[NodeId, NodeReport]
+) -> ClusterMap:
+    """Returns the map with the splits and voters that the copies of the other members have."""
+    held = _find_held(lost, reports)
+    current = _with_splits(current, held)
+    if lost:
+        current = _with_missed_parts(current, lost, held)
+    # With remote copies, a failover finds the nodes that are not voters.
+    return current if current.copies else _with_later_voters(current, lost, held)
+
+
+def describe_later_changes(
+    current: ClusterMap, lost: Sequence[NodeId], reports: Mapping[NodeId, NodeReport]
+) -> list[str]:
+    """Returns a warning if the map does not show which partitions lose writes."""
+    count = len(
+        {
+            copy.number
+            for _, copy in _find_held(lost, reports)
+            if (partition := current.partitions.get(copy.number)) is None
+            or copy.configuration > partition.configuration
+        }
+    )
+    warning = (
+        f"{count} partitions were split or moved after the newest remaining map. They continue "
+        "from their remaining copies. Writes that had not reached these copies are lost."
+    )
+    return [warning] if count else []
+
+
+def _find_held(lost: Sequence[NodeId], reports: Mapping[NodeId, NodeReport]) -> _Held:
+    known = {n: it for n, it in reports.items() if isinstance(it, CopiesReport) and n not in lost}
+    return [(node, copy) for node, report in sorted(known.items()) for copy in report.held]
+
+
+def _with_splits(current: ClusterMap, held: _Held) -> ClusterMap:
+    """Adds the unknown groups as unfinished splits. A child's number is above its parent's."""
+    unknown = [copy for _, copy in held if copy.number >= current.next_partition]
+    for number in sorted({copy.number for copy in unknown}):
+        slots = SlotSet.union(copy.slots for copy in unknown if copy.number == number)
+        for parent in current.partitions.values():
+            if not slots - parent.slots and slots != parent.slots:
+                current = _split(current, parent, number, slots)
+                break
+    return current
+
+
+def _with_missed_parts(current: ClusterMap, lost: Sequence[NodeId], held: _Held) -> ClusterMap:
+    """Makes the lost nodes the voters of slots that were split off to a group without a copy."""
+    best = {
+        copy.number: copy for _, copy in sorted(held, key=lambda it: (it[1].term, it[1].index))
+    }
+    for number, partition in current.partitions.items():
+        missed = partition.slots - best[number].slots if number in best else None
+        if missed and missed != partition.slots:
+            current = _split(current, partition, current.next_partition, missed)
+    partitions = dict(current.partitions)
+    for number, part in current.partitions.items():
+        parent = None if part.parent is None else best.get(part.parent)
+        if parent and not (part.voters or number in best or part.slots & parent.slots):
+            # A holder has missed the split, and makes a remainder when the others are removed.
+            holders = [node for node, copy in held if not part.slots - copy.slots]
+            partitions[number] = replace(part, voters=(*dict.fromkeys(holders), *lost))
+    return replace(current, partitions=partitions)
+
+
+def _split(current: ClusterMap, parent: MapPartition, number: int, slots: SlotSet) -> ClusterMap:
+    if not parent.voters and parent.parent is not None:
+        # Only a group that has reported its voters is split. The report was lost.
+        origin = current.partitions[parent.parent]
+        parent = replace(parent, voters=origin.voters, configuration=origin.configuration)
+    child = replace(
+        parent, number=number, slots=slots, voters=(), configuration=0, parent=parent.number
+    )
+    changed = {parent.number: replace(parent, slots=parent.slots - slots), number: child}
+    return replace(
+        current, partitions={**current.partitions, **changed}, next_partition=number + 1
+    )
+
+
+def _with_later_voters(current: ClusterMap, lost: Sequence[NodeId], held: _Held) -> ClusterMap:
+    """Counts the nodes with a later configuration as voters, until the leader reports.
+
+    So their copies are kept, and an election after the loss of a majority needs their votes. The
+    same holds for learners if all voters are lost.
+    """
+    partitions = dict(current.partitions)
+    for node, copy in held:
+        partition = partitions.get(copy.number)
+        if partition is None:
+            continue
+        voters = partition.voters or current.voters_of(partition)
+        is_last = set(current.voters_of(current.partitions[copy.number])).issubset(lost)
+        oldest = partition.configuration + (not is_last)
+        if copy.configuration >= oldest and node not in voters:
+            partitions[copy.number] = replace(partition, voters=(*voters, node))
+    return replace(current, partitions=partitions)
