@@ -386,12 +386,13 @@ def _is_superseded(current: ClusterMap, successor: ClusterMap, own: NodeId) -> b
     """Returns whether `successor` replaces this node's cluster.
 
     It does if it was recovered from this node's cluster. It also does if both were recovered from
-    the same cluster and all other members joined `successor`. This happens when this node began a
-    recovery and crashed before any member had followed.
+    the same cluster and the other members joined `successor`, as far as they are not lost. This
+    happens when this node began a recovery and crashed before any member had followed.
     """
     continued = {each.cluster for each in successor.continues}
     if current.cluster in continued:
         return True
     others = current.members.keys() - {own}
     is_sibling = any(each.cluster in continued for each in current.continues)
-    return is_sibling and bool(others) and others <= successor.members.keys()
+    left = others.difference(successor.removed)
+    return is_sibling and bool(left) and left <= successor.members.keys()
