@@ -34,6 +34,7 @@ from cluster.data_plane import DATA_MESSAGES, DataHandler, DataPort, PeerLink
 from cluster.errors import ClusterStopped
 from cluster.identity import Endpoint, NodeId, is_wildcard
 from cluster.journal.journal import DIRECTORY_NAME
+from cluster.journal.reserve import with_reserve
 from cluster.journal.state_directory import OpenedState, cluster_files, open_state, renew_state
 from cluster.journal.writer import JournalWriter
 from cluster.membership.events import MemberChanged, MemberForgotten, MemberView
@@ -138,7 +139,9 @@ async def open_node(
             tls = load_tls(certificate=pem.certificate, key=pem.key, authority=pem.authority)
         if files is None:
             files = await run_in_thread(cluster_files, options.data_directory)
-        opened = await run_in_thread(open_state, files, SystemRandom())
+        opened = await run_in_thread(
+            with_reserve, files, partial(open_state, files, SystemRandom())
+        )
         cleanup.callback(opened.journal.close)
         if opened.journal.torn_bytes:
             logger.info("Dropped an incomplete write at the end of the cluster journal")
@@ -191,7 +194,7 @@ class ClusterNode:
             monotonic=io.monotonic,
             names=names,
         )
-        self._journal = JournalWriter(opened.journal, run_in_thread)
+        self._journal = JournalWriter(opened.journal, resources.files, run_in_thread)
         self._journal_wakeup = Wakeup()
         table = MembershipTable(os.path.join(options.data_directory, DIRECTORY_NAME))
         self._table = MembershipWriter(table, self._member_rows, io.wall_ms, run_in_thread)

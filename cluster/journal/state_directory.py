@@ -57,11 +57,15 @@ def open_state(files: FileSystem, rng: Random) -> OpenedState:
     former = check_state(files)
     identity = new_identity(rng) if former is None else next_generation(former, rng)
     journal, records = Journal.open(files, identity.node)
-    if former is not None:
-        records.append(_started(former))
-        journal.append(records[-1:])
-        journal.sync()
-    write_identity(files, identity)
+    try:
+        if former is not None:
+            records.append(_started(former))
+            journal.append(records[-1:])
+            journal.sync()
+        write_identity(files, identity)
+    except BaseException:
+        journal.close()
+        raise
     return OpenedState(identity, journal, tuple(records))
 
 

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import trio
 
 from cluster.journal.journal import Journal
+from cluster.journal.reserve import with_reserve
 from cluster.journal.save_queue import Write
 from cluster.journal.state_directory import OpenedState
 from cluster.statistics import JournalStatistics
 from storage.blocking import BlockingRunner
 from storage.errors import StorageError
+from storage.files import FileSystem
 
 logger = logging.getLogger(__name__)
 
@@ -28,8 +31,9 @@ RETRY_MAX_S: Final = 5.0
 class JournalWriter:
     """Owns the open journal. Cancellation lets a running write finish."""
 
-    def __init__(self, journal: Journal, run_blocking: BlockingRunner) -> None:
+    def __init__(self, journal: Journal, files: FileSystem, run_blocking: BlockingRunner) -> None:
         self._journal = journal
+        self._files = files
         self._run_blocking = run_blocking
         self._saves = self._syncs = self._failures = 0
         #: 0 if the last write succeeded.
@@ -38,7 +42,7 @@ class JournalWriter:
     async def write(self, write: Write) -> bool:
         """Makes records durable. After a failure, pauses and returns False."""
         try:
-            await self._run_blocking(self._write, write)
+            await self._run_blocking(with_reserve, self._files, partial(self._write, write))
         except (OSError, StorageError) as failure:
             await self._failed(failure)
             return False
@@ -51,7 +55,7 @@ class JournalWriter:
         """Calls `create` in a thread until it succeeds, and continues with its journal."""
         while True:
             try:
-                state = await self._run_blocking(create)
+                state: OpenedState = await self._run_blocking(with_reserve, self._files, create)
             except (OSError, StorageError) as failure:
                 await self._failed(failure)
                 continue

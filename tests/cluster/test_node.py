@@ -15,6 +15,7 @@ from attrs import evolve
 from cluster.errors import ClusterError, ClusterStopped
 from cluster.identity import Endpoint
 from cluster.journal.records import Record, RecordKind
+from cluster.journal.reserve import RESERVE_BYTES
 from cluster.journal.state_directory import open_state
 from cluster.metadata.commands import Proposal, SetConfigEpoch, SetSetting
 from cluster.node import ClusterNode, open_node
@@ -129,6 +130,23 @@ async def test_an_answer_waits_until_a_failing_disk_works_again(tmp_path: Path) 
         after_crash = files.crash_clone(Random(1), "dropped")
     async with running(options_for(tmp_path), after_crash) as node:
         assert node.claims().config_epoch == 7
+
+
+async def test_a_node_starts_and_saves_on_a_full_disk(tmp_path: Path) -> None:
+    files = CrashableFileSystem(capacity=3 * RESERVE_BYTES)
+
+    def fill() -> None:
+        files.capacity -= files.free_bytes()
+
+    async with running(options_for(tmp_path), files) as node:
+        fill()
+        await node.request(SetConfigEpoch(node.own_id, 7))
+    fill()
+    async with running(options_for(tmp_path), files) as node:
+        assert node.claims().config_epoch == 7
+        files.capacity += 3 * RESERVE_BYTES
+        await node.request(Form())
+    assert files.size("reserve") == RESERVE_BYTES
 
 
 async def test_requests_are_limited_in_number_and_time(tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ async def test_failed_writes_pause_longer_each_time_and_lose_nothing(
     autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     files = CrashableFileSystem()
-    writer = JournalWriter(open_state(files, Random(1)).journal, run_inline)
+    writer = JournalWriter(open_state(files, Random(1)).journal, files, run_inline)
     assert await writer.write(Write((A,), False, 1))
     files.on_call = fault = FailWhile(errno.EIO, lambda called, name: called == "sync")
     for _ in range(8):
