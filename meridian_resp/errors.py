@@ -118,6 +118,10 @@ BUSY: Final = (
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
 )
 BUSY_FUNCTION: Final = BUSY.replace("SCRIPT KILL", "FUNCTION KILL")
+REPLICAS_REFUSE_WRITES: Final = (
+    "MISCONF Too many replicas of this key refuse writes, because their disks are full or they "
+    "are stopping. Nothing was done. Make room on these nodes. Reads still work."
+)
 
 
 def writes_refused(reason: str) -> str:

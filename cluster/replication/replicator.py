@@ -258,6 +258,22 @@ class Replicator:
             for link in state.links.values():
                 link.messages.append(Leaderships(False, [], [], is_declining))
 
+    def find_cramped(self) -> set[int]:
+        """Returns the groups led here in which each majority has a node that refuses writes.
+
+        More writes would use up the last room in its log. It could then not even confirm reads.
+        """
+        state = self.state
+        declining = {name for name, link in state.links.items() if link.is_declining}
+        return {
+            number
+            for number, group in (state.copies.items() if declining else ())
+            if group.role is Role.LEADER and not declining.isdisjoint(group.replicas)
+            if not group.quorum.reached(
+                {name: name not in declining and state.is_alive(name) for name in group.replicas}
+            )
+        }
+
     def resign(self) -> None:
         """Hand over all leaderships in the next ticks, and campaign no more."""
         self.state.is_resigning = True

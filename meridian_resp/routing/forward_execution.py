@@ -26,6 +26,7 @@ from meridian_resp.config.users import RuleError
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
 from meridian_resp.routing.messages import ANY_TERM, ForwardedReply, Kind, Status
+from meridian_resp.routing.replicas import ONE
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import with_last_arguments
 from meridian_resp.session.permissions import Permissions, parse_permissions
@@ -273,12 +274,13 @@ class ForwardExecution:
             or partition.number != request.group
         ):
             if self._replicas.will_serve(request.group, request.term, request.slot):
-                return False
-            if request.term != ANY_TERM or self._replicas.find_copy(request.slot) is None:
+                if not self._must_not_wait(request):
+                    return False
+            elif request.term != ANY_TERM or self._replicas.find_copy(request.slot) is None:
                 peer.replies.append(ForwardedReply(request.number, b"", Status.NOT_LEADER))
                 return True
             partition = None
-        elif partition.is_full:
+        elif partition.is_full and not self._must_not_wait(request):
             return False
         proxy = self._proxy
         proxy.peer, proxy.request, proxy.partition = peer, request, partition
@@ -296,6 +298,18 @@ class ForwardExecution:
             self._context.effects.clear()
             self._answer(proxy, error(f"ERR storage can't be read: {failure}"))
         return True
+
+    def _must_not_wait(self, request: ForwardedRequest) -> bool:
+        """Whether a read at ONE would wait for a majority that this leader does not have."""
+        if request.level not in ONE or request.kind is not _COMMAND or not request.commands:
+            return False
+        group = self._replicas.find_copy(request.slot)
+        if group is None or len(group.in_sync) + 1 >= group.majority:
+            return False
+        try:
+            return Flag.READONLY in self._find(request.commands[0], is_portable).flags
+        except CommandError:
+            return False
 
     def _execute(self, proxy: ProxySession, arguments: list[bytes]) -> None:
         self._executor.execute_one(proxy, arguments)

@@ -59,6 +59,8 @@ class Conditions:
         self.is_starting = False
         #: Why writes are refused now, or None.
         self.refusal: str | None = None
+        #: Partitions that refuse writes, because their other replicas lack room.
+        self.cramped: set[int] = set()
         #: Writes are refused because of `min-replicas-to-write`.
         self.lacks_replicas = False
         #: `role_refusal` may return an error.
@@ -90,6 +92,10 @@ class Conditions:
     def set_refusal(self, reason: str | None) -> None:
         """Sets the reason why writes are refused; None accepts them again."""
         self.refusal = reason
+        self._derive()
+
+    def set_cramped(self, partitions: set[int]) -> None:
+        self.cramped = partitions
         self._derive()
 
     def set_out_of_memory(self, is_out: bool) -> None:
@@ -213,6 +219,7 @@ class Conditions:
         self.has_role_checks = self.lacks_replicas or self._is_replica
         self.is_plain = not (
             self.refusal is not None
+            or self.cramped
             or self.has_role_checks
             or self.is_busy
             or self.is_starting

@@ -349,6 +349,17 @@ class Dispatcher:
         else:
             self._long_commands.start(session, outcome)
 
+    def write_refusal(
+        self, session: Session, spec: CommandSpec, arguments: list[bytes]
+    ) -> str | None:
+        """Returns the error for a write that this node or its followers have no room for."""
+        router, refusal, cramped = self._router, self._conditions.refusal, self._conditions.cramped
+        if refusal is not None and not (router and router.is_elsewhere(session, spec, arguments)):
+            return errors.writes_refused(refusal)
+        if cramped and router and router.uses_any(cramped, session, spec, arguments):
+            return errors.REPLICAS_REFUSE_WRITES
+        return None
+
     def _answer(self, session: Session, arguments: list[bytes]) -> Outcome:
         """Looks a command up, makes all checks, then queues or executes it."""
         given = arguments
@@ -374,12 +385,7 @@ class Dispatcher:
         ):
             return self._refuse(session, runnable, errors.OUT_OF_MEMORY)
         would_write = runnable.is_write or (spec.name == "exec" and has_writes(session))
-        if (
-            would_write
-            and self._conditions.refusal is not None
-            and not (self._router and self._router.is_elsewhere(session, spec, arguments))
-        ):
-            text = errors.writes_refused(self._conditions.refusal)
+        if would_write and (text := self.write_refusal(session, spec, arguments)):
             return self._refuse(session, runnable, text)
         if self._conditions.has_role_checks and (
             text := self._conditions.role_refusal(session, spec)

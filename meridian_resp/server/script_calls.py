@@ -213,9 +213,11 @@ class ScriptCalls:
         is_out = self._conditions.is_out_of_memory and not run.has_written
         if is_out and Flag.DENYOOM in flags and not run.script.allows_oom:
             return errors.OUT_OF_MEMORY
-        refusal = self._conditions.refusal
-        if refusal is not None and runnable.is_write and not run.has_written:
-            return errors.writes_refused(refusal)
+        is_first_write = runnable.is_write and not run.has_written
+        if is_first_write and (
+            refusal := self._dispatcher.write_refusal(self._session, runnable.spec, arguments)
+        ):
+            return refusal
         if self._conditions.has_role_checks and (
             refusal := self._conditions.role_refusal(self._session, runnable.spec)
         ):

@@ -255,7 +255,8 @@ def reopen_last(
 ) -> SegmentWriter | None:
     """Reopens the last segment after its valid records; None if it is nearly full.
 
-    Because the segment is reused, a restart needs no new segment and creates no tiny table.
+    Because the segment is reused, a restart needs no new segment and creates no tiny table. On a
+    full disk, even a nearly full one is reused: a cluster node needs its room to become a leader.
 
     Raises:
         OSError: the segment could not be opened or preallocated.
@@ -263,7 +264,8 @@ def reopen_last(
     if not recovered.segments:
         return None
     last = recovered.segments[-1]
-    if last.end_position > segment_bytes * 3 // 4:
+    has_room = files.free_bytes() >= segment_bytes
+    if last.end_position > (segment_bytes * 3 // 4 if has_room else segment_bytes):
         return None
     file = files.open_append(segment_name(last.header.number))
     try:

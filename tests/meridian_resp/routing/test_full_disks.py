@@ -1,0 +1,71 @@
+"""Most replicas of a key have a full disk."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from tests.harness.joined_servers import KEYS, JoinedServers
+
+A = KEYS[1]
+VALUE = "x" * 40_000
+
+
+async def write_until_refused(
+    servers: JoinedServers, autojump_clock: Clock, level: str = "QUORUM"
+) -> str:
+    """Servers 2 and 3 get a full disk. Returns the first error."""
+    await servers.ask(1, f"SET {A} 1")
+    for number in (2, 3):
+        files = servers[number].files
+        files.capacity = sum(map(files.size, files.names()))
+    while True:
+        reply = await servers.ask(1, f"CONSISTENCY {level} SET {{{A}}}big {VALUE}")
+        if reply != "OK":
+            return reply
+        await trio.sleep(0.3)
+
+
+async def test_writes_end_while_the_followers_have_room_to_confirm_reads(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    assert (await write_until_refused(servers, autojump_clock)).startswith("MISCONF")
+    await trio.sleep(5)
+    script = f"EVAL return(redis.call('incr',KEYS[1])) 1 {A}"
+    for number in (1, 2, 4):
+        assert (await servers.ask(number, f"DEL {A}")).startswith("MISCONF")
+        assert (await servers.ask(number, script)).startswith("MISCONF")
+        assert await servers.ask(number, f"GET {A}") == "1"
+    servers[2].files.capacity = None
+    await trio.sleep(5)
+    assert await servers.ask(4, script) == 2
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_leader_whose_followers_cannot_append_answers_at_one(
+    servers: JoinedServers,
+    autojump_clock: Clock,
+    is_restarted: bool,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for number in (2, 3):  # as if the writes had been faster than their notice
+        monkeypatch.setattr(servers[number].serving.replicas, "decline_if_refusing", lambda: None)
+    assert (await write_until_refused(servers, autojump_clock, "ONE")).startswith("NOQUORUM")
+    if is_restarted:
+        servers.kill(1)
+        await servers.start(1)
+        await trio.sleep(5)
+    for number in (1, 2, 4):
+        assert await servers.ask(number, f"CONSISTENCY ONE GET {A}") == "1"
+
+
+async def test_reads_work_after_a_restart_on_full_disks(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await write_until_refused(servers, autojump_clock)
+    for number in (1, 2, 3):
+        servers.kill(number)
+        await servers.start(number)
+    await trio.sleep(5)
+    assert await servers.ask(4, f"GET {A}") == "1"
