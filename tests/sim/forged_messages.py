@@ -162,6 +162,7 @@ class Forger:
             "last_index": self._index,
             "report": lambda: NodeReport(self._number(1)),
             "leader": self._node,
+            "unshared": lambda: rng.choice(((), ("library", "index"), ("forged",))),
             "messages": lambda: [(rng.random() < 0.5, rng.randbytes(16), b"forged")],
         }
         if name in makers:
