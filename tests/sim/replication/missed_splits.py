@@ -34,6 +34,9 @@ MARKER = b"marker"
 class MissedSplitWorld(World):
     """One history. `changes` may also set `loses` and `has_datacenters`."""
 
+    homes: tuple[str, ...] = ("ABCD", "ABCDE")
+    """The choices for the nodes of the home datacenter."""
+
     def __init__(
         self,
         seed: int,
@@ -45,7 +48,7 @@ class MissedSplitWorld(World):
         random, changes = Random(f"missed splits {seed}"), dict(changes or {})
         self.loses = changes.pop("loses", random.random() < 0.5)
         self.error_chance = random.choice((0, 0.01, 0.05))
-        nodes = {"dc1": random.choice(("ABCD", "ABCDE"))}
+        nodes = {"dc1": random.choice(self.homes)}
         count = 5 if len(nodes["dc1"]) == 5 and random.random() < 0.2 else 3
         groups = [random.sample(nodes["dc1"], count) for _ in range(random.choice((1, 1, 2)))]
         if changes.pop("has_datacenters", False):
@@ -111,18 +114,20 @@ class MissedSplitWorld(World):
         self.heal()
         slots = SlotSet.union(p.slots for p in self.maps.newest.partitions.values())
         while missing := [slot for slot in slots if self.read(slot, MARKER) is None]:
-            for process in self.processes.values():
-                for group in process.core.groups.values():
-                    for slot in group.slots & SlotSet.of(missing) if group.is_serving else ():
-                        operation = Operation(-1, ("SET", MARKER, b"1"), self.now)
-                        request = Request(operation, slot, group.number, group.term, 0)
-                        process.requests.append(request)
+            self._request_markers(SlotSet.of(missing), 1)
             self.heal()
         for store in self.stores.values():
             for log in store.logs.values():
                 store.make_snapshot(log, log.applied)  # this flushes
         self.marked = slots
         self.mixture = attrs.evolve(self.mixture, requests=0.3)
+
+    def _request_markers(self, slots: SlotSet, value: int) -> None:
+        for process in self.processes.values():
+            for group in process.core.groups.values():
+                for slot in group.slots & slots if group.is_serving else ():
+                    operation = Operation(-1, ("SET", MARKER, b"%d" % value), self.now)
+                    process.requests.append(Request(operation, slot, group.number, group.term, 0))
 
     def _keep_down(self, names: list[str]) -> None:
         self.absent.update(names)

@@ -1,8 +1,8 @@
 """Histories in which the metadata log is recovered from an old map.
 
 Some nodes get no more maps, while the others split and move partitions. These others are then
-lost, and so are their maps. Each slot must be served again, and keep its marker if a remaining
-node has it.
+lost, and so are their maps. Each slot must be served again, with the newest marker that a
+remaining node has applied.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import attrs
 from msgspec.structs import replace
 
 from cluster.metadata.later_changes import with_later_changes
-from cluster.slots import SlotSet
+from cluster.slots import ALL_SLOTS, SlotSet
 from tests.sim.replication.checkers import Violation
 from tests.sim.replication.datacenters import reports_of
 from tests.sim.replication.missed_splits import MARKER, MissedSplitWorld
@@ -22,15 +22,17 @@ from tests.sim.replication.world import World
 class OldMapWorld(MissedSplitWorld):
     """One history."""
 
+    homes = ("ABCD", "ABCDE", "ABCDEHI")
     behind: tuple[str, ...] = ()
     """The nodes that get no newer map."""
 
     def run(self) -> None:
         random, faulty, maps = self.random, self.mixture, self.maps
         self._write_markers()
-        self.kept, markers, self.marked = {}, self.marked, SlotSet()
+        self.kept, self.marked = {}, SlotSet()
         self._change_partitions(random.choice((0, 0, 1, 2)))
-        left = random.sample(maps.nodes_in("dc1"), random.choice((1, 2, 2, 3)))
+        home = maps.nodes_in("dc1")
+        left = random.sample(home, random.randint(1, max(3, len(home) - 2)))
         left += maps.nodes_in("dc2")
         known = maps.newest.epoch
         self.run_until(lambda: all(self.disks[name].epoch >= known for name in left), 1)
@@ -44,20 +46,20 @@ class OldMapWorld(MissedSplitWorld):
         self.run_until(lambda: self.processes.keys() == set(left), 5)
         self.run_steps(100)
         del maps.all[max(self.disks[name].epoch for name in left) :]
-        self.marked = markers & SlotSet.union(map(self._find_markers, left))
+        newest = dict(sorted(marker for name in left for marker in self._find_markers(name)))
         recovered = with_later_changes(maps.newest, lost, reports_of(self.processes))
         recovered.check_invariants()
         maps.all.append(replace(recovered, epoch=recovered.epoch + 1))
-        self.behind, marked = (), self.marked
+        self.behind = ()
         self._accept_loss(lost)
         for name in left:  # the control plane restarts with the new map
             self.kill(name, "")
             self.disks[name].epoch = maps.newest.epoch
         self._restart_clients()
         World.run(self)
-        for slot in marked:
-            if self.read(slot, MARKER) is None:
-                raise Violation(f"the marker of slot {slot} is lost")
+        for slot, value in newest.items():
+            if (found := int(self.read(slot, MARKER) or 0)) < value:
+                raise Violation(f"the marker of slot {slot} went back from {value} to {found}")
 
     def _change_partitions(self, count: int) -> None:
         random, maps = self.random, self.maps
@@ -67,6 +69,8 @@ class OldMapWorld(MissedSplitWorld):
                 lambda: not (maps.newest.has_moves or maps.newest.splitting()),
                 random.choice((0.01, 0.05, 1, 1)),
             )
+            self._request_markers(ALL_SLOTS, maps.newest.epoch)
+            self.run_steps(random.choice((0, 10, 30)))
 
     def _calm_down(self) -> None:
         self.is_healing, self.stalled, self.paused = True, {}, {}
@@ -74,11 +78,11 @@ class OldMapWorld(MissedSplitWorld):
         for disk in self.disks.values():
             disk.is_full, disk.error_chance, disk.kill_chance = False, 0.0, 0.0
 
-    def _find_markers(self, name: str) -> SlotSet:
-        store = self.stores[name]
+    def _find_markers(self, name: str) -> list[tuple[int, int]]:
+        """Returns the slot and the value of each marker on a node."""
         logs = [group.log for group in self.processes[name].core.groups.values()]
-        keys = [key for log in logs for key in store.scan(log.slots)]
-        return SlotSet.of(int.from_bytes(key[:2]) for key in keys if MARKER in key)
+        records = [item for log in logs for item in self.stores[name].scan(log.slots).items()]
+        return [(int.from_bytes(key[:2]), int(it[9:])) for key, it in records if MARKER in key]
 
     def work(self, process: Process) -> None:
         if process.name in self.behind:

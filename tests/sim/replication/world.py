@@ -504,7 +504,8 @@ class World:
     def read(self, slot: int, key: bytes) -> bytes | None:
         """Return a value after healing."""
         partition = next(p for p in self.maps.newest.partitions.values() if slot in p.slots)
-        return self.values(partition.number)[0].get(key)
+        records = self.stores[partition.voters[0]].scan(((slot, slot),))
+        return next((record[9:] for full, record in records.items() if full[6:-2] == key), None)
 
     def values(self, group: int = 1) -> list[dict[bytes, bytes]]:
         """Return what each voter has applied."""
