@@ -38,6 +38,8 @@ from cluster.metadata.values import (
 from cluster.reports import CopiesReport, NodeReport
 from cluster.slots import SlotSet
 
+#: The first protocol version that places an unreported child whose placed nodes are all lost.
+_PLACING_PROTOCOL = 9
 _SINGLE_VOTER = "The failure of one machine can lose acknowledged writes. "
 
 
@@ -231,7 +233,8 @@ def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
     left = with_partitions(left, *(_without(left, partition, nodes) for partition in affected))
     # Cancel their moves: without the lost nodes, a move could reduce the number of replicas.
     moving = [left.partitions[partition.number] for partition in affected]
-    moving = [p for p in moving if left.is_moving(p) or not p.placements]
+    is_placing = current.protocol >= _PLACING_PROTOCOL
+    moving = [p for p in moving if left.is_moving(p) or (is_placing and not p.placements)]
     left = with_partitions(left, *(placed_on_voters(left, partition) for partition in moving))
     return with_empty_partitions(left, [partition.slots for partition in lost.values()])
 

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from cluster.metadata.commands import (
     AcceptLoss,
     AddMember,
     PlanMoves,
     PlannedChange,
+    ReportVoters,
     SplitPartitions,
     StartMoves,
+    VoterReport,
 )
 from cluster.metadata.loss import describe_loss
+from cluster.metadata.values import Placements
 from tests.cluster.metadata.maps import (
+    apply,
     first_map,
     grown_map,
     member,
@@ -48,6 +54,18 @@ def test_only_partitions_without_a_surviving_voter_are_replaced(seed: int) -> No
 def test_an_unreported_child_survives_with_its_parent() -> None:
     current = run(first_map(3), SplitPartitions((0,), 1), AcceptLoss((A, B), 0))
     assert current.partitions[128].placements == (("dc1", (C,)),)
+
+
+@pytest.mark.parametrize(("protocol", "placements"), [(8, ()), (9, (("dc1", (C,)),))])
+def test_a_child_that_is_placed_only_on_lost_members_follows_its_voters_from_version_9(
+    protocol: int, placements: Placements
+) -> None:
+    current = run(first_map(2), AddMember(member(2)), SplitPartitions((0,), 1))
+    current = run(current, ReportVoters((VoterReport(0, (A, C), 2),)))
+    members = {node: replace(it, protocol_max=protocol) for node, it in current.members.items()}
+    current = replace(current, members=members, protocol=protocol)
+    after, _ = apply(current, AcceptLoss((A, B), current.epoch))
+    assert after.partitions[128].placements == placements
 
 
 def test_a_move_to_a_lost_member_is_cancelled() -> None:
