@@ -222,9 +222,9 @@ class Recovery:
             if error := self._check_remaining(survey, current, leaderless_ms):
                 state.outbox.refuse(request_id, error)
                 return
-            later = describe_later_changes(current, survey.lost, reports)
             is_removal = not isinstance(survey.request, AcceptOldCopies)
-            current = with_later_changes(current, survey.lost if is_removal else (), reports)
+            recovered = with_later_changes(current, survey.lost if is_removal else (), reports)
+            current, later = recovered, describe_later_changes(current, recovered, reports)
         if has_leader and not survey.lost:
             state.outbox.answer(request_id, _REMOVED_ALREADY)
         elif isinstance(survey.request, AcceptOldCopies):

@@ -14,10 +14,11 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from cluster.encoding import NUMBER_MAX
 from cluster.identity import NodeId
-from cluster.metadata.values import ClusterMap, MapPartition
+from cluster.metadata.values import ERA, ClusterMap, MapPartition
 from cluster.reports import CopiesReport, CopyReport, NodeReport
-from cluster.slots import SlotSet
+from cluster.slots import SLOT_COUNT, SlotSet
 
 _Held = Sequence[tuple[NodeId, CopyReport]]
 
@@ -26,36 +27,47 @@ def with_later_changes(
     current: ClusterMap, lost: Sequence[NodeId], reports: Mapping[NodeId, NodeReport]
 ) -> ClusterMap:
     """Returns the map with the splits and voters that the copies of the other members have."""
-    held = _find_held(lost, reports)
+    held = _find_held(current, lost, reports)
     current = _with_splits(current, held)
     if lost:
         current = _with_missed_parts(current, lost, held)
-    # With remote copies, a failover finds the nodes that are not voters.
-    return current if current.copies else _with_later_voters(current, lost, held)
+    if current.copies:
+        return current  # a failover finds the nodes that are not voters
+    led = {partition.number for report in reports.values() for partition in report.partitions}
+    leaderless = [(node, copy) for node, copy in held if copy.number not in led]
+    return _with_voters_outdated(_with_later_voters(current, lost, held), lost, leaderless)
 
 
 def describe_later_changes(
-    current: ClusterMap, lost: Sequence[NodeId], reports: Mapping[NodeId, NodeReport]
+    current: ClusterMap, recovered: ClusterMap, reports: Mapping[NodeId, NodeReport]
 ) -> list[str]:
     """Returns a warning if the map does not show which partitions lose writes."""
-    count = len(
-        {
-            copy.number
-            for _, copy in _find_held(lost, reports)
-            if (partition := current.partitions.get(copy.number)) is None
-            or copy.configuration > partition.configuration
-        }
+    changed = recovered.partitions
+    numbers = {n for n, partition in changed.items() if partition != current.partitions.get(n)}
+    numbers.update(
+        copy.number
+        for _, copy in _find_held(current, (), reports)
+        if copy.number in changed and copy.configuration > changed[copy.number].configuration
     )
     warning = (
-        f"{count} partitions were split or moved after the newest remaining map. They continue "
-        "from their remaining copies. Writes that had not reached these copies are lost."
+        f"{len(numbers)} partitions have splits or moves that no remaining map shows. They "
+        "continue from their remaining copies. Writes that had not reached these copies are lost."
     )
-    return [warning] if count else []
+    return [warning] if numbers else []
 
 
-def _find_held(lost: Sequence[NodeId], reports: Mapping[NodeId, NodeReport]) -> _Held:
+def _find_held(
+    current: ClusterMap, lost: Sequence[NodeId], reports: Mapping[NodeId, NodeReport]
+) -> _Held:
+    """Returns the copies on the remaining nodes, except those that no map could describe."""
     known = {n: it for n, it in reports.items() if isinstance(it, CopiesReport) and n not in lost}
-    return [(node, copy) for node, report in sorted(known.items()) for copy in report.held]
+    return [
+        (node, copy)
+        for node, report in sorted(known.items())
+        for copy in report.held
+        if copy.slots and copy.number < current.next_partition + SLOT_COUNT
+        if copy.configuration < NUMBER_MAX - ERA
+    ]
 
 
 def _with_splits(current: ClusterMap, held: _Held) -> ClusterMap:
@@ -119,4 +131,26 @@ def _with_later_voters(current: ClusterMap, lost: Sequence[NodeId], held: _Held)
         oldest = partition.configuration + (not is_last)
         if copy.configuration >= oldest and node not in voters:
             partitions[copy.number] = replace(partition, voters=(*voters, node))
+    return replace(current, partitions=partitions)
+
+
+def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _Held) -> ClusterMap:
+    """Makes the copies with a later configuration elect a leader by the map's voters instead.
+
+    Their own voters may have moved on, or be lost nodes that the map never knew. A group ignores
+    them if the map has a newer configuration that has lost its majority. All remaining voters must
+    then agree, so the longest log wins. This needs as many lost nodes as remaining voters.
+    """
+    partitions = dict(current.partitions)
+    for _, copy in held:
+        old = current.partitions.get(copy.number)
+        if old is None or copy.parent is not None or copy.configuration <= old.configuration:
+            continue
+        left = [node for node in current.voters_of(old) if node not in lost]
+        if 0 < len(left) <= len(lost):
+            newest = max(copy.configuration + 1, partitions[old.number].configuration)
+            partitions[old.number] = replace(old, voters=(*left, *lost), configuration=newest)
+        elif not old.voters:
+            # An unfinished split would count as served by the leader of its parent.
+            partitions[old.number] = replace(old, voters=current.voters_of(old))
     return replace(current, partitions=partitions)

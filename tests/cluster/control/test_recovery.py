@@ -153,7 +153,7 @@ def test_the_new_map_has_the_splits_and_voters_that_only_the_copies_show() -> No
     low, high = parent.slots.pieces(2)
     held = CopyReport(low, parent.number, 2, 9, 2), CopyReport(high, 130, 2, 9, 3)
     other.data.reported = CopiesReport(2, held=held)
-    assert "2 partitions were split or moved after" in accept(world, asked, nodes)
+    assert "2 partitions have splits or moves" in accept(world, asked, nodes)
     world.run_until(world.is_agreed)
     current = map_of(other)
     for copy in held:

@@ -1,0 +1,100 @@
+"""Recoveries of the metadata log from a map that is older than the copies."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.encoding import NUMBER_MAX
+from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.later_changes import describe_later_changes, with_later_changes
+from cluster.overview import Overview
+from cluster.reports import CopiesReport, CopyReport, PartitionReport
+from cluster.slots import SlotSet
+from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
+from tests.sim.replication.script import Script
+from tests.sim.replication.server import Process
+from tests.sim.replication.simulation import run_seed
+
+
+class OldMap(Script):
+    """A, B and C have the only partition. The remaining nodes keep the first map."""
+
+    def __init__(self, remaining: str, lost: str, unknown: str) -> None:
+        self.behind, self.lost, self.unknown = remaining, lost, unknown
+        first = datacenter_map({"dc1": remaining + lost + unknown}, ["ABC"])
+        super().__init__(maps=DatacenterMaps(first), power="many")
+        self.write(b"1")
+
+    def work(self, process: Process) -> None:
+        if process.name in self.behind:
+            list(process.work(self.processes))
+        else:
+            super().work(process)
+
+    def move_to(self, names: str) -> None:
+        self.maps.move(1, names)
+        self.maps.do_duties({})
+        assert self.run_ticks(until=lambda: self.maps.newest.partitions[1].voters == tuple(names))
+
+    def recover(self) -> None:
+        for name in self.lost + self.unknown:
+            self.drop_messages(name)
+            self.stop(name)
+        self.names, self.checkers.ignored = self.behind, self.lost + self.unknown
+        self.checkers.acknowledged.clear()
+        first = self.maps.all[0]
+        members = {n: member for n, member in first.members.items() if n not in self.unknown}
+        first = replace(first, members=members)
+        self.maps.all = [with_later_changes(first, tuple(self.lost), reports_of(self.processes))]
+        assert self.maps.apply(AcceptLoss(tuple(self.lost), first.epoch))
+        self.behind = ""
+        self.stalled.clear()
+        for name in self.names:
+            self.stop(name)
+            self.disks[name].epoch = self.maps.newest.epoch
+            self.start(name)
+
+
+def test_a_lost_voter_that_no_remaining_map_knows_holds_up_no_election() -> None:
+    script = OldMap("C", "AB", unknown="XY")
+    script.move_to("XYC")
+    script.write(b"2", need=3)
+    script.recover()
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}]
+
+
+@pytest.mark.parametrize("seed", [1926, 2890])
+def test_a_copy_whose_voters_have_moved_on_is_served(seed: int) -> None:
+    run_seed(seed, has_old_maps=True)
+
+
+def test_a_split_off_partition_that_elects_no_leader_is_shown() -> None:
+    first = datacenter_map({"dc1": "ABC"}, ["ABC"])
+    low, high = first.partitions[1].slots.pieces(2)
+    held = CopyReport(low, 1, 1, 5, 0), CopyReport(high, 2, 1, 5, 3)
+    reports = {"A": CopiesReport(2, (PartitionReport(1, 0, 0, ("A", "B")),), held=held)}
+    overview = Overview(with_later_changes(first, ("C",), reports), "AB", reports)
+    assert "1 of 2 partitions have no leader and are not served: 2" in overview.unserved()
+
+
+def test_a_partition_that_continues_from_a_learner_is_named() -> None:
+    first = datacenter_map({"dc1": "AB"}, ["A"])
+    reports = {"B": CopiesReport(held=(CopyReport(first.partitions[1].slots, 1, 1, 5, 0),))}
+    changed = with_later_changes(first, ("A",), reports)
+    assert "B" in changed.partitions[1].voters
+    assert describe_later_changes(first, changed, reports)
+
+
+@pytest.mark.parametrize(
+    "copy",
+    [
+        CopyReport(SlotSet(), 2, 1, 1, 1),
+        CopyReport(SlotSet.of([7]), NUMBER_MAX, 1, 1, 1),
+        CopyReport(SlotSet.span(4, 7), 1, 1, 1, NUMBER_MAX),
+    ],
+)
+def test_an_impossible_copy_is_ignored(copy: CopyReport) -> None:
+    first = datacenter_map({"dc1": "ABCD"}, ["ABC"])
+    assert with_later_changes(first, ("A", "B"), {"D": CopiesReport(held=(copy,))}) == first
