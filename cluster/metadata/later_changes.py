@@ -127,8 +127,11 @@ def _with_later_voters(current: ClusterMap, lost: Sequence[NodeId], held: _Held)
         if partition is None:
             continue
         voters = partition.voters or current.voters_of(partition)
-        is_last = set(current.voters_of(current.partitions[copy.number])).issubset(lost)
+        known = current.voters_of(current.partitions[copy.number])
+        is_last = set(known).issubset(lost)
         oldest = partition.configuration + (not is_last)
+        if is_last and node in partition.nodes() and len(voters) < 2 * len(known):
+            oldest = 0  # an outdated learner is elected only if half of the voters are lost
         if copy.configuration >= oldest and node not in voters:
             partitions[copy.number] = replace(partition, voters=(*voters, node))
     return replace(current, partitions=partitions)

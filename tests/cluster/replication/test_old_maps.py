@@ -70,6 +70,10 @@ def test_a_copy_whose_voters_have_moved_on_is_served(seed: int) -> None:
     run_seed(seed, has_old_maps=True)
 
 
+def test_a_learner_with_an_older_snapshot_is_better_than_an_empty_partition() -> None:
+    run_seed(7798, has_old_maps=True)
+
+
 def test_a_split_off_partition_that_elects_no_leader_is_shown() -> None:
     first = datacenter_map({"dc1": "ABC"}, ["ABC"])
     low, high = first.partitions[1].slots.pieces(2)
