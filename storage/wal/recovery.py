@@ -255,8 +255,9 @@ def reopen_last(
 ) -> SegmentWriter | None:
     """Reopens the last segment after its valid records; None if it is nearly full.
 
-    Because the segment is reused, a restart needs no new segment and creates no tiny table. On a
-    full disk, even a nearly full one is reused: a cluster node needs its room to become a leader.
+    Because the segment is reused, a restart needs no new segment and creates no tiny table. A
+    cluster node on a full disk also reuses a full or overrun one, because an election appends to
+    the log. A single server does not, because flushing the segment may make room.
 
     Raises:
         OSError: the segment could not be opened or preallocated.
@@ -264,8 +265,8 @@ def reopen_last(
     if not recovered.segments:
         return None
     last = recovered.segments[-1]
-    has_room = files.free_bytes() >= segment_bytes
-    if last.end_position > (segment_bytes * 3 // 4 if has_room else segment_bytes):
+    is_needed = recovered.groups.is_used and files.free_bytes() < segment_bytes
+    if last.end_position > (segment_bytes * 3 // 2 if is_needed else segment_bytes * 3 // 4):
         return None
     file = files.open_append(segment_name(last.header.number))
     try:

@@ -189,6 +189,20 @@ def test_used_up_segment_is_not_reopened() -> None:
     log = Log()
     log.segment(1, list(range(1, 25)))
     assert reopen_last(log.files, log.recover(), 2048) is None
+    log.files.capacity = 3000  # on a full disk, its flush may make room for the next one
+    assert reopen_last(log.files, log.recover(), 2048) is None
+
+
+def test_a_cluster_node_on_a_full_disk_reopens_an_overrun_segment() -> None:
+    log = Log()
+    log.segment(1, list(range(1, 35)))
+    log.files.capacity = log.files.size(segment_name(1)) + 100
+    recovered = log.recover()
+    recovered.groups.is_used = True
+    writer = reopen_last(log.files, recovered, 2048)
+    assert writer is not None and writer.position > 2048
+    writer.append(payload(35))
+    assert found(log.recover()) == list(range(1, 36))
 
 
 def test_power_failure_while_segments_are_dropped() -> None:
