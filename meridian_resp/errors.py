@@ -118,9 +118,12 @@ BUSY: Final = (
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
 )
 BUSY_FUNCTION: Final = BUSY.replace("SCRIPT KILL", "FUNCTION KILL")
-REPLICAS_REFUSE_WRITES: Final = (
-    "MISCONF Too many replicas of this key refuse writes, because their disks are full or they "
-    "are stopping. Nothing was done. Make room on these nodes. Reads still work."
+REPLICAS_FULL: Final = (
+    "MISCONF Too many replicas of this key refuse writes, usually because their disks are full. "
+    "Nothing was done. `meridian-ctl status` on these nodes shows the reason. Reads still work."
+)
+REPLICAS_DOWN_OR_FULL: Final = (
+    "NOQUORUM a replica of this key is down, and another one refuses writes; nothing was done"
 )
 
 

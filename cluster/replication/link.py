@@ -20,6 +20,8 @@ class Link:
     peer: str
     is_declining: bool = False
     """The peer declines leadership transfers, because it is stopping or refuses writes."""
+    is_refusing: bool = False
+    """The peer refuses writes."""
 
     # The newest local ticks that the peer has acknowledged.
     acked: int = 0

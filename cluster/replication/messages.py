@@ -116,6 +116,8 @@ class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
     lost: list[tuple[GroupNumber, Term]]
     is_declining: bool = False
     """The sender declines leadership transfers, because it is stopping or refuses writes."""
+    is_refusing: bool = False
+    """The sender refuses writes. Builds before version 9 neither send nor read this field."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):

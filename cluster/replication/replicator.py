@@ -249,35 +249,35 @@ class Replicator:
             self.state.is_clean = is_clean
             self.state.unsaved |= dict.fromkeys(self.state.groups.values())
 
-    def set_declining(self, is_declining: bool) -> None:
+    def set_refusing(self, is_refusing: bool) -> None:
         """Set whether other nodes should lead, because this one refuses its clients' writes."""
         state = self.state
-        is_declining = is_declining or state.is_resigning
-        if is_declining != (state.declining_since is not None):
+        is_declining = is_refusing or state.is_resigning
+        if (is_declining, is_refusing) != (state.declining_since is not None, state.is_refusing):
             state.declining_since = state.now if is_declining else None
+            state.is_refusing = is_refusing
             for link in state.links.values():
-                link.messages.append(Leaderships(False, [], [], is_declining))
+                link.messages.append(Leaderships(False, [], [], is_declining, is_refusing))
 
-    def find_cramped(self) -> set[int]:
-        """Returns the groups led here in which each majority has a node that refuses writes.
+    def find_cramped(self) -> dict[int, bool]:
+        """Returns the groups led here whose writes need a follower that refuses writes.
 
         More writes would use up the last room in its log. It could then not even confirm reads.
+        The value says whether that follower is needed only because another one is down.
         """
-        state = self.state
-        declining = {name for name, link in state.links.items() if link.is_declining}
-        return {
-            number
-            for number, group in (state.copies.items() if declining else ())
-            if group.role is Role.LEADER and not declining.isdisjoint(group.replicas)
-            if not group.quorum.reached(
-                {name: name not in declining and state.is_alive(name) for name in group.replicas}
-            )
-        }
+        state, cramped = self.state, {}
+        refusing = {name for name, link in state.links.items() if link.is_refusing}
+        for number, group in state.copies.items() if refusing else ():
+            if group.role is Role.LEADER and not refusing.isdisjoint(group.replicas):
+                others = [name for name in group.replicas if name not in refusing]
+                if not group.quorum.reached({name: state.is_alive(name) for name in others}):
+                    cramped[number] = bool(group.quorum.reached(dict.fromkeys(others, 1)))
+        return cramped
 
     def resign(self) -> None:
         """Hand over all leaderships in the next ticks, and campaign no more."""
         self.state.is_resigning = True
-        self.set_declining(True)
+        self.set_refusing(self.state.is_refusing)
         self.state.timers_at = self.state.now
 
     @property
@@ -308,7 +308,8 @@ class Replicator:
         state.heard_at[peer] = now
         led = [group for group in state.groups.values() if group.role is Role.LEADER]
         terms = [(group.number, group.term) for group in led]
-        link.messages.append(Leaderships(True, terms, [], state.declining_since is not None))
+        is_declining = state.declining_since is not None
+        link.messages.append(Leaderships(True, terms, [], is_declining, state.is_refusing))
         if state.damaged:
             link.messages.append(Damaged(state.damaged))
         for group in led:

@@ -258,8 +258,9 @@ def announce_leaderships(state: NodeState) -> None:
     """Sends all peers the leaderships that this node has gained and lost."""
     led = [(group.number, group.term) for group in state.won]
     lost = [(group.number, term) for group, term in state.lost.items()]
+    message = Leaderships(False, led, lost, state.declining_since is not None, state.is_refusing)
     for link in state.links.values():
-        link.messages.append(Leaderships(False, led, lost, state.declining_since is not None))
+        link.messages.append(message)
     state.won, state.lost = {}, {}
 
 

@@ -110,6 +110,8 @@ class NodeState:
     declining_since: float | None = None
     """When this node began to decline leadership; None if it accepts leadership."""
     is_resigning: bool = False
+    is_refusing: bool = False
+    """This node refuses its clients' writes."""
 
     # Changes of copies, voters and slots.
     review_at: float = float("inf")

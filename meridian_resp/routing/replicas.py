@@ -295,7 +295,7 @@ class Replicas:
 
     def decline_if_refusing(self) -> None:
         """Gives up leaderships while the engine refuses writes, even if no append has failed."""
-        self.core.set_declining(self._engine.refusal is not None)
+        self.core.set_refusing(self._engine.refusal is not None)
 
     def serves(self, partition: MapPartition) -> bool:
         """Returns whether this node serves a partition, and log and map agree on its slots."""

@@ -173,18 +173,13 @@ class RoutedCommands:
 
     def is_elsewhere(self, session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:
         """Returns whether a command or EXEC has keys, and this node serves none of them."""
-        found = self._find_served(session, spec, arguments)
+        found = self.find_served(session, spec, arguments)
         return bool(found) and not any(found)
 
-    def uses_any(
-        self, numbers: set[int], session: Session, spec: CommandSpec, arguments: list[bytes]
-    ) -> bool:
-        """Returns whether a command or EXEC has a key that one of these partitions serves here."""
-        return any(p and p.number in numbers for p in self._find_served(session, spec, arguments))
-
-    def _find_served(
+    def find_served(
         self, session: Session, spec: CommandSpec, arguments: list[bytes]
     ) -> list[Partition | None]:
+        """Returns the partition of each key of a command or EXEC; None if it is not served."""
         commands = session.queue or () if spec.name == "exec" else [(spec, arguments)]
         keys = [key for one, given in commands for key in keys_of(one, split_level(given)[1])]
         return [self._served[slot_of(key)] for key in keys]

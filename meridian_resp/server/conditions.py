@@ -59,8 +59,8 @@ class Conditions:
         self.is_starting = False
         #: Why writes are refused now, or None.
         self.refusal: str | None = None
-        #: Partitions that refuse writes, because their other replicas lack room.
-        self.cramped: set[int] = set()
+        #: Partitions that refuse writes; see `Replicator.find_cramped`.
+        self.cramped: dict[int, bool] = {}
         #: Writes are refused because of `min-replicas-to-write`.
         self.lacks_replicas = False
         #: `role_refusal` may return an error.
@@ -94,7 +94,7 @@ class Conditions:
         self.refusal = reason
         self._derive()
 
-    def set_cramped(self, partitions: set[int]) -> None:
+    def set_cramped(self, partitions: dict[int, bool]) -> None:
         self.cramped = partitions
         self._derive()
 

@@ -356,8 +356,11 @@ class Dispatcher:
         router, refusal, cramped = self._router, self._conditions.refusal, self._conditions.cramped
         if refusal is not None and not (router and router.is_elsewhere(session, spec, arguments)):
             return errors.writes_refused(refusal)
-        if cramped and router and router.uses_any(cramped, session, spec, arguments):
-            return errors.REPLICAS_REFUSE_WRITES
+        for one in router.find_served(session, spec, arguments) if cramped and router else ():
+            if one is not None and one.number in cramped:
+                return (
+                    errors.REPLICAS_DOWN_OR_FULL if cramped[one.number] else errors.REPLICAS_FULL
+                )
         return None
 
     def _answer(self, session: Session, arguments: list[bytes]) -> Outcome:

@@ -69,3 +69,28 @@ async def test_reads_work_after_a_restart_on_full_disks(
         await servers.start(number)
     await trio.sleep(5)
     assert await servers.ask(4, f"GET {A}") == "1"
+
+
+async def test_stopping_nodes_do_not_count_as_full(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.kill(2)
+    await trio.sleep(5)
+    await servers[3].serving.prepare_stop()
+    await trio.sleep(2)
+    assert await servers.ask(1, f"SET {A} 1") == "OK"
+
+
+async def test_writes_may_be_repeated_while_the_follower_with_room_restarts(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await write_until_refused(servers, autojump_clock)
+    servers[2].files.capacity = None
+    await trio.sleep(5)
+    await servers.stop(2)
+    await trio.sleep(3)
+    reply = await servers.ask(1, f"SET {A} 2")
+    assert reply.startswith("NOQUORUM") and reply.endswith("nothing was done")
+    await servers.start(2)
+    await trio.sleep(5)
+    assert await servers.ask(1, f"INCR {A}") == 2
