@@ -295,6 +295,7 @@ class Replicas:
 
     def decline_if_refusing(self) -> None:
         """Gives up leaderships while the engine refuses writes, even if no append has failed."""
+        self._engine.store.assess()  # the keeper looks at the remaining room only once a second
         self.core.set_refusing(self._engine.refusal is not None)
 
     def serves(self, partition: MapPartition) -> bool:

@@ -24,7 +24,7 @@ async def write_until_refused(
         reply = await servers.ask(1, f"CONSISTENCY {level} SET {{{A}}}big {VALUE}")
         if reply != "OK":
             return reply
-        await trio.sleep(0.3)
+        await trio.sleep(0.05)
 
 
 async def test_writes_end_while_the_followers_have_room_to_confirm_reads(
