@@ -307,9 +307,10 @@ class ForwardExecution:
         if group is None or len(group.in_sync) + 1 >= group.majority:
             return False
         try:
-            return Flag.READONLY in self._find(request.commands[0], is_portable).flags
+            flags = self._find(request.commands[0], is_portable).flags
         except CommandError:
             return False
+        return Flag.READONLY in flags and Flag.SCRIPT not in flags  # scripts need the partition
 
     def _execute(self, proxy: ProxySession, arguments: list[bytes]) -> None:
         self._executor.execute_one(proxy, arguments)

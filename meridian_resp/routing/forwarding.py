@@ -219,8 +219,7 @@ class Forwarding:
         message = request.message
         try:
             route = self._routes[message.slot]
-            may_be_stale = message.level in ONE and not request.is_write
-            if route is None and may_be_stale and message.kind is Kind.COMMAND:
+            if route is None and not request.is_write and _is_for_copies(message):
                 route = self._routing.find_copy(message.slot)
             if route is None or route == request.refused_on:
                 route = None
@@ -443,3 +442,10 @@ class Forwarding:
             waiting_bytes=sum([request.size for request in pending]),
             stopped_clients=len({one.session for one in pending if one.session.is_stopped}),
         )
+
+
+def _is_for_copies(read: ForwardedRequest) -> bool:
+    """Returns whether any replica can answer a read. Only a leader runs scripts."""
+    if read.level not in ONE or read.kind is not Kind.COMMAND:
+        return False
+    return read.commands[0][0].lower() not in (b"eval_ro", b"evalsha_ro", b"fcall_ro")

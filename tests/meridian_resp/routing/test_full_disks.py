@@ -94,3 +94,15 @@ async def test_writes_may_be_repeated_while_the_follower_with_room_restarts(
     await servers.start(2)
     await trio.sleep(5)
     assert await servers.ask(1, f"INCR {A}") == 2
+
+
+async def test_a_script_at_one_waits_for_a_new_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"SET {A} 1")
+    servers.latency = lambda: 0.02
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(servers.stop, 1)
+        script = f"CONSISTENCY ONE EVAL_RO return(redis.call('get',KEYS[1])) 1 {A}"
+        for _ in range(20):
+            assert await servers.ask(4, script) == "1"
