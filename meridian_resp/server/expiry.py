@@ -27,6 +27,7 @@ from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.scanning import walk_expiring
 from meridian_resp.keyspace.values import has_expired_fields
 from meridian_resp.server.beats import next_beat
+from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.reactor import Reactor
 from storage import StorageError
 from storage.engine import Engine
@@ -46,12 +47,14 @@ class Expiry:
         engine: Engine,
         keyspace: Keyspace,
         reactor: Reactor,
+        conditions: Conditions,
         settings: Settings,
         monotonic: Callable[[], float],
     ) -> None:
         self._engine = engine
         self._keyspace = keyspace
         self._reactor = reactor
+        self._conditions = conditions
         self._settings = settings
         self._monotonic = monotonic
         self._sweep: Generator[None, None, None] | None = None
@@ -89,6 +92,7 @@ class Expiry:
         if (
             not self.is_active
             or self._engine.refusal is not None
+            or self._conditions.cramped  # deletions would use up the logs of the followers
             or self._keyspace.state.is_paused
         ):
             return False

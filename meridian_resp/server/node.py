@@ -270,7 +270,9 @@ class Node:
             cluster=self.serving,
         )
         self.value_loading = ValueLoading(keyspace, self.reactor)
-        self.expiry = Expiry(self.engine, keyspace, self.reactor, settings, io.monotonic)
+        self.expiry = Expiry(
+            self.engine, keyspace, self.reactor, self.conditions, settings, io.monotonic
+        )
 
     def _build_scripts(self, rng: random.Random) -> None:
         """Creates the parts that run scripts, and that serve other clients in the meantime."""

@@ -42,6 +42,19 @@ async def test_writes_end_while_the_followers_have_room_to_confirm_reads(
     assert await servers.ask(4, script) == 2
 
 
+async def test_expiring_keys_do_not_use_up_the_room_of_the_followers(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    for number in range(800):
+        await servers.ask(1, f"SET {{{A}}}{number:0400} 1 EX 30")
+    await write_until_refused(servers, autojump_clock)
+    await trio.sleep(35)
+    assert await servers.ask(1, f"GET {A}") == "1"
+    servers[2].files.capacity = None
+    await trio.sleep(5)
+    assert await servers.ask(1, "DBSIZE") == 2
+
+
 @pytest.mark.parametrize("is_restarted", [False, True])
 async def test_a_leader_whose_followers_cannot_append_answers_at_one(
     servers: JoinedServers,
