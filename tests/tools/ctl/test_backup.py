@@ -389,6 +389,8 @@ def test_a_failed_backup_leaves_nothing_and_overwrites_nothing(
     least = "%R~* +consistency +meridian|backup-open +meridian|backup-read"
     assert run(least) == 0
     assert run(least) == 1
+    assert ctl(source, "backup", tmp_path / "none" / "b") == 1
+    assert f"{tmp_path / 'none'} does not exist; create it" in capsys.readouterr().err
     assert main(["verify", str(tmp_path / "b")]) == 0
 
 

@@ -96,12 +96,15 @@ def _report_incomplete(what: str, count: int) -> None:
 @contextmanager
 def _new_directory(directory: str) -> Iterator[None]:
     """Creates a directory, and removes it again after a failure."""
+    parent = os.path.dirname(os.path.abspath(directory))
     try:
         os.mkdir(directory, 0o700)
+    except FileNotFoundError:
+        raise Failure(f"the directory {parent} does not exist; create it first") from None
     except FileExistsError:
         raise Failure(f"{directory} exists; each backup needs a new directory") from None
     try:
-        sync_directory(os.path.dirname(os.path.abspath(directory)))
+        sync_directory(parent)
         yield
     except BaseException:
         with suppress(OSError):
