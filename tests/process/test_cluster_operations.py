@@ -226,6 +226,11 @@ def test_redis_cli_reshards_repairs_and_removes(tmp_path: Path) -> None:
 def test_redis_cli_creates_a_cluster_with_replicas(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 6, options=OPTIONS) as nodes:
         redis_cli("create", *map(address, nodes), "--cluster-replicas", "1")
+        wait_until(
+            lambda: sum(bool(row.get("replicates")) for row in document(nodes[0], "NODES")) == 3,
+            PATIENCE_S,
+            "the first node has the map with all replicas",
+        )
         wait_settled(nodes[0], 0)
         assert redis_cli("check", address(nodes[0])).count("replicates ") == 3
         for row in document(nodes[0], "NODES"):
