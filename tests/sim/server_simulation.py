@@ -14,10 +14,11 @@ from __future__ import annotations
 
 import argparse
 import errno
+import functools
 import json
 import logging
 import os
-import time
+import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -47,6 +48,7 @@ from tests.harness.simulated_server import request
 from tests.sim.caching_clients import CachingClients
 from tests.sim.collection_client import CollectionClient
 from tests.sim.replication.maps import Maps
+from tests.sim.replication.simulation import run_seeds
 
 _NUMBERS = (1, 2, 3, 4)
 _FAULTS = 10
@@ -495,7 +497,7 @@ def run_seed(
     raise error
 
 
-def main() -> None:
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=1, help="number of histories")
@@ -505,14 +507,14 @@ def main() -> None:
     options = parser.parse_args()
     if not options.trace:
         logging.disable(logging.ERROR)
-    counts: Counter[str] = Counter()
-    started = time.monotonic()
-    for seed in range(options.first, options.first + options.seeds):
-        trace = print if options.trace else None
-        counts += run_seed(seed, trace, is_mixed=options.mixed, is_on_disk=options.on_disk)
-    seconds = time.monotonic() - started
-    print(f"{options.seeds} histories in {seconds:.1f} s without a violation: {dict(counts)}")
+    run = functools.partial(
+        run_seed,
+        trace=print if options.trace else None,
+        is_mixed=options.mixed,
+        is_on_disk=options.on_disk,
+    )
+    return run_seeds(run, range(options.first, options.first + options.seeds))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

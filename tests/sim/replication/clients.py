@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from random import Random
@@ -10,6 +11,8 @@ from tests.sim.replication.checkers import Violation
 from tests.sim.replication.commands import Workload, apply
 from tests.sim.replication.linearizability import Operation, is_linearizable
 from tests.sim.replication.server import Request
+
+_VALUE = re.compile(r"\d+,")  # as `Workload` writes them; each is written once
 
 
 class Clients:
@@ -93,9 +96,25 @@ class Clients:
         """
         undecided = 0
         for history, (_, _, keys) in zip(self._histories, self._workload.objects, strict=True):
+            if is_linearizable(_without_unseen_writes(history), (), apply, has_all_results=True):
+                continue
             result = is_linearizable(history, (), apply, 100_000, has_all_results=True)
             if result is False:
                 text = "\n".join(map(str, history))
                 raise Violation(f"the history of {keys} is not linearizable:\n{text}")
             undecided += result is None
         return sum(map(len, self._histories)), undecided
+
+
+def _without_unseen_writes(history: Sequence[Operation]) -> list[Operation]:
+    """Leave out the unanswered writes whose values are in no reply.
+
+    They may never have taken effect, so an order of the rest explains the whole history. With
+    them, the search takes exponential time after a long outage.
+    """
+    seen = set(_VALUE.findall(repr([one.result for one in history if one.end is not None])))
+    return [
+        operation
+        for operation in history
+        if operation.end is not None or seen.issuperset(_VALUE.findall(repr(operation.command)))
+    ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import logging
 import sys
 import time
@@ -53,6 +54,27 @@ def run_seed(
     return world.counts
 
 
+def run_seeds(run: Callable[[int], Counter[str]], seeds: range) -> int:
+    """Run a history for each seed, and print the progress and a summary.
+
+    Returns:
+        The exit status: 1 if the checker has given up on a history, which may hide a violation.
+    """
+    counts: Counter[str] = Counter()
+    started = time.monotonic()
+    for done, seed in enumerate(seeds, 1):
+        history = run(seed)
+        counts += history
+        if history["undecided"]:
+            print(f"seed {seed}: the checker gave up its search for an order", flush=True)
+        if done % max(10, len(seeds) // 10) == 0:
+            print(f"{done} of {len(seeds)} histories", file=sys.stderr, flush=True)
+    seconds = time.monotonic() - started
+    verdict = "not all fully checked" if counts["undecided"] else "without a violation"
+    print(f"{len(seeds)} histories in {seconds:.1f} s, {verdict}: {dict(counts)}")
+    return 1 if counts["undecided"] else 0
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the histories that the command line asks for."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -64,19 +86,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--old-maps", action="store_true", help="recoveries from an old map")
     options = parser.parse_args(arguments)
     logging.disable(logging.ERROR)  # the storage engine reports each fault
-    counts: Counter[str] = Counter()
-    started = time.monotonic()
-    for seed in range(options.first, options.first + options.seeds):
-        counts += run_seed(
-            seed,
-            print if options.trace else None,
-            has_engine=options.engine,
-            has_datacenters=options.datacenters,
-            has_old_maps=options.old_maps,
-        )
-    seconds = time.monotonic() - started
-    print(f"{options.seeds} histories in {seconds:.1f} s without a violation: {dict(counts)}")
-    return 0
+    run = functools.partial(
+        run_seed,
+        trace=print if options.trace else None,
+        has_engine=options.engine,
+        has_datacenters=options.datacenters,
+        has_old_maps=options.old_maps,
+    )
+    return run_seeds(run, range(options.first, options.first + options.seeds))
 
 
 if __name__ == "__main__":
