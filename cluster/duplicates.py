@@ -35,9 +35,10 @@ class Duplicates:
         state, other = self._state, conflict.claimed_endpoint
         if conflict.node != state.own_id:
             state.outbox.log(
-                logging.ERROR,
-                f"Two processes have the node id {conflict.node}: at {conflict.held_endpoint} and "
-                f"at {other}. The second one is ignored",
+                logging.WARNING,
+                f"Node {conflict.node} has started at {other}, and is ignored until its process "
+                f"at {conflict.held_endpoint} is found dead. If that one still runs, the data "
+                "directory was copied: stop the copy",
             )
             return
         if state.map is not None:

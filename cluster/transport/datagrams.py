@@ -113,16 +113,10 @@ class Datagrams:
         try:
             opened = self._opener.open(data)
         except WireError as refusal:
-            self._refuse(source, refusal.reason)
+            self._refusals.report(f"Datagram from {source}", refusal.reason, "", self._monotonic())
             return None
         self._received += 1
         return opened
-
-    def _refuse(self, source: Endpoint, reason: str) -> None:
-        count = self._refusals.count(reason, self._monotonic())
-        if count:
-            said = "Datagram from %s refused: %s; %d since the last such message"
-            logger.warning(said, source, reason, count)
 
     def statistics(self) -> DatagramStatistics:
         return DatagramStatistics(

@@ -435,12 +435,9 @@ class PeerSockets:
 
     def _refuse(self, link: Link, reason: str, detail: str, now: float) -> None:
         """Ends a link, and counts and logs the reason."""
-        count = self._refusals.count(reason, now)
+        other = f"to {link.endpoint}" if link.is_outgoing else f"from {link.address}"
+        self._refusals.report(f"Link {other}", reason, detail, now)
         text = f"{reason} ({detail})" if detail else reason
-        if count:
-            other = f"to {link.endpoint}" if link.is_outgoing else f"from {link.address}"
-            said = "Link %s refused: %s; %d since the last such message"
-            logger.warning(said, other, text, count)
         self._end(link, f"refused: {text}", now)
 
     def _end(self, link: Link, reason: str, now: float, *, is_deliberate: bool = False) -> None:

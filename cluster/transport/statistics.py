@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+from collections import Counter
 from collections.abc import Mapping
 
 from attrs import frozen
@@ -9,10 +11,25 @@ from attrs import frozen
 from cluster.identity import Endpoint, NodeId
 from cluster.transport.handshake import Refusal
 
+logger = logging.getLogger(__name__)
+
 #: The reason of a failed link whose other end has this node's id.
 DUPLICATE = f"refused: {Refusal.BY_PEER.value} ({Refusal.DUPLICATE_ID.value})"
 #: The reason of a failed link whose other end is this process.
 OWN_ID = f"refused: {Refusal.BY_PEER.value} ({Refusal.OWN_ID.value})"
+
+#: A node reaches itself if it is one of its seeds, or has the former address of another node.
+_HARMLESS = frozenset((Refusal.OWN_ID.value, "own"))
+#: What the operator can do, by the reason for which a link or a datagram was refused.
+_ADVICE = {
+    Refusal.MAGIC.value: "This port is only for other nodes, and all or none must use TLS",
+    Refusal.VERSION.value: "Upgrade the older node",
+    Refusal.CLUSTER_NAME.value: "All nodes of a cluster need the same cluster-name",
+    Refusal.SECRET.value: "All nodes of a cluster need the same cluster-secret",
+    Refusal.DUPLICATE_ID.value: "Two processes run on copies of one data directory. Stop the copy",
+    Refusal.TLS.value: "All nodes need a cluster-tls-cert-file from the same authority",
+    "seal": "All nodes of a cluster need the same cluster-name and cluster-secret",
+}
 
 
 @frozen
@@ -84,18 +101,30 @@ class Refusals:
 
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
-        self._counts: dict[str, int] = {}
+        self._counts: Counter[str] = Counter()
         #: Time and count of the last log line, by reason.
-        self._said: dict[str, tuple[float, int]] = {}
+        self._logged: dict[str, tuple[float, int]] = {}
+
+    def report(self, subject: str, reason: str, detail: str, now: float) -> None:
+        """Counts a refused link or datagram, and logs it with advice if a line is due."""
+        cause = detail if reason == Refusal.BY_PEER.value else reason
+        if cause in _HARMLESS:
+            self._counts[reason] += 1
+        elif count := self.count(reason, now):
+            text = f"{subject} refused: {reason}" + (f" ({detail})" if detail else "")
+            if count > 1:
+                text += f", {count} times since the last such message"
+            logger.warning("%s", f"{text}. {_ADVICE[cause]}" if cause in _ADVICE else text)
 
     def count(self, reason: str, now: float) -> int:
         """Counts a refusal; returns the number to log now, or 0 if no line is due."""
-        total = self._counts[reason] = self._counts.get(reason, 0) + 1
-        said_at, said = self._said.get(reason, (now - self._interval_s, 0))
-        if now - said_at < self._interval_s:
+        self._counts[reason] += 1
+        total = self._counts[reason]
+        logged_at, logged = self._logged.get(reason, (now - self._interval_s, 0))
+        if now - logged_at < self._interval_s:
             return 0
-        self._said[reason] = (now, total)
-        return total - said
+        self._logged[reason] = (now, total)
+        return total - logged
 
     def counts(self) -> Mapping[str, int]:
         return dict(self._counts)

@@ -128,7 +128,7 @@ def test_refusals_are_logged_once_a_minute(
     node.now = 60.0
     node.accept(SOURCE, b"garbage")
     first, second = (record.getMessage() for record in caplog.records)
-    assert "magic; 1 since" in first and "magic; 1000 since" in second
+    assert "refused: magic. " in first and "magic, 1000 times since" in second
 
 
 @given(st.lists(st.binary(max_size=100), max_size=20))

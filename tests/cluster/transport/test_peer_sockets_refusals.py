@@ -47,14 +47,25 @@ def test_both_sides_count_a_refusal(
     assert ends_of(group, node.endpoint.host) == []
 
 
-def test_calling_oneself_is_noticed() -> None:
+def test_calling_oneself_is_noticed_without_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     """A seed list may hold the node itself."""
+    caplog.set_level(logging.WARNING)
     group = PeerGroup(1)
     (node,) = group.nodes
     node.peers.send(node.endpoint, ClaimsRequest(1))
     group.run()
     assert node.peers.statistics().refused == {"own_id": 1, "by_peer": 1}
-    assert node.received == []
+    assert node.received == [] and caplog.messages == []
+
+
+def test_both_sides_name_the_option_that_differs(caplog: pytest.LogCaptureFixture) -> None:
+    group = PeerGroup(1)
+    stranger = group.add(secret=b"guess")
+    caplog.set_level(logging.WARNING)
+    for endpoint in (stranger.endpoint, group.nodes[0].endpoint):  # its own seed comes first
+        stranger.peers.send(endpoint, ClaimsRequest(1))
+        group.run()
+    assert ["same cluster-secret" in line for line in caplog.messages] == [True, True]
 
 
 def test_a_second_process_with_our_id_is_refused() -> None:
@@ -175,22 +186,16 @@ def test_refusals_are_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> 
         raw_connection(group, second, b"GET / HTTP/1.1\r\n\r\n")
         group.advance(1.0)
     lines = [record.getMessage() for record in caplog.records]
-    assert len(lines) == 2 and "magic" in lines[0] and "; 60 since" in lines[1]
+    assert len(lines) == 2 and "magic" in lines[0] and "60 times since" in lines[1]
     assert second.peers.statistics().refused == {"magic": 61}
 
 
-def test_a_reason_is_logged_once_a_minute_with_its_count() -> None:
+def test_each_reason_has_its_own_rate_limit(caplog: pytest.LogCaptureFixture) -> None:
     refusals = Refusals(60.0)
-    assert refusals.count("magic", 5.0) == 1
-    assert [refusals.count("magic", 5.0 + second) for second in range(1, 60)] == [0] * 59
-    assert refusals.count("magic", 65.0) == 60
-    assert refusals.counts() == {"magic": 61}
-
-
-def test_each_reason_has_its_own_rate_limit() -> None:
-    refusals = Refusals(60.0)
-    assert refusals.count("garbage", 0.0) == refusals.count("secret", 1.0) == 1
-    assert refusals.counts() == {"garbage": 1, "secret": 1}
+    for reason in ("garbage", "secret", "garbage"):
+        refusals.report("Link from 10.0.0.9", reason, "", 0.0)
+    assert len(caplog.messages) == 2
+    assert refusals.counts() == {"garbage": 2, "secret": 1}
 
 
 def test_accepts_per_tick_are_limited() -> None:
