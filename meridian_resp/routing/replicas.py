@@ -337,7 +337,7 @@ class Replicas:
             return False
         port, settings = self._port, self._settings
         sees_cluster = any(view.cluster and view.node != port.own_id for view in port.members())
-        if (settings.seeds or sees_cluster) and not settings.cluster_redirects:
+        if (settings.seeds or sees_cluster or port.is_detached) and not settings.cluster_redirects:
             return True
         return port.is_starting or count_stored_keys(self._engine, self._keyspace) > 0
 

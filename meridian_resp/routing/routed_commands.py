@@ -403,7 +403,7 @@ class RoutedCommands:
         if isinstance(session, ProxySession) and session.partition is not None:
             partitions, database = [session.partition], session.partition.database
         elif replicas.awaits_map:
-            raise CommandError("CLUSTERDOWN This node does not serve any keys yet")
+            raise CommandError("CLUSTERDOWN This node does not serve any keys")
         elif all(map(replicas.serves, covered := self._routing.find_covered(session))):
             partitions, database = list(replicas.served.values()), session.database
         elif context.server.is_in_transaction:

@@ -52,6 +52,10 @@ class ClusterPort(Protocol):
     def is_starting(self) -> bool:
         """True after a restart until the cluster confirms the node. `map` is None meanwhile."""
 
+    @property
+    def is_detached(self) -> bool:
+        """Whether this node was removed or reset, and has not been invited since."""
+
     def slot_view(self) -> SlotView | None:
         """Returns the newest map by slot. There is one object per epoch."""
 

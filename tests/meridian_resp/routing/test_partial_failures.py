@@ -68,6 +68,19 @@ async def test_a_node_that_is_about_to_join_does_not_answer_for_all_keys(
     assert await servers.ask(4, "CONFIG SET cluster-redirects yes", "KEYS *") == []
 
 
+async def test_a_removed_node_does_not_end_a_scan_or_confirm_flushall(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    await client.pipeline(*[f"SET {key} v" for key in KEYS.values()])
+    cursor, _ = await client.ask("SCAN 0 COUNT 1")
+    servers[4].cluster.is_detached = True
+    servers[4].cluster.set_map(None)
+    for command in (f"SCAN {cursor}", "KEYS *", "RANDOMKEY", "FLUSHALL"):
+        assert str(await client.ask(command)).startswith("CLUSTERDOWN"), command
+    assert await client.ask("CONFIG SET cluster-redirects yes", "KEYS *") == []
+
+
 async def test_flushall_empties_each_partition_once_while_it_waits_for_a_split(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
