@@ -19,6 +19,8 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
+from msgspec.structs import replace
+
 from cluster.replication.quorum_waits import Failed, Failure, need_of_copies
 from meridian_resp import errors
 from meridian_resp.commands.consistency import ALL_LEVELS, split_level
@@ -28,7 +30,7 @@ from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
 from meridian_resp.routing.messages import ANY_TERM, ForwardedReply, Kind, Status
 from meridian_resp.routing.replicas import ONE
 from meridian_resp.routing.routing import common_slot
-from meridian_resp.session.outcomes import with_last_arguments
+from meridian_resp.session.outcomes import with_last_arguments, with_less_time
 from meridian_resp.session.permissions import Permissions, parse_permissions
 from meridian_resp.session.registry import Flag, Group
 from meridian_resp.session.replies import LongReply
@@ -118,6 +120,7 @@ class _Lane:
 
     def __init__(self) -> None:
         self.running: ProxySession | None = None
+        self.running_since = 0.0
         self.requests: deque[tuple[ForwardedRequest, float]] = deque()
 
 
@@ -319,7 +322,8 @@ class ForwardExecution:
             return
         self._proxy = self._new_proxy()
         key = self.running[proxy] = proxy.peer, proxy.request.client, proxy.request.slot
-        self._lanes.setdefault(key, _Lane()).running = proxy
+        lane = self._lanes.setdefault(key, _Lane())
+        lane.running, lane.running_since = proxy, self._context.server.monotonic()
 
     def _execute_unusual(self, proxy: ProxySession, request: ForwardedRequest) -> None:
         """Checks and executes any request. Raises CommandError or StorageError."""
@@ -425,8 +429,15 @@ class ForwardExecution:
 
     def _restart(self, proxy: ProxySession) -> None:
         """Stops a request that has had no effect yet, and puts it back into its lane."""
-        lane = self._lanes[self.running[proxy]]
-        lane.requests.appendleft((proxy.request, self._context.server.monotonic()))
+        lane, request = self._lanes[self.running[proxy]], proxy.request
+        now = self._context.server.monotonic()
+        if proxy.is_blocked:
+            spec = self._find(request.commands[0], is_portable)
+            if Flag.BLOCKING in spec.flags:
+                # A copy, because a sender on this node subtracts the time from its object, too.
+                left = with_less_time(spec, request.commands[0], now - lane.running_since)
+                request = replace(request, commands=[left])
+        lane.requests.appendleft((request, now))
         self._retire(proxy)
 
     def _cancel(self, lane: _Lane, cancel: ForwardedRequest) -> None:

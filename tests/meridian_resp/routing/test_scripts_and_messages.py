@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import hashlib
+from itertools import product
 
 import trio
 from trio.abc import Clock
 
-from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.harness.simulated_server import request
+from tests.meridian_resp.routing.test_disk_space import follow
+from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
 COUNT = "return redis.call('incr', '{' .. KEYS[1] .. '}undeclared')"
@@ -66,6 +69,27 @@ async def test_subscribers_and_workers_are_served_by_the_next_leader(
     assert await worker.replies(1) == ["job"]
     channels = [message[-2].rpartition(":")[2] for message in await subscriber.replies(5)]
     assert channels == ["rpush", A, "lpush", "lpop", "expired"]
+
+
+async def test_blocked_clients_keep_their_deadlines_across_a_split(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    kept, split_off = key_in(range(1000)), key_in(range(4000, 5000))
+
+    async def time_out(number: int, command: str) -> None:
+        client, started = servers.connect(number), trio.current_time()
+        client.send(command)
+        assert await client.read() is None
+        assert 3.99 < trio.current_time() - started < 4.5, (number, command)
+
+    async with trio.open_nursery() as nursery:
+        for number, key in product((1, 4), (kept, split_off)):
+            nursery.start_soon(time_out, number, f"BLPOP {key} 4")
+            nursery.start_soon(time_out, number, f"XREAD BLOCK 4000 STREAMS {key} $")
+        await trio.sleep(2)
+        maps = Maps.starting_with(servers.map)
+        maps.split(1)
+        await follow(servers, maps)
 
 
 async def test_a_blocked_client_is_disconnected_when_the_leader_dies(
