@@ -10,6 +10,7 @@ the metadata log.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
@@ -72,14 +73,20 @@ def _find_held(
 
 def _with_splits(current: ClusterMap, held: _Held) -> ClusterMap:
     """Adds the unknown groups as unfinished splits. A child's number is above its parent's."""
-    unknown = [copy for _, copy in held if copy.number >= current.next_partition]
-    for number in sorted({copy.number for copy in unknown}):
-        slots = SlotSet.union(copy.slots for copy in unknown if copy.number == number)
-        for parent in current.partitions.values():
-            if not slots - parent.slots and slots != parent.slots:
-                current = _split(current, parent, number, slots)
-                break
-    return current
+    unknown = defaultdict(list)
+    for _, copy in held:
+        if copy.number >= current.next_partition:
+            unknown[copy.number].append(copy.slots)
+    partitions = dict(current.partitions)
+    owners = {slot: number for number, part in partitions.items() for slot in part.slots}
+    for number in sorted(unknown):
+        slots = SlotSet.union(unknown[number])
+        parent = partitions.get(owners.get(min(slots), -1))
+        if parent and not slots - parent.slots and slots != parent.slots:
+            _split(partitions, parent, number, slots)
+            owners.update(dict.fromkeys(slots, number))
+    next_partition = max([current.next_partition, *(number + 1 for number in partitions)])
+    return replace(current, partitions=partitions, next_partition=next_partition)
 
 
 def _with_missed_parts(current: ClusterMap, lost: Sequence[NodeId], held: _Held) -> ClusterMap:
@@ -87,31 +94,35 @@ def _with_missed_parts(current: ClusterMap, lost: Sequence[NodeId], held: _Held)
     best = {
         copy.number: copy for _, copy in sorted(held, key=lambda it: (it[1].term, it[1].index))
     }
+    partitions, next_partition = dict(current.partitions), current.next_partition
     for number, partition in current.partitions.items():
         missed = partition.slots - best[number].slots if number in best else None
         if missed and missed != partition.slots:
-            current = _split(current, partition, current.next_partition, missed)
-    partitions = dict(current.partitions)
-    for number, part in current.partitions.items():
+            _split(partitions, partition, next_partition, missed)
+            next_partition += 1
+    by_slot = defaultdict(list)
+    for node, copy in held:
+        for slot in copy.slots:
+            by_slot[slot].append((node, copy))
+    for number, part in partitions.items():
         parent = None if part.parent is None else best.get(part.parent)
         if parent and not (part.voters or number in best or part.slots & parent.slots):
             # A holder has missed the split, and makes a remainder when the others are removed.
-            holders = [node for node, copy in held if not part.slots - copy.slots]
+            holders = [n for n, copy in by_slot[min(part.slots)] if not part.slots - copy.slots]
             partitions[number] = replace(part, voters=(*dict.fromkeys(holders), *lost))
-    return replace(current, partitions=partitions)
+    return replace(current, partitions=partitions, next_partition=next_partition)
 
 
-def _split(current: ClusterMap, parent: MapPartition, number: int, slots: SlotSet) -> ClusterMap:
+def _split(
+    partitions: dict[int, MapPartition], parent: MapPartition, number: int, slots: SlotSet
+) -> None:
     if not parent.voters and parent.parent is not None:
         # Only a group that has reported its voters is split. The report was lost.
-        origin = current.partitions[parent.parent]
+        origin = partitions[parent.parent]
         parent = replace(parent, voters=origin.voters, configuration=origin.configuration)
-    child = replace(
+    partitions[parent.number] = replace(parent, slots=parent.slots - slots)
+    partitions[number] = replace(
         parent, number=number, slots=slots, voters=(), configuration=0, parent=parent.number
-    )
-    changed = {parent.number: replace(parent, slots=parent.slots - slots), number: child}
-    return replace(
-        current, partitions={**current.partitions, **changed}, next_partition=number + 1
     )
 
 

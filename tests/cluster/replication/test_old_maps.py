@@ -10,7 +10,7 @@ from cluster.metadata.commands import AcceptLoss
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
 from cluster.overview import Overview
 from cluster.reports import CopiesReport, CopyReport, PartitionReport
-from cluster.slots import SlotSet
+from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
 from tests.sim.replication.script import Script
 from tests.sim.replication.server import Process
@@ -102,3 +102,16 @@ def test_a_partition_that_continues_from_a_learner_is_named() -> None:
 def test_an_impossible_copy_is_ignored(copy: CopyReport) -> None:
     first = datacenter_map({"dc1": "ABCD"}, ["ABC"])
     assert with_later_changes(first, ("A", "B"), {"D": CopiesReport(held=(copy,))}) == first
+
+
+@pytest.mark.timeout(60)
+def test_a_map_with_the_most_partitions_is_recovered_without_comparing_all_pairs() -> None:
+    """Comparing all pairs takes minutes."""
+    first, count = datacenter_map({"dc1": "ABCD"}, ["ABC"]), SLOT_COUNT // 2
+    whole = first.partitions[1]
+    pairs = {n: replace(whole, number=n, slots=s) for n, s in enumerate(ALL_SLOTS.pieces(count))}
+    first = replace(first, partitions=pairs, next_partition=count)
+    held = [CopyReport(SlotSet.of([2 * n]), n, 1, 5, 0) for n in pairs]
+    held += [CopyReport(SlotSet.of([2 * n + 1]), count + n, 1, 5, 0) for n in range(0, count, 2)]
+    changed = with_later_changes(first, ("A", "B"), {"C": CopiesReport(held=tuple(held))})
+    assert len(changed.partitions) == SLOT_COUNT
