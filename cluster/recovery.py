@@ -157,7 +157,7 @@ class Recovery:
         if self._successor is not None and reply.token == self._token:
             successor, self._successor = self._successor, None
             if reply.cluster == successor.cluster:
-                self._follow(successor)
+                self._follow(successor, node)
         elif survey is not None and node in survey.asked and self._state.is_known(node, start):
             survey.replies[node] = reply
             if self._is_complete(survey):
@@ -319,14 +319,15 @@ class Recovery:
         group = initial_group(cluster, (state.own_id,), successor)
         self._switch_to(successor, group, Answered(request_id, done))
 
-    def _follow(self, successor: ClusterMap) -> None:
+    def _follow(self, successor: ClusterMap, sender: NodeId) -> None:
         state, current = self._state, self._state.map
         if current is None:
             return
         epoch = {each.cluster: each.epoch for each in successor.continues}.get(current.cluster)
-        if state.own_id in successor.removed and _is_superseded(current, successor, state.own_id):
+        own = state.own_id
+        if own in successor.removed and _is_superseded(current, successor, own, sender):
             state.leave_cluster("it was declared lost (meridian-ctl recover)")
-        elif state.own_id in successor.members and epoch is not None:
+        elif own in successor.members and epoch is not None:
             if current.epoch <= epoch:
                 self._switch_to(successor, None)
                 return
@@ -382,12 +383,15 @@ def _describe(
     return "\n".join(lines)
 
 
-def _is_superseded(current: ClusterMap, successor: ClusterMap, own: NodeId) -> bool:
+def _is_superseded(
+    current: ClusterMap, successor: ClusterMap, own: NodeId, sender: NodeId
+) -> bool:
     """Returns whether `successor` replaces this node's cluster.
 
     It does if it was recovered from this node's cluster. It also does if both were recovered from
     the same cluster and the other members joined `successor`, as far as they are not lost. This
-    happens when this node began a recovery and crashed before any member had followed.
+    happens when this node began a recovery and crashed before any member had followed. Both maps
+    list those members, so `sender` must be one of them to show which cluster they are in.
     """
     continued = {each.cluster for each in successor.continues}
     if current.cluster in continued:
@@ -395,4 +399,4 @@ def _is_superseded(current: ClusterMap, successor: ClusterMap, own: NodeId) -> b
     others = current.members.keys() - {own}
     is_sibling = any(each.cluster in continued for each in current.continues)
     left = others.difference(successor.removed)
-    return is_sibling and bool(left) and left <= successor.members.keys()
+    return is_sibling and sender in left and left <= successor.members.keys()

@@ -188,24 +188,29 @@ def test_halves_that_were_both_recovered_stay_apart() -> None:
     assert clusters[0] != clusters[1]
 
 
+def abandon_recovery(world: CalmWorld, asked: SimulatedMachine, nodes: tuple[NodeId, ...]) -> None:
+    """The asked node recovers the cluster, and crashes before another node follows it."""
+    world.run(15.0)
+    epoch = world.must(asked, r.ShowLoss(nodes)).epoch
+    answers: list[r.Answer] = []
+
+    def cut(answer: r.Answer) -> None:
+        answers.append(answer)
+        world.network.divide({asked.port.number})
+
+    world.world.ask(asked, AcceptLoss(nodes, epoch), cut)
+    world.run_until(lambda: bool(answers))
+    assert isinstance(answers[0], r.Done)
+    world.world.crash(asked, "kept")
+    world.network.heal()
+
+
 def test_a_node_that_crashed_during_its_recovery_yields_to_the_next_recovery() -> None:
     world = with_keys(5)
     nodes = lose(world, world.machines[:3])
     first, second = world.machines[3:]
     assert first.node is not None
-    world.run(15.0)
-    epoch = world.must(first, r.ShowLoss(nodes)).epoch
-    answers: list[r.Answer] = []
-
-    def cut(answer: r.Answer) -> None:
-        answers.append(answer)
-        world.network.divide({second.port.number})
-
-    world.world.ask(first, AcceptLoss(nodes, epoch), cut)
-    world.run_until(lambda: bool(answers))
-    assert isinstance(answers[0], r.Done)
-    world.world.crash(first, "kept")
-    world.network.heal()
+    abandon_recovery(world, first, nodes)
     world.run(40.0)
     accept(world, second, (*nodes, first.node))
     former = first.node
@@ -213,6 +218,28 @@ def test_a_node_that_crashed_during_its_recovery_yields_to_the_next_recovery() -
     assert first.map is None, "no member of its cluster has answered"
     world.run_until(lambda: first.node != former, 60.0)
     assert first.map is None
+
+
+def test_no_node_yields_to_an_abandoned_recovery_while_the_other_members_are_down() -> None:
+    world = with_keys(5)
+    nodes = lose(world, world.machines[:3])
+    back, first, second = world.machines[2:]
+    former, kept = first.node, back.node
+    assert former is not None
+    abandon_recovery(world, first, nodes)
+    world.world.start(back)
+    world.run(40.0)
+    accept(world, second, (*nodes[:2], former))
+    world.run_until(world.is_agreed)
+    lose(world, [second])
+    world.world.start(first)
+    world.run(20.0)
+    back.state.swim.join((first.port.endpoint,), world.network.now)  # as with `seeds`
+    world.run(20.0)
+    assert back.node == kept
+    world.world.start(second)
+    world.run_until(lambda: first.node != former, 60.0)
+    assert back.node == kept and map_of(back).cluster == map_of(second).cluster
 
 
 def test_nodes_of_an_empty_cluster_can_all_be_reset() -> None:

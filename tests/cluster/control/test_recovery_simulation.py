@@ -15,7 +15,7 @@ def test_recovery_succeeds_despite_faults(seed: int) -> None:
 def test_the_simulation_detects_a_lost_node_that_still_serves(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(recovery, "_is_superseded", lambda current, successor, own: False)
+    monkeypatch.setattr(recovery, "_is_superseded", lambda *_: False)
     with pytest.raises(AssertionError, match="nodes that were given up serve nothing"):
         for seed in (3, 2, 0):
             run_recovery(seed)
