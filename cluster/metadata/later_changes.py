@@ -16,7 +16,8 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from cluster.encoding import NUMBER_MAX
-from cluster.identity import NodeId
+from cluster.identity import ID_BYTES, NodeId, id_from_bytes
+from cluster.metadata.loss import partitions_lost_with
 from cluster.metadata.values import ERA, ClusterMap, MapPartition
 from cluster.reports import CopiesReport, CopyReport, NodeReport
 from cluster.slots import SLOT_COUNT, SlotSet
@@ -33,7 +34,9 @@ def with_later_changes(
     if lost:
         current = _with_missed_parts(current, lost, held)
     if current.copies:
-        return current  # a failover finds the nodes that are not voters
+        # A failover compares all copies of its partitions, and remote copies vote as learners.
+        failing_over = {partition.number for partition in partitions_lost_with(current, lost)}
+        held = [(node, copy) for node, copy in held if copy.number not in failing_over]
     led = {partition.number for report in reports.values() for partition in report.partitions}
     leaderless = [(node, copy) for node, copy in held if copy.number not in led]
     return _with_voters_outdated(_with_later_voters(current, lost, held), lost, leaderless)
@@ -135,7 +138,7 @@ def _with_later_voters(current: ClusterMap, lost: Sequence[NodeId], held: _Held)
     partitions = dict(current.partitions)
     for node, copy in held:
         partition = partitions.get(copy.number)
-        if partition is None:
+        if partition is None or node in current.remote_of(partition.placements):
             continue
         voters = partition.voters or current.voters_of(partition)
         known = current.voters_of(current.partitions[copy.number])
@@ -153,18 +156,29 @@ def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _He
 
     Their own voters may have moved on, or be lost nodes that the map never knew. A group ignores
     them if the map has a newer configuration that has lost its majority. All remaining voters must
-    then agree, so the longest log wins. This needs as many lost nodes as remaining voters.
+    then agree, so the longest log wins. That takes as many removed voters as remaining ones, so
+    placeholders make up the number.
     """
-    partitions = dict(current.partitions)
+    partitions, placeholders = dict(current.partitions), set()
     for _, copy in held:
         old = current.partitions.get(copy.number)
         if old is None or copy.parent is not None or copy.configuration <= old.configuration:
             continue
         left = [node for node in current.voters_of(old) if node not in lost]
-        if 0 < len(left) <= len(lost):
+        if left and lost:
+            gone = [_placeholder(number) for number in range(len(left) - len(lost))]
+            placeholders.update(gone)
             newest = max(copy.configuration + 1, partitions[old.number].configuration)
-            partitions[old.number] = replace(old, voters=(*left, *lost), configuration=newest)
+            partitions[old.number] = replace(
+                old, voters=(*left, *lost, *gone), configuration=newest
+            )
         elif not old.voters:
             # An unfinished split would count as served by the leader of its parent.
             partitions[old.number] = replace(old, voters=current.voters_of(old))
-    return replace(current, partitions=partitions)
+    removed = (*current.removed, *sorted(placeholders.difference(current.removed)))
+    return replace(current, partitions=partitions, removed=removed)
+
+
+def _placeholder(number: int) -> NodeId:
+    """Returns an id that no node has: those of nodes are UUIDs of version 4."""
+    return NodeId(id_from_bytes((number + 1).to_bytes(ID_BYTES, "big")))

@@ -65,9 +65,23 @@ def test_a_lost_voter_that_no_remaining_map_knows_holds_up_no_election() -> None
     assert script.values() == [{b"k": b"2"}]
 
 
+@pytest.mark.parametrize(("remaining", "voters"), [("BC", "XYC"), ("BCD", "XYD")])
+def test_more_voters_may_remain_than_nodes_are_lost(remaining: str, voters: str) -> None:
+    script = OldMap(remaining, "A", unknown="XY")
+    script.move_to(voters)
+    script.write(b"2", need=3)
+    script.recover()
+    assert script.is_healed()
+    assert all(values == {b"k": b"2"} for values in script.values())
+
+
 @pytest.mark.parametrize("seed", [1926, 2890])
 def test_a_copy_whose_voters_have_moved_on_is_served(seed: int) -> None:
     run_seed(seed, has_old_maps=True)
+
+
+def test_a_lost_voter_that_no_map_knows_holds_up_no_cluster_with_datacenters() -> None:
+    run_seed(20111, has_old_maps=True, has_datacenters=True)
 
 
 def test_a_learner_with_an_older_snapshot_is_better_than_an_empty_partition() -> None:

@@ -164,7 +164,7 @@ class MissedSplitWorld(World):
         self.names = "".join(name for name in self.names if name not in lost)
         if len(self.names) < 2:
             self.faults = ()
-        self.checkers.ignored = "".join(lost)
+        self.checkers.ignored += "".join(lost)
         self._forget_logs()
         current = self.maps.newest
         self.marked -= SlotSet.union(p.slots for p in partitions_lost_with(current, lost))

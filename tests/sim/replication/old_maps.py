@@ -7,6 +7,8 @@ remaining node has applied.
 
 from __future__ import annotations
 
+from random import Random
+
 import attrs
 from msgspec.structs import replace
 
@@ -47,6 +49,7 @@ class OldMapWorld(MissedSplitWorld):
         self.run_steps(100)
         del maps.all[max(self.disks[name].epoch for name in left) :]
         newest = dict(sorted(marker for name in left for marker in self._find_markers(name)))
+        lost = self._forget_members(lost)
         recovered = with_later_changes(maps.newest, lost, reports_of(self.processes))
         recovered.check_invariants()
         maps.all.append(replace(recovered, epoch=recovered.epoch + 1))
@@ -71,6 +74,17 @@ class OldMapWorld(MissedSplitWorld):
             )
             self._request_markers(ALL_SLOTS, maps.newest.epoch)
             self.run_steps(random.choice((0, 10, 30)))
+
+    def _forget_members(self, lost: list[str]) -> list[str]:
+        """Some lost nodes have joined after the remaining map. Returns the others."""
+        current, random = self.maps.newest, Random(f"unknown {self.now}")
+        placed = {node for partition in current.partitions.values() for node in partition.nodes()}
+        unknown = [name for name in lost[1:] if name not in placed and random.random() < 0.5]
+        members = {name: it for name, it in current.members.items() if name not in unknown}
+        self.maps.all[-1] = replace(current, members=members)
+        self.names = "".join(name for name in self.names if name not in unknown)
+        self.checkers.ignored = "".join(unknown)
+        return [name for name in lost if name not in unknown]
 
     def _calm_down(self) -> None:
         self.is_healing, self.stalled, self.paused = True, {}, {}
