@@ -316,14 +316,13 @@ class ControlPlane:
     def _is_trusted(self, node: NodeId, start: int, current: ClusterMap) -> bool:
         """Returns whether to accept this sender's gossip about members of the cluster.
 
-        If all known members are gone, any sender is trusted. Otherwise a node that was down while
-        all members were replaced could not find its cluster again.
+        If most known members are gone, any sender is trusted. Otherwise nodes that were down while
+        these were replaced could not find their cluster again.
         """
         state = self.state
         if node in current.members:
             return state.is_known(node, start)
-        others = {member.node for member in state.live_members()} - {state.own_id}
-        return not state.is_unverified and others.isdisjoint(current.members)
+        return not state.is_unverified and (len(current.members) == 1 or state.is_deserted())
 
     # --- changes that concern several cores ---
 

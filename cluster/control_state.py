@@ -141,6 +141,16 @@ class ControlState:
         """Returns the nodes that are alive or suspected, including this one."""
         return [member for member in self.swim.members() if member.status.is_live]
 
+    def is_deserted(self) -> bool:
+        """Whether half of the members, or of the voters, are down.
+
+        They may have been replaced by nodes that this one never knew.
+        """
+        assert self.map is not None
+        live = {member.node for member in self.live_members()}
+        groups = filter(None, (self.map.members, self.log.status.voters))
+        return any(2 * len(live.intersection(nodes)) <= len(nodes) for nodes in groups)
+
     def leave_cluster(self, reason: str) -> None:
         """Restarts under a new id, because a removed id is never accepted again."""
         if not self.is_ended:

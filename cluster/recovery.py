@@ -54,6 +54,8 @@ from cluster.requests import (
 from cluster.transport.messages import NodeStateReply, NodeStateRequest
 
 _RESEND_S = 0.5
+_SEARCH_S = 5.0
+_SEARCHED_MAX = 16
 _REMOVED_ALREADY = Done("these nodes have been removed already")
 _RESET_WITH_KEYS = "ERR CLUSTER RESET can't be called with master nodes containing keys"
 
@@ -81,11 +83,15 @@ class Recovery:
         #: answering the `NodeStateRequest` that carries `_token`.
         self._successor: ClusterMap | None = None
         self._token = 0
+        self._search_at = state.now + _SEARCH_S
 
     def deadline(self) -> float | None:
-        return min(s.send_at for s in self._surveys.values()) if self._surveys else None
+        return min([self._search_at, *[survey.send_at for survey in self._surveys.values()]])
 
     def on_deadline(self, now: float) -> None:
+        if now >= self._search_at:
+            self._search_at = now + _SEARCH_S
+            self._search_members(now)
         for request_id, survey in list(self._surveys.items()):
             if now >= survey.expires_at or self._is_complete(survey):
                 self._conclude(request_id)
@@ -94,6 +100,18 @@ class Recovery:
                 for node, endpoint in survey.asked.items():
                     if node not in survey.replies:
                         self._state.outbox.send(endpoint, NodeStateRequest(request_id))
+
+    def _search_members(self, now: float) -> None:
+        """Contacts absent members while a recovery may be near.
+
+        A member that was down when this node joined would otherwise recover without it.
+        """
+        state = self._state
+        if state.map is not None and state.is_deserted():
+            live = {member.node for member in state.live_members()}
+            absent = [it for node, it in state.map.members.items() if node not in live]
+            for member in state.rng.sample(absent, min(len(absent), _SEARCHED_MAX)):
+                state.swim.contact(state.endpoint_of(member.node) or member.endpoint, now)
 
     def reset(self, request_id: int) -> None:
         """Declares this node lost if it has no keys. It leaves even if no leader answers."""
@@ -174,9 +192,7 @@ class Recovery:
             return
         if current is None or successor.cluster == current.cluster:
             return
-        # If most members are gone, they may have been replaced by nodes that this one never knew.
-        live = sum(member.node in current.members for member in state.live_members())
-        is_trusted = node in current.members or 2 * live <= len(current.members)
+        is_trusted = node in current.members or state.is_deserted()
         if node not in successor.members or not is_trusted:
             state.outbox.count_invalid(node, "stranger", state.now)
             return
@@ -201,7 +217,10 @@ class Recovery:
             return "ERR this node is not lost; send the command to a node that remains"
         for node in lost:
             if node not in current.members:
-                return f"ERR {node} is not a member of this cluster"
+                return (
+                    f"ERR {node} is not a member in this node's map. If it joined later and is "
+                    "lost, leave it out"
+                )
             if node in live:
                 return (
                     f"ERR {node} is alive. Only a dead node can be declared lost; "
@@ -264,6 +283,13 @@ class Recovery:
                 )
             if reply.epoch > current.epoch:
                 return f"ERR {node} has a newer map, which this node is fetching; try again"
+        for other in self._state.live_members():
+            is_known = other.node in current.members or other.node in current.removed
+            if other.cluster == current.cluster and not is_known:
+                return (
+                    f"ERR {other.node} at {other.endpoint} has joined after this node's map was "
+                    "made. Try again in a moment, or send the command to that node"
+                )
         shortest_ms = min((each for each in leaderless_ms if each is not None), default=None)
         if shortest_ms is not None and shortest_ms < 1000 * self._state.options.leaderless_s:
             return (
@@ -325,7 +351,7 @@ class Recovery:
             return
         epoch = {each.cluster: each.epoch for each in successor.continues}.get(current.cluster)
         own = state.own_id
-        if own in successor.removed and _is_superseded(current, successor, own, sender):
+        if own not in successor.members and _is_superseded(current, successor, own, sender):
             state.leave_cluster("it was declared lost (meridian-ctl recover)")
         elif own in successor.members and epoch is not None:
             if current.epoch <= epoch:

@@ -78,11 +78,10 @@ class Exchange:
         """Starts an exchange with every live member."""
         for member in self._local.table:
             if member.status.is_live and member is not self._local.member:
-                self.with_member(member, now)
+                self.with_node(member.endpoint, now)
 
-    def with_member(self, member: Member, now: float) -> None:
-        digest = SyncDigest(self._local.table.digests(now))
-        self._local.send_stream(member.endpoint, digest)
+    def with_node(self, endpoint: Endpoint, now: float) -> None:
+        self._local.send_stream(endpoint, SyncDigest(self._local.table.digests(now)))
 
     def digest(self, asked: SyncDigest, source: Endpoint, now: float) -> None:
         """Replies with the rows of the buckets that differ."""

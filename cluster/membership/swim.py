@@ -175,7 +175,7 @@ class Swim:
         for node, start in starts.items():
             member = None if node == local.node else local.table.get(node)
             if member is not None and start not in (0, member.generation.nonce):
-                self._exchange.with_member(member, now)
+                self._exchange.with_node(member.endpoint, now)
 
     def scale_suspicions(self, scale: float) -> None:
         """Sets the factor for the timeouts of future suspicions."""
@@ -188,6 +188,10 @@ class Swim:
     def force_sync(self, now: float) -> None:
         """Exchanges tables with every live member."""
         self._exchange.with_all(self._advance(now))
+
+    def contact(self, endpoint: Endpoint, now: float) -> None:
+        """Tries once to exchange tables with the node at this endpoint."""
+        self._exchange.with_node(endpoint, self._advance(now))
 
     def deadline(self) -> float | None:
         """Returns when to call `on_deadline`."""

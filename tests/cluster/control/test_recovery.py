@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster import requests as r
+from cluster.control_state import ControlState
 from cluster.identity import NodeId
 from cluster.journal.journal import newest_content
 from cluster.journal.records import RecordKind
@@ -20,7 +21,7 @@ from cluster.metadata.views import SlotView
 from cluster.recovery import Recovery
 from cluster.reports import CopiesReport, CopyReport, NodeReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT
-from tests.cluster.control.calm_world import CalmWorld, map_of
+from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_world import SimulatedMachine
 
@@ -159,6 +160,54 @@ def test_the_new_map_has_the_splits_and_voters_that_only_the_copies_show() -> No
     for copy in held:
         partition = current.partitions[copy.number]
         assert (partition.slots, current.voters_of(partition)) == (copy.slots, (other.node,))
+
+
+def miss_a_join(
+    count: int, behind: int, *, is_new_lost: bool = False
+) -> tuple[CalmWorld, SimulatedMachine, tuple[NodeId, ...]]:
+    """A node joins while some members are down. These return after the others are lost."""
+    world = formed(count)
+    voters = world.machines[0].state.log.status.voters
+    machines = sorted(world.machines, key=lambda machine: machine.node not in voters)
+    gone, away = machines[:-behind], machines[-behind:]
+    for machine in away:
+        world.must(machine, r.Leave())
+        world.world.crash(machine, "kept")
+    new = world.world.add(world.options)
+    world.must(new, r.Meet((gone[0].port.endpoint,)))
+    world.run_until(world.is_agreed)
+    nodes = lose(world, [*gone, new] if is_new_lost else gone)
+    for machine in away:
+        world.world.start(machine)
+    world.run(20.0)
+    return world, new, nodes
+
+
+@pytest.mark.parametrize(("count", "behind"), [(5, 2), (7, 4)])
+def test_members_with_an_old_map_follow_one_that_joined_later(count: int, behind: int) -> None:
+    world, new, nodes = miss_a_join(count, behind)
+    accept(world, world.world.running()[0], nodes)
+    world.run_until(world.is_agreed)
+    assert len(map_of(new).members) == behind + 1
+
+
+def test_a_live_member_that_joined_later_is_not_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ControlState, "is_deserted", lambda _: False)  # its map is not fetched
+    world, new, nodes = miss_a_join(5, 2)
+    asked = world.world.running()[0]
+    world.must(asked, r.Meet((new.port.endpoint,)))
+    world.run(2.0)
+    assert f"{new.port.endpoint} has joined" in world.refused(asked, r.ShowLoss(nodes))
+
+
+def test_a_lost_node_that_no_remaining_map_knows_serves_nothing_when_it_returns() -> None:
+    world, new, nodes = miss_a_join(5, 2, is_new_lost=True)
+    asked, former = world.world.running()[0], new.node
+    assert "leave it out" in world.refused(asked, r.ShowLoss(nodes))
+    accept(world, asked, nodes[:-1])
+    world.world.start(new)
+    world.run_until(lambda: new.node != former)
+    assert new.map is None
 
 
 def test_recovery_waits_for_a_possible_election() -> None:
