@@ -13,6 +13,7 @@ from tests.harness.cluster_processes import (
     ClusterProcess,
     agree,
     cluster_of,
+    form,
     wait_healthy,
     wait_until,
 )
@@ -93,6 +94,93 @@ def test_most_disks_are_lost(
         assert left[0].ask("GET key:1") == b"1"
         assert ctl(back, "form") == 0
         wait_until(lambda: back.ask("DBSIZE") != b":0", 20, "it serves its old keys")
+
+
+def write_all(node: ClusterProcess, value: str) -> None:
+    for number in range(KEYS):
+        assert node.ask(f"CONSISTENCY ALL SET key:{number} {value}") == b"+OK"
+
+
+def read_all(node: ClusterProcess) -> list[bytes]:
+    return [node.ask(f"GET key:{number}") for number in range(KEYS)]
+
+
+def voting_slots(node: ClusterProcess) -> SlotSet:
+    own, partitions = document(node)["node"], document(node, "MAP")["partitions"]
+    return SlotSet.union(SlotSet.parse(p["slots"]) for p in partitions if own in p["voters"])
+
+
+def accept_loss(asked: ClusterProcess, ids: list[str]) -> None:
+    accept = "recover", "--yes", "--accept-loss", *ids
+    wait_until(lambda: ctl(asked, *accept) == 0, 90, "the loss is accepted", pause_s=1)
+    wait_until(lambda: ctl(asked, "health") == 0, 60, "all slots are served", pause_s=1)
+
+
+@pytest.mark.extended
+def test_the_remaining_node_has_splits_that_its_map_lacks(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with cluster_of(tmp_path, 3, options=OPTIONS) as nodes:
+        *lost, left = nodes
+        form(nodes)
+        ids = [document(node)["node"] for node in lost]
+        write_all(left, "old")
+        journal = left.directory / "cluster"
+        shutil.copytree(journal, tmp_path / "earlier", ignore=shutil.ignore_patterns("*sqlite3*"))
+        # Slots that should have another leader are split off.
+        others = [p for p in document(left, "MAP")["partitions"] if p["wanted"][0] != ids[0]]
+        movable = SlotSet.union(SlotSet.parse(partition["slots"]) for partition in others)
+        slots = set(movable & SlotSet.of(slot_of(b"key:%d" % number) for number in range(20)))
+        assert left.ask(*[f"CLUSTER SETSLOT {slot} NODE {ids[0]}" for slot in slots]) == b"+OK"
+
+        def is_split() -> bool:
+            new = document(left, "MAP")["partitions"][128:]
+            return set(SlotSet.union(SlotSet.parse(p["slots"]) for p in new)) == slots
+
+        wait_until(is_split, 60, "the partitions are split", pause_s=0.5)
+        wait_settled(left, KEYS)
+        write_all(left, "new")
+        for node in nodes:
+            node.kill()
+        shutil.rmtree(journal)
+        shutil.move(tmp_path / "earlier", journal)
+
+        left.start()
+        accept_loss(left, ids)
+        assert "splits or moves that no remaining map shows" in capfd.readouterr().out
+        assert read_all(left) == [b"new"] * KEYS
+        write_all(left, "last")
+        wait_settled(left, KEYS)
+
+
+@pytest.mark.skipif(effort(True, False), reason="takes minutes; make test-long runs it")
+@pytest.mark.timeout(600)
+def test_a_remaining_node_has_joined_while_the_other_remaining_ones_were_down(
+    tmp_path: Path,
+) -> None:
+    with cluster_of(tmp_path, 6, options=(*OPTIONS, "--cluster-node-timeout", "3000")) as nodes:
+        lost, away, new = nodes[:3], nodes[3:5], nodes[5]
+        form(lost + away)
+        ids = [document(node)["node"] for node in lost]
+        for node in away:
+            node.stop()
+        join(lost[0], new)
+        wait_until(lambda: voting_slots(new), 90, "the new node has copies", pause_s=1)
+        keys = [b"key:%d" % number for number in range(10_000)]
+        slots = voting_slots(new)
+        keys = [key.decode() for key in keys if slot_of(key) in slots][:20]
+        for key in keys:
+            assert new.ask(f"SET {key} 1") == b"+OK"
+        level = "CONSISTENCY ONE"
+        wait_until(lambda: all(new.ask(f"{level} GET {k}") == b"1" for k in keys), 20, "applied")
+        for node in lost:
+            node.kill()
+        for node in away:
+            node.start()
+        address = f"{new.address}:{new.port}"
+        wait_until(lambda: address in away[0].nodes(), 60, "they find each other", pause_s=1)
+        accept_loss(away[0], ids)
+        assert [away[0].ask(f"GET {key}") for key in keys] == [b"1"] * len(keys)
 
 
 @pytest.mark.skipif(effort(True, False), reason="takes a minute; make test-long runs it")
