@@ -394,6 +394,10 @@ class World:
 
     def may_lose_power(self, name: str) -> bool:
         """Whether only a minority of each group would be recovering."""
+        if name in self.processes and any(
+            group.is_source for group in self.processes[name].core.groups.values()
+        ):
+            return False  # a failover has made it the only voter, which its log does not show yet
         for store in self.stores.values():
             for group, log in store.logs.items():
                 for voters, _ in quorum_of(log).sets:
