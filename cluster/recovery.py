@@ -185,7 +185,7 @@ class Recovery:
         return len(survey.replies) == len(survey.asked) and self._reporting.deadline() is None
 
     def on_recovered(self, node: NodeId, successor: ClusterMap) -> None:
-        """Asks the sender, at its known address, to confirm that it is in the new cluster."""
+        """Asks the sender at its known address, or a member, to confirm the new cluster."""
         state, current = self._state, self._state.map
         if any(successor.flaws()):
             state.outbox.count_invalid(node, "map", state.now)
@@ -198,6 +198,10 @@ class Recovery:
             return
         self._successor, self._token = successor, new_request_id(state.rng)
         endpoint = state.endpoint_of(node) or successor.members[node].endpoint
+        shared = sorted((successor.members.keys() & current.members.keys()) - {state.own_id})
+        if shared and node not in current.members and not _continues(successor, current):
+            # Only a member of both can confirm a rival recovery. Its address may have changed.
+            endpoint = successor.members[state.rng.choice(shared)].endpoint
         state.outbox.send(endpoint, NodeStateRequest(self._token))
 
     def _finish_reset(self, request_id: int, answer: Answer) -> None:
@@ -288,7 +292,7 @@ class Recovery:
             if other.cluster == current.cluster and not is_known:
                 return (
                     f"ERR {other.node} at {other.endpoint} has joined after this node's map was "
-                    "made. Try again in a moment, or send the command to that node"
+                    "made. Try again in a moment, when this node has fetched its map"
                 )
         shortest_ms = min((each for each in leaderless_ms if each is not None), default=None)
         if shortest_ms is not None and shortest_ms < 1000 * self._state.options.leaderless_s:
@@ -409,6 +413,10 @@ def _describe(
     return "\n".join(lines)
 
 
+def _continues(successor: ClusterMap, current: ClusterMap) -> bool:
+    return any(each.cluster == current.cluster for each in successor.continues)
+
+
 def _is_superseded(
     current: ClusterMap, successor: ClusterMap, own: NodeId, sender: NodeId
 ) -> bool:
@@ -419,9 +427,10 @@ def _is_superseded(
     happens when this node began a recovery and crashed before any member had followed. Both maps
     list those members, so `sender` must be one of them to show which cluster they are in.
     """
+    if _continues(successor, current):
+        # A cluster that has removed members of the recovery went on without it.
+        return own in successor.removed or successor.members.keys().isdisjoint(current.removed)
     continued = {each.cluster for each in successor.continues}
-    if current.cluster in continued:
-        return True
     others = current.members.keys() - {own}
     is_sibling = any(each.cluster in continued for each in current.continues)
     left = others.difference(successor.removed)

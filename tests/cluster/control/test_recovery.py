@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from cluster import requests as r
 from cluster.control_state import ControlState
@@ -289,6 +290,48 @@ def test_no_node_yields_to_an_abandoned_recovery_while_the_other_members_are_dow
     world.world.start(second)
     world.run_until(lambda: first.node != former, 60.0)
     assert back.node == kept and map_of(back).cluster == map_of(second).cluster
+
+
+def test_an_abandoned_recovery_ends_although_the_other_member_has_a_new_address() -> None:
+    world = with_keys(5)
+    nodes = lose(world, world.machines[:3])
+    first, second = world.machines[3:]
+    former = first.node
+    assert former is not None
+    abandon_recovery(world, first, nodes)
+    world.run(40.0)
+    accept(world, second, (*nodes, former))
+    new, moved = world.world.add(world.options), world.world.add(world.options)
+    world.world.crash(moved, "kept")
+    world.must(new, r.Meet((second.port.endpoint,)))
+    world.run_until(world.is_agreed)
+    world.world.crash(second, "kept")
+    moved.disk = second.disk
+    world.world.start(moved)
+    world.run(60.0)
+    first.options = evolve(first.options, seeds=(new.port.endpoint,))
+    world.world.start(first)
+    world.run_until(lambda: first.node != former, 120.0)
+
+
+def test_the_recovery_of_a_removed_node_expels_no_node_that_joined_later() -> None:
+    world = with_keys(3)
+    *kept, removed = world.machines
+    assert removed.node is not None
+    abandon_recovery(world, removed, lose(world, kept))
+    for machine in kept:
+        world.world.start(machine)
+    world.run(40.0)
+    accept(world, kept[0], (removed.node,))
+    new = world.world.add(world.options)
+    world.meet(new)
+    former = new.node
+    world.network.divide({new.port.number, removed.port.number})
+    world.run(40.0)
+    removed.options = evolve(removed.options, seeds=(new.port.endpoint,))
+    world.world.start(removed)
+    world.run(20.0)
+    assert new.node == former
 
 
 def test_nodes_of_an_empty_cluster_can_all_be_reset() -> None:
