@@ -316,8 +316,8 @@ class ControlPlane:
     def _is_trusted(self, node: NodeId, start: int, current: ClusterMap) -> bool:
         """Returns whether to accept this sender's gossip about members of the cluster.
 
-        If most known members are gone, any sender is trusted. Otherwise nodes that were down while
-        these were replaced could not find their cluster again.
+        While half of the members or voters are down, any sender is trusted. Otherwise nodes that
+        were down while these were replaced could not find their cluster again.
         """
         state = self.state
         if node in current.members:

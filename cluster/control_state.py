@@ -148,8 +148,13 @@ class ControlState:
         """
         assert self.map is not None
         live = {member.node for member in self.live_members()}
-        groups = filter(None, (self.map.members, self.log.status.voters))
-        return any(2 * len(live.intersection(nodes)) <= len(nodes) for nodes in groups)
+        members = self.map.members
+        # A former voter keeps the configuration of its time.
+        voters = set(self.log.status.voters).difference(self.map.removed)
+        if not voters:
+            # A map follower forgets the voters when it restarts, so any member may be one.
+            return not live.issuperset(members)
+        return any(2 * len(live.intersection(nodes)) <= len(nodes) for nodes in (members, voters))
 
     def leave_cluster(self, reason: str) -> None:
         """Restarts under a new id, because a removed id is never accepted again."""

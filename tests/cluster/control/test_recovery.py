@@ -184,12 +184,25 @@ def miss_a_join(
     return world, new, nodes
 
 
-@pytest.mark.parametrize(("count", "behind"), [(5, 2), (7, 4)])
+@pytest.mark.parametrize(("count", "behind"), [(5, 2), (7, 4), (11, 6)])
 def test_members_with_an_old_map_follow_one_that_joined_later(count: int, behind: int) -> None:
     world, new, nodes = miss_a_join(count, behind)
     accept(world, world.world.running()[0], nodes)
     world.run_until(world.is_agreed)
     assert len(map_of(new).members) == behind + 1
+
+
+def test_a_former_voter_does_not_count_removed_voters_as_down() -> None:
+    world = formed(5)
+    *gone, asked, former = world.machines
+    assert former.node is not None
+    world.meet(*[world.world.add(world.options) for _ in range(3)])
+    world.must(asked, SetMemberState(former.node, MemberState.DRAINING))
+    world.run(10.0)
+    for machine in gone:
+        accept(world, asked, lose(world, [machine]))
+        world.run(5.0)
+    assert not former.state.is_deserted()
 
 
 def test_a_live_member_that_joined_later_is_not_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
