@@ -127,6 +127,22 @@ REPLICAS_DOWN_OR_FULL: Final = (
 )
 
 
+def growth_refused(reason: str) -> str:
+    """Returns the error for commands that may add data to a disk that is almost full."""
+    return (
+        f"MISCONF Commands that may add data are refused: {reason} (disk-reserve-mb). "
+        "Delete keys or other files, or enlarge the disk. Reads still work."
+    )
+
+
+def deletion_refused(reason: str) -> str:
+    """Returns the error for other writes, while a compaction needs the rest of the disk."""
+    return (
+        f"MISCONF Writes are refused while a compaction frees space: {reason} "
+        "(disk-reserve-mb). Try again later. Reads, FLUSHDB and FLUSHALL still work."
+    )
+
+
 def writes_refused(reason: str) -> str:
     """Returns the error for writes while the log cannot be written."""
     return (

@@ -8,6 +8,7 @@ Reads and writes are synchronous calls from the reactor's task. Slow work is don
     keeper     preallocates log segments, seals memtables, allows writes again after errors
     flusher    turns sealed segments into level-0 tables
     compactor  merges tables
+    space      measures a disk that is nearly full, and has compactions free space
     executor   worker processes that run the jobs of the flusher and the compactor
 
 All files go through `storage.files`, all blocking calls through `run_blocking`, so that the same
@@ -32,6 +33,7 @@ from storage.compaction.executor import InProcessExecutor, WorkerExecutor
 from storage.compaction.flusher import Flusher
 from storage.compaction.installer import Installer
 from storage.compaction.shares import SNAPSHOT_PERCENT, WHOLE_PERCENT
+from storage.disk_space import DiskSpace
 from storage.filenames import LOCK, table_name
 from storage.group_logs import GroupLogs
 from storage.group_state import LiveKeyspaces
@@ -72,6 +74,7 @@ class Engine:
         groups: the partitions that are replicated here, if there are any.
         snapshots: copies of partitions for other nodes.
         backups: the data at one point in time.
+        space: says when writes that add data should be refused.
         on_synced: called in the Trio thread when `synced_offset` has grown.
         on_expired: called with (storage key, version) of expired records that compaction found.
         live_keyspaces: returns the ids of the keyspaces in use, besides those of groups.
@@ -117,7 +120,7 @@ class Engine:
         archive = OsFileSystem(options.wal_archive_dir) if options.wal_archive_dir else None
         clock, sync = unix_ms or _unix_ms, self.sync
         groups = self.groups = Groups(store, self._syncer.request)
-        self._flushed_segments = FlushedSegments(
+        flushed = self._flushed_segments = FlushedSegments(
             options, tables, archive, run_blocking, clock, groups.backlog
         )
         self._flusher = Flusher(
@@ -126,8 +129,10 @@ class Engine:
         )  # fmt: skip
         compactor = self._compactor = Compactor(
             options, tables, executor, installer, clock, sync, live_keyspaces=self._live_keyspaces,
-            on_expired=self._note_expired, on_compacted=self._note_compaction,
+            room_bytes=self._compaction_room_bytes, on_expired=self._note_expired,
+            on_compacted=self._note_compaction,
         )  # fmt: skip
+        self.space = DiskSpace(store, tables, compactor, groups.backlog, flushed, run_blocking)
         self.snapshots = Snapshots(
             store, groups, tables, compactor, installer, run_blocking, self.flush, sync,
             on_waiters=self._share_out,
@@ -135,8 +140,7 @@ class Engine:
         self.backups = BackupSource(store, tables, installer, self.snapshots, self.flush)
         self._durations = Durations()
         self._lock: DirectoryLock | None = None
-        self._recovered_batches = 0
-        self._recovery_seconds = 0.0
+        self._recovered_batches, self._recovery_seconds = 0, 0.0
 
     @property
     def appended_offset(self) -> int:
@@ -152,6 +156,12 @@ class Engine:
     def refusal(self) -> str | None:
         """Why writes are refused, or None."""
         return self.store.refusal
+
+    @property
+    def trouble(self) -> str | None:
+        """Why all writes or those that add data are refused, or None."""
+        shortage = self.space.shortage
+        return self.refusal or (shortage.reason if shortage else None)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Opens the directory and runs until cancelled. Then it syncs the log and closes.
@@ -172,6 +182,7 @@ class Engine:
                 nursery.start_soon(self._flusher.run)
                 nursery.start_soon(self._flushed_segments.run)
                 nursery.start_soon(self._compactor.run)
+                nursery.start_soon(self.space.run)
                 task_status.started()
         finally:
             with trio.CancelScope(shield=True):
@@ -316,9 +327,20 @@ class Engine:
         flush = pressure.flush_percent(self._flusher.waiting(), gentle, self.store.options)
         is_hurried = self._flusher.waiters > 0 or self.refusal is not None
         compaction = pressure.compaction_percent(self._level0_tables(), self.store.options)
+        if self.store.is_tight:
+            is_hurried, compaction = True, WHOLE_PERCENT
         if self.snapshots.waiters:
             compaction = max(compaction, SNAPSHOT_PERCENT)
         self._executor.shares.set(WHOLE_PERCENT if is_hurried else flush, compaction)
+
+    def _compaction_room_bytes(self) -> int | None:
+        """Leaves most of the space beyond the reserve to writes during the compaction."""
+        store = self.store
+        try:
+            free = store.free_bytes() - store.unflushed_bytes()
+        except OSError:
+            return None
+        return (free + min(free, store.options.disk_reserve_mb * MEGABYTE)) // 3
 
     def limit_snapshots(self, bytes_per_s: int) -> None:
         """Limits the write rate of running and future snapshot jobs; 0 means no limit."""
@@ -327,7 +349,7 @@ class Engine:
     def reconfigure(self, options: StorageOptions) -> None:
         """Applies the options that can change at run time, and ignores the others.
 
-        The options that can change are `fsync`, `compaction_throughput_mb` and `data_bytes_max`.
+        These are `fsync`, `compaction_throughput_mb`, `data_bytes_max` and `disk_reserve_mb`.
 
         Raises:
             OptionError: an option is out of bounds; nothing is changed.
@@ -338,6 +360,7 @@ class Engine:
             fsync=options.fsync,
             compaction_throughput_mb=options.compaction_throughput_mb,
             data_bytes_max=options.data_bytes_max,
+            disk_reserve_mb=options.disk_reserve_mb,
         )
         self.store.reconfigure(options)
         self._table_set.cache.resize(options.cache_bytes)
@@ -386,7 +409,7 @@ class Engine:
             cache_misses=cache.misses,
             damaged_tables={name: str(damage.tables[name]) for name in damaged},
             degraded_tables=len(damage.harmless),
-            refusal=self.refusal,
+            refusal=self.trouble,
             delay_s=self.delay_s(),
             recovered_batches=self._recovered_batches,
             recovery_seconds=self._recovery_seconds,
@@ -418,7 +441,7 @@ class Engine:
         self._flushed_segments.wakeup.ring()
         self._durations.add(0, seconds)
         self._share_out()
-        self._compactor.wakeup.ring()
+        self._compactor.note_flush()
 
     def _note_compaction(self, level: int, seconds: float) -> None:
         self._durations.add(level, seconds)

@@ -7,7 +7,9 @@ append, it tests the segment by writing zeros at the position of the failed reco
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -50,6 +52,9 @@ class Keeper:
         store = self._store
         refusal_before = store.refusal
         try:
+            if self._is_room_needed_for_flush():
+                store.note_reserve_error(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
+                return False
             file = await self._run_blocking(store.log.reserve, store.log.spare_name())
         except OSError as error:
             logger.error("the next log segment could not be allocated: %s", error)
@@ -59,6 +64,17 @@ class Keeper:
         if refusal_before is not None and store.refusal is None:
             logger.warning("writes are accepted again")
         return store.log.spare is None
+
+    def _is_room_needed_for_flush(self) -> bool:
+        """Returns whether there is room for a flush or a spare segment, but not for both.
+
+        The flush goes first, because it frees a segment.
+        """
+        store, writer = self._store, self._store.log.writer
+        if not store.seals or writer is None or writer.broken or store.log.sync_failed:
+            return False
+        left = store.files.free_bytes() - store.options.segment_bytes
+        return 0 <= left < store.seals[0].memtable.table_bytes
 
     def _probe(self) -> None:
         writer = self._store.log.writer

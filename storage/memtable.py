@@ -88,6 +88,11 @@ class Memtable:
         #: The read-only layers of each shard that has some, newest first.
         self._full: dict[int, list[KeyOrder]] = {}
 
+    @property
+    def table_bytes(self) -> int:
+        """Estimated size of the table that a flush writes; usually too high."""
+        return min(self.logged_bytes, self.estimated_bytes)
+
     def apply(self, entries: list[tuple[bytes, bytes]]) -> None:
         """Stores records in order."""
         shards = self.shards

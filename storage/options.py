@@ -83,6 +83,9 @@ class StorageOptions:
         expired_reports_max: maximum number of expired keys that one compaction reports.
         data_bytes_max: the caller's limit on its data (`maxmemory`), or 0 if it has no such
             limit. Segments, block cache, backlog and garbage stay in proportion to it.
+        disk_reserve_mb: free space that is kept for deletions and compactions (disk_space.py).
+        disk_users: number of engines that share the disk. Each plans with its part of the free
+            space.
     """
 
     directory: str
@@ -112,6 +115,8 @@ class StorageOptions:
     background_delay_s_max: float = 0.05
     expired_reports_max: int = 1000
     data_bytes_max: int = 0
+    disk_reserve_mb: int = 192
+    disk_users: int = 1
     # Sizes below one megabyte, for tests that need small segments and tables.
     segment_bytes_override: int | None = field(default=None, kw_only=True)
     table_bytes_override: int | None = field(default=None, kw_only=True)
@@ -202,6 +207,8 @@ _BOUNDS: tuple[tuple[str, float, float], ...] = (
     ("cache_size_mb", 0, 1 << 20),
     ("compaction_throughput_mb", 0, 1 << 20),
     ("workers", 0, 64),
+    ("disk_reserve_mb", 0, 1 << 20),
+    ("disk_users", 1, 1 << 16),
     ("background_delay_s_max", 0, 10),
     ("expired_reports_max", 1, 1_000_000),
 )

@@ -113,6 +113,7 @@ class Store:
     Attributes:
         sync_wakeup, flush_wakeup, keeper_wakeup: rung when there is work for that task.
         refusal: why writes are refused now, None if they are not.
+        is_tight: disk space is tight (disk_space.py), so flushes are not delayed.
         seals: sealed memtables that wait for their flush, oldest first.
         group_logs: the logs of the groups that are replicated here.
     """
@@ -128,6 +129,7 @@ class Store:
         self.options = options
         self.files = files
         self.refusal: str | None = None
+        self.is_tight = False
         self.seals: list[Seal] = []
         self.group_logs = GroupLogs()
         self.sync_wakeup = Wakeup()
@@ -144,7 +146,7 @@ class Store:
         self._is_open = False
         self._seal_wanted = False
         self._memtable_bytes_max = options.memtable_bytes_max
-        self._unchecked_bytes_max = min(options.wal_record_bytes_max, _UNCHECKED_BYTES_MAX)
+        self._unchecked_bytes_max = 0
         self._memtable = Memtable()
         self._tables: tuple[Source, ...] = ()
         self._system_records: Mapping[bytes, bytes] = {}
@@ -217,6 +219,14 @@ class Store:
     def memtables(self) -> list[Memtable]:
         """Returns the open and the sealed memtables."""
         return [self._memtable, *[seal.memtable for seal in self.seals]]
+
+    def unflushed_bytes(self) -> int:
+        """Returns an estimate of the tables that the memtables will become."""
+        return sum(memtable.table_bytes for memtable in self.memtables())
+
+    def free_bytes(self) -> int:
+        """Returns this store's part of the free disk space."""
+        return self.files.free_bytes() // self.options.disk_users
 
     def copy_memtables(self, shards: Iterable[int] = range(SHARDS)) -> Memtable:
         """Returns the newest records of these shards in all memtables, only for reading."""
@@ -300,6 +310,8 @@ class Store:
             self._want_seal()
 
     def _check_size(self, length: int) -> None:
+        if self._reserve_error is not None and self.refusal is None:
+            self.assess(length)
         if length > self.options.wal_record_bytes_max:
             limit = self.options.wal_record_bytes_max
             raise WriteRefusedError(f"a batch of {length} bytes exceeds the limit of {limit}")
@@ -477,9 +489,12 @@ class Store:
             return DiskFullError(self._blocked)
         return WriteRefusedError(self._blocked)
 
-    def assess(self) -> None:
+    def assess(self, appending_bytes: int = 0) -> None:
         """Recomputes `refusal`. Call it when an error occurs or is resolved."""
         log = self.log
+        # Without a next segment, each append checks the room that remains.
+        unchecked = min(self.options.wal_record_bytes_max, _UNCHECKED_BYTES_MAX)
+        self._unchecked_bytes_max = unchecked if self._reserve_error is None else 0
         blocked: str | None = None
         if not self._is_open:
             blocked = str(ClosedError())
@@ -491,7 +506,9 @@ class Store:
             blocked = f"there is no log segment to write to ({_text(self._reserve_error)})"
         self._blocked = blocked
         refusal = blocked
-        is_used_up = self._has_overrun or log.room_bytes() < self._reserve_bytes()
+        is_used_up = (
+            self._has_overrun or log.room_bytes() - appending_bytes < self._reserve_bytes()
+        )
         if self._reserve_error is not None and is_used_up:
             refusal = refusal or (
                 f"no room for the next log segment ({_text(self._reserve_error)})"

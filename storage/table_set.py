@@ -225,6 +225,14 @@ class TableSet:
         """Keeps the files of the layout in use until the pin is released."""
         return self._versions.pin()
 
+    @property
+    def has_pins(self) -> bool:
+        return self._versions.statistics().pins > 0
+
+    def referenced_numbers(self) -> frozenset[int]:
+        """Returns the numbers of the tables that are in use or pinned."""
+        return self._versions.referenced_numbers()
+
     def sources(self) -> list[Source]:
         """Returns the sources for reads, newest first."""
         level0, *deeper = self.version.levels

@@ -20,7 +20,9 @@ from meridian_resp.config.parameters import Parameters
 from storage.options import CompactionStrategy, FsyncPolicy, StorageOptions
 
 #: Options of the storage engine that can change at run time.
-CHANGEABLE_STORAGE_OPTIONS = ("appendfsync", "compaction-throughput-mb", "maxmemory")
+CHANGEABLE_STORAGE_OPTIONS = (
+    "appendfsync", "compaction-throughput-mb", "disk-reserve-mb", "maxmemory",
+)  # fmt: skip
 
 #: The `cluster-node-timeout` for which the timeouts of `SwimOptions` are meant.
 _NODE_TIMEOUT_MS = 15000
@@ -63,6 +65,8 @@ def storage_options(settings: Parameters) -> StorageOptions:
         compaction_throughput_mb=settings.compaction_throughput_mb,
         workers=settings.compaction_workers,
         data_bytes_max=settings.share(settings.maxmemory_bytes),
+        disk_reserve_mb=settings.disk_reserve_mb,
+        disk_users=settings.workers or 1,
     )
     options.validate()
     return options

@@ -15,6 +15,7 @@ from meridian_resp.session.session import ReplyMode, Session
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.keyspace import Keyspace
+    from storage.disk_space import Shortage
 
 #: With a lower SLOWLOG threshold in microseconds, every command is timed individually.
 _FINE_THRESHOLD_USEC: Final = 2000
@@ -59,6 +60,8 @@ class Conditions:
         self.is_starting = False
         #: Why writes are refused now, or None.
         self.refusal: str | None = None
+        #: The disk is almost full.
+        self.shortage: Shortage | None = None
         #: Partitions that refuse writes; see `Replicator.find_cramped`.
         self.cramped: dict[int, bool] = {}
         #: Writes are refused because of `min-replicas-to-write`.
@@ -93,6 +96,22 @@ class Conditions:
         """Sets the reason why writes are refused; None accepts them again."""
         self.refusal = reason
         self._derive()
+
+    def set_shortage(self, shortage: Shortage | None) -> None:
+        self.shortage = shortage
+        self._derive()
+
+    def disk_refusal(self, session: Session, spec: CommandSpec) -> str | None:
+        """Returns the error for a write that this node's disk cannot take."""
+        if self.refusal is not None:
+            return errors.writes_refused(self.refusal)
+        if self.shortage is None:
+            return None
+        if needs_memory(session, spec):
+            return errors.growth_refused(self.shortage.reason)
+        if self.shortage.is_acute and spec.name not in ("flushall", "flushdb"):
+            return errors.deletion_refused(self.shortage.reason)
+        return None
 
     def set_cramped(self, partitions: dict[int, bool]) -> None:
         self.cramped = partitions
@@ -219,6 +238,7 @@ class Conditions:
         self.has_role_checks = self.lacks_replicas or self._is_replica
         self.is_plain = not (
             self.refusal is not None
+            or self.shortage is not None
             or self.cramped
             or self.has_role_checks
             or self.is_busy

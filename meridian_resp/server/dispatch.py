@@ -353,9 +353,10 @@ class Dispatcher:
         self, session: Session, spec: CommandSpec, arguments: list[bytes]
     ) -> str | None:
         """Returns the error for a write that this node or its followers have no room for."""
-        router, refusal, cramped = self._router, self._conditions.refusal, self._conditions.cramped
+        router, cramped = self._router, self._conditions.cramped
+        refusal = self._conditions.disk_refusal(session, spec)
         if refusal is not None and not (router and router.is_elsewhere(session, spec, arguments)):
-            return errors.writes_refused(refusal)
+            return refusal
         for one in router.find_served(session, spec, arguments) if cramped and router else ():
             if one is not None and one.number in cramped:
                 return (

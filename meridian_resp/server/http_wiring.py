@@ -168,7 +168,7 @@ def health(node: Node) -> list[str]:
     """Returns the reasons why the node is not healthy, one sentence each; empty if it is
     healthy.
     """
-    refusal, accounting = node.engine.refusal, node.accounting
+    refusal, accounting = node.engine.trouble, node.accounting
     reasons = [] if refusal is None else [f"writes are refused: {refusal}"]
     if accounting.read_failures:
         reasons.append(

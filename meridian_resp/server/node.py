@@ -434,6 +434,9 @@ class Node:
             self.turns.input_bytes,
             self.output.total_bytes,
         )
+        self.engine.space.check()
+        if self.engine.space.shortage != self.conditions.shortage:
+            self.conditions.set_shortage(self.engine.space.shortage)
         if self.engine.refusal != self.conditions.refusal:
             self.conditions.set_refusal(self.engine.refusal)
         if self.serving is not None:

@@ -21,7 +21,7 @@ import trio
 
 from storage.compaction.flush import flush_memtables
 from storage.compaction.job import CompactionJob, FlushJob, JobResult
-from storage.compaction.picker import pick
+from storage.compaction.picker import pick, reclaim
 from storage.compaction.salvage import doubtful, salvage
 from storage.compaction.set_aside import close_gaps, set_aside
 from storage.errors import CorruptionError, StorageError
@@ -52,10 +52,12 @@ class Compactor:
 
     Args:
         live_keyspaces, on_expired: see `Engine`.
+        room_bytes: returns the disk space that a job may use.
         on_compacted: called after each compaction with its output level and duration in seconds.
 
     Attributes:
-        wakeup: ring it after a flush.
+        wakeup: ring it when a compaction may be due.
+        is_reclaiming: set it to free all the disk space that can be freed.
         compactions, failures: counters for statistics.
         is_busy: a compaction is running.
         lock: held while a compaction runs. Other jobs that take or replace tables hold it, too.
@@ -71,6 +73,7 @@ class Compactor:
         sync_log: Callable[[], Awaitable[None]],
         *,
         live_keyspaces: Callable[[], LiveKeyspaces | None],
+        room_bytes: Callable[[], int | None],
         on_expired: Callable[[list[tuple[bytes, int]]], None],
         on_compacted: Callable[[int, float], None],
     ) -> None:
@@ -81,6 +84,7 @@ class Compactor:
         self.compactions = 0
         self.failures = 0
         self.is_busy = False
+        self.is_reclaiming = False
         self.lock = trio.Lock()
         self.options = options
         self._tables = tables
@@ -88,6 +92,19 @@ class Compactor:
         self._installer = installer
         self._unix_ms = unix_ms
         self._sync_log = sync_log
+        self._room_bytes = room_bytes
+        #: Outputs of the merges that began after the last flush.
+        self._clean: set[int] = set()
+
+    @property
+    def is_descending(self) -> bool:
+        """Whether `reclaim` has yet to bring all tables to one level."""
+        levels = self._tables.version.levels
+        return self.is_reclaiming and any(levels[:-1] or levels)
+
+    def note_flush(self) -> None:
+        self._clean = set()
+        self.wakeup.ring()
 
     async def run(self) -> None:
         """Compacts until cancelled. Cancellation abandons the running compaction."""
@@ -111,13 +128,7 @@ class Compactor:
         if self._way_around() is not None:
             await self._installer.install(lambda: self._way_around() or VersionEdit(), _installed)
             return True
-        job = pick(
-            self._tables.version,
-            self.options,
-            self.live_keyspaces(),
-            pointers=self._tables.state.pointers,
-            busy=self._tables.damaged_numbers(),
-        )
+        job = self._pick()
         if job is None:
             return False
         started = time.perf_counter()
@@ -135,6 +146,18 @@ class Compactor:
         self.compactions += 1
         self._on_compacted(job.output_level, time.perf_counter() - started)
         return True
+
+    def _pick(self) -> CompactionJob | None:
+        tables, options = self._tables, self.options
+        version, pointers, busy = tables.version, tables.state.pointers, tables.damaged_numbers()
+        live, room = self.live_keyspaces(), self._room_bytes()
+        job = pick(version, options, live, pointers=pointers, busy=busy, room_bytes=room)
+        # Pinned tables stay on disk, so rewriting them would only take more space.
+        if job or busy or room is None or not self.is_reclaiming or tables.has_pins:
+            return job
+        return reclaim(
+            version, options, live, pointers=pointers, room_bytes=room, clean=self._clean
+        )
 
     async def survey(self, number: int) -> tuple[Loss, int] | None:
         """Returns the unreadable part of a table, and the number of doubtful records (salvage.py).
@@ -200,8 +223,10 @@ class Compactor:
         return next((edit for edit in edits if edit is not None), None)
 
     async def _compact(self, job: CompactionJob) -> None:
+        clean = self._clean
         result = JobResult() if job.is_move else await self.merge(job)
         await self._installer.install(lambda: job.edit(result), _installed)
+        clean |= {table.number for table in result.tables}
         if result.expired:
             self._on_expired([(found.key, found.version) for found in result.expired])
 

@@ -169,7 +169,7 @@ class Flusher:
         """Returns the seconds to wait for more seals to group; 0.0 if a flush should start now."""
         store = self._store
         options = store.options
-        if self.waiters or store.is_in_trouble:
+        if self.waiters or store.is_in_trouble or store.is_tight:
             return 0.0
         sealed_max = options.sealed_memtables_max
         if not seal_groups.may_rest(store.seals, options.segment_bytes, sealed_max):

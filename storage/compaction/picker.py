@@ -24,6 +24,11 @@ reads check more runs, and up to half of the space may be taken by outdated reco
 When nothing else is due, both strategies rewrite the tables that begin and end with records of
 deleted keyspaces. This frees the space after FLUSHALL.
 
+A merge needs room for its outputs. If its inputs are larger than the room, smaller steps replace
+it (`descend`): tables move down one by one, and a table that overlaps too many others is split
+first. The smallest step needs room for two tables. On a nearly full disk, `reclaim` takes these
+steps until all tables are in one level, and then rewrites each table once. That drops all garbage.
+
 Tables in `busy` are damaged or belong to running jobs. No job is started that needs one of them.
 Two jobs never write the same keys of a level, because all overlapping tables of that level are
 inputs.
@@ -49,6 +54,7 @@ from storage.sstable.metadata import TableMetadata
 # in the level below its target. Otherwise merging it there later would be too expensive.
 _GRANDPARENT_TABLES_MAX = 20
 _GARBAGE_SHARE_MAX = 0.25
+_SPLIT_PIECES_MAX = 8
 
 
 @frozen
@@ -66,6 +72,7 @@ def pick(
     *,
     pointers: Mapping[int, bytes] | None = None,
     busy: Collection[int] = (),
+    room_bytes: int | None = None,
 ) -> CompactionJob | None:
     """Returns the most urgent compaction, or None if none is due or possible now.
 
@@ -75,6 +82,7 @@ def pick(
         live_keyspaces: keyspaces whose records are kept; None keeps all.
         pointers: compaction pointer of each level (`ManifestState.pointers`).
         busy: file numbers of tables that must not be used now.
+        room_bytes: disk space for the outputs; None if there is no limit.
 
     `CompactionJob.started` adds the output numbers and the time to the job.
     """
@@ -86,6 +94,37 @@ def pick(
     if job is None and live_keyspaces is not None:
         job = planner.against_dead_keyspaces(live_keyspaces)
     if job is None:
+        return None
+    if room_bytes is not None and not busy and not _fits(job, room_bytes):
+        is_in_place = job.first_level == job.output_level
+        if not is_in_place and len(version.levels) <= options.levels_max:
+            job = planner.descend(job.first_level, pointers or {}, room_bytes)
+    return evolve(job, live_keyspaces=live_keyspaces)
+
+
+def reclaim(
+    version: Version,
+    options: StorageOptions,
+    live_keyspaces: LiveKeyspaces | None,
+    *,
+    pointers: Mapping[int, bytes],
+    room_bytes: int,
+    clean: Collection[int],
+) -> CompactionJob | None:
+    """Returns the next job that may free disk space, or None. No table may be busy.
+
+    Args:
+        clean: numbers of the tables that were merged after the last flush. Any other table may
+            have records of deleted collections or keyspaces, which no tombstone leads to.
+    """
+    planner = _Planner(version, options, frozenset())
+    deepest = max(1, len(version.levels) - 1)
+    if upper := [level for level in range(deepest) if version.level(level)]:
+        job = planner.descend(upper[0], pointers, room_bytes)
+    elif tables := [table for table in version.level(deepest) if table.number not in clean]:
+        oldest = min(tables, key=lambda table: table.number)
+        job = planner.make_job([InputTable(deepest, oldest)], deepest, pointer=None)
+    else:
         return None
     return evolve(job, live_keyspaces=live_keyspaces)
 
@@ -208,8 +247,31 @@ class _Planner:
     def _from_level0(self) -> CompactionJob | None:
         return self._unless_busy(self.merge_level0())
 
-    def merge_level0(self) -> CompactionJob:
-        tables = self._version.level(0)
+    def descend(self, level: int, pointers: Mapping[int, bytes], room_bytes: int) -> CompactionJob:
+        """Returns a job towards emptying a level: one that fits, or else the smallest one."""
+        if level == 0:
+            job = self.merge_level0()
+            overlaps = any(source.level for source in job.inputs)
+            if overlaps and not _fits(job, room_bytes) and self._options.levels_max > 2:
+                return self.descend(1, pointers, room_bytes)
+            for skipped in range(1, len(self._version.level(0))):
+                if not _fits(job, room_bytes):
+                    job = self.merge_level0(skipped)
+            return job
+        found = self._from_level(level, pointers.get(level, b""))
+        assert found is not None, "the level is empty, or has busy tables"
+        upper, *below = found.inputs
+        if len(below) < 2 or _fits(found, room_bytes):
+            return found
+        step = -(-len(below) // _SPLIT_PIECES_MAX)
+        cuts = [source.table.smallest for source in below[step::step]]
+        pieces = tuple(map(KeyRange, [upper.table.smallest, *cuts], [*cuts, upper.table.end]))
+        job = self.make_job([upper], level, pointer=None)
+        return evolve(job, keys=pieces, outputs_max=job.outputs_max + len(pieces))
+
+    def merge_level0(self, skipped: int = 0) -> CompactionJob:
+        """Returns the job that merges level 0 into level 1, except its newest `skipped` tables."""
+        tables = self._version.level(0)[skipped:]
         start, end = _bounds(tables)
         below = self._version.overlapping(1, start, end)
         inputs = [InputTable(0, table) for table in tables]
@@ -293,6 +355,10 @@ class _Planner:
             for table in self._version.overlapping(level, start, end)
             if table.number not in numbers
         )
+
+
+def _fits(job: CompactionJob, room_bytes: int) -> bool:
+    return job.is_move or job.input_bytes <= room_bytes
 
 
 def _bounds(tables: Sequence[TableMetadata]) -> tuple[bytes, bytes]:

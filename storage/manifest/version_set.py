@@ -104,6 +104,9 @@ class VersionSet:
         """Returns whether a version in the set contains the file."""
         return number in self._references
 
+    def referenced_numbers(self) -> frozenset[int]:
+        return frozenset(self._references)
+
     def statistics(self) -> VersionSetStatistics:
         pins = sum(held.pins for held in self._versions)
         return VersionSetStatistics(len(self._versions), pins, len(self._references))

@@ -78,6 +78,8 @@ class Backlog:
     """
 
     def __init__(self, store: Store) -> None:
+        #: Replaces a higher `replication_backlog_mb` while the disk is nearly full.
+        self.yields_to_bytes: int | None = None
         self._store = store
         self._marks: list[Mark] = []
         #: The next mark is added when the log reaches this offset.
@@ -95,7 +97,8 @@ class Backlog:
         held = min(end - min(self._holds, default=end), _HELD_BYTES_MAX)
         if self._holds:
             held += 2 * self._store.options.segment_bytes  # files are larger than their records
-        return max(held, self._store.options.replication_backlog_bytes)
+        kept = self._store.options.replication_backlog_bytes
+        return max(held, kept if self.yields_to_bytes is None else min(kept, self.yields_to_bytes))
 
     @contextmanager
     def hold(self) -> Iterator[None]:

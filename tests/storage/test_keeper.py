@@ -119,3 +119,28 @@ async def test_long_records_use_the_spare_of_a_full_disk_and_then_cause_a_refusa
     await keeper.step()
     assert store.refusal is None
     store.commit(long)
+
+
+async def test_the_spare_leaves_room_for_a_pending_flush() -> None:
+    files = CrashableFileSystem(capacity=3 * 4096 + 1000)
+    store, keeper = make(files)
+    await keeper.step()
+    batch = WriteBatch()
+    batch.put(b"\x01a", encode_string(1, bytes(2500)))
+    store.commit(batch)
+    store.seal()
+    await keeper.step()
+    assert store.log.spare is None and store.refusal is None
+    files.capacity = 4 * 4096
+    await keeper.step()
+    assert store.log.spare is not None
+
+
+async def test_the_refusal_begins_without_a_step_of_the_keeper() -> None:
+    store, keeper = make(CrashableFileSystem(capacity=4096))
+    await keeper.step()
+    batch = WriteBatch()
+    batch.put(b"\x01a", encode_string(1, bytes(100)))
+    while store.refusal is None:
+        store.commit(batch)
+    assert store.log.room_bytes() > 512

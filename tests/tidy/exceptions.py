@@ -25,6 +25,7 @@ SLEEPS: Mapping[str, str] = {
     "compat_tests/applications/test_client_side_caches.py": "polls a cache, with a deadline",
     "tests/meridian_resp/server/test_redis_replicas.py": "waits in virtual time",
     "tests/meridian_resp/server/test_backlog.py": "waits in virtual time",
+    "tests/meridian_resp/server/test_disk_reserve.py": "waits in virtual time",
     "tests/harness/mixed_clients.py": "waits in virtual time",
     "tests/sim/caching_clients.py": "waits in virtual time",
     "tests/sim/collection_client.py": "waits in virtual time",

@@ -191,6 +191,7 @@ NUMBERS = {
     "block-cache-size-mb": "cache_size_mb",
     "compaction-throughput-mb": "compaction_throughput_mb",
     "compaction-workers": "workers",
+    "disk-reserve-mb": "disk_reserve_mb",
 }
 
 

@@ -5,11 +5,22 @@ from __future__ import annotations
 import errno
 from random import Random
 
+import pytest
+from attrs import evolve
+
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.keys import metadata_key, system_key
-from storage.options import StorageOptions
-from storage.records import Record, RecordType, WriteBatch, encode_record, encode_string
+from storage.options import CompactionStrategy, StorageOptions
+from storage.records import (
+    TOMBSTONE,
+    Record,
+    RecordType,
+    WriteBatch,
+    encode_record,
+    encode_string,
+    encode_tombstone,
+)
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 
@@ -113,3 +124,35 @@ async def test_failed_compaction_changes_nothing() -> None:
     statistics = engine.statistics()
     assert (statistics.compaction_failures, statistics.levels[0].tables) == (1, 2)
     assert len(list(engine.store.scan(b"", b"\xff"))) == 2
+
+
+@pytest.mark.parametrize("strategy", CompactionStrategy)
+@pytest.mark.parametrize("seed", range(2))
+async def test_merges_fit_into_the_free_space(strategy: CompactionStrategy, seed: int) -> None:
+    """The smaller steps keep the newest record of each key, also across restarts."""
+    rng, files, table_bytes = Random(seed), CrashableFileSystem(), 1 << 16
+    options = evolve(
+        open_engine(CrashableFileSystem()).store.options,
+        compaction=strategy,
+        segment_bytes_override=table_bytes,
+        table_bytes_override=table_bytes,
+        level1_bytes_override=3 * table_bytes,
+    )
+    model: dict[bytes, bytes] = {}
+    keys = [metadata_key(1, b"%d" % number) for number in range(400)]
+    for version in range(1, 41):
+        engine = Engine(options, files, run_blocking=run_inline, unix_ms=lambda: NOW_MS)
+        engine.open()
+        value, tombstone = encode_string(version, bytes(2000)), encode_tombstone(version)
+        written = {key: rng.choice([value, value, tombstone]) for key in rng.sample(keys, 20)}
+        model |= written
+        await flush(engine, *written.items())
+        for _ in range(rng.randrange(12)):
+            files.capacity = sum(map(files.size, files.names())) + 4 * table_bytes
+            await engine.background_step()
+        assert engine.statistics().compaction_failures == 0
+        live = {key: record for key, record in model.items() if not record[0] & TOMBSTONE}
+        found = engine.store.scan(min(keys), max(keys) + b"\0")
+        assert {key: record for key, record in found if not record[0] & TOMBSTONE} == live
+        files.capacity = None
+        files = files.process_clone()

@@ -1,0 +1,158 @@
+"""Keeps enough of the disk free that deleting keys can free more of it.
+
+A deletion is a write, and only a flush and a compaction turn it into free space. Both write new
+files before they remove old ones. So the server stops the growth of its data early.
+
+* The *room* is the free space after all memtables are flushed. Files that are about to be replaced
+  or removed count as free: unfinished tables, and log segments beyond the usual two.
+* The *reserve* is `disk_reserve_mb`, or one and a half times the data if that is less. It is no
+  file: other programs can take it.
+
+| room | state | effect |
+| --- | --- | --- |
+| below twice the reserve | tight | compactions free all that they can (compaction/picker.py) |
+| below the reserve | short | the server refuses commands that may add data |
+| below half the reserve | | it refuses other writes too, while a compaction runs |
+
+The store itself accepts writes in all these states.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+from attrs import frozen
+
+from storage.errors import WriteRefusedError
+from storage.filenames import FileKind, parse_name
+from storage.options import MEGABYTE
+from storage.wakeup import Wakeup
+
+if TYPE_CHECKING:
+    from storage.blocking import BlockingRunner
+    from storage.compaction.compactor import Compactor
+    from storage.store import Store
+    from storage.table_set import TableSet
+    from storage.wal.archive import FlushedSegments
+    from storage.wal.backlog import Backlog
+
+logger = logging.getLogger(__name__)
+
+#: Data below this fraction of `disk_reserve_mb` gets no reserve. Deleting it would gain little.
+_SMALL_DATA: Final = 1 / 12
+#: A shortage ends when the room exceeds the reserve by this fraction, so that it does not flicker.
+_HYSTERESIS: Final = 1 / 8
+#: Fraction of the reserve that old log segments may take on a disk that is nearly full.
+_BACKLOG: Final = 1 / 8
+_RECLAIM_INTERVAL_S: Final = 0.5
+
+
+@frozen
+class Shortage:
+    """The disk has less room than the reserve.
+
+    Attributes:
+        reason: a text for clients and operators.
+        is_acute: the running compaction needs the room that further deletions would take.
+    """
+
+    reason: str
+    is_acute: bool
+
+
+class DiskSpace:
+    """Watches the free space of one engine. `shortage` is None while there is enough."""
+
+    def __init__(
+        self,
+        store: Store,
+        tables: TableSet,
+        compactor: Compactor,
+        backlog: Backlog,
+        flushed_segments: FlushedSegments,
+        run_blocking: BlockingRunner,
+    ) -> None:
+        self.shortage: Shortage | None = None
+        self._store = store
+        self._tables = tables
+        self._compactor = compactor
+        self._backlog = backlog
+        self._flushed_segments = flushed_segments
+        self._run_blocking = run_blocking
+        self._wakeup = Wakeup()
+        self._is_watching = False
+        self._reclaim_at = 0.0
+
+    def check(self) -> None:
+        """Starts a measurement unless the disk has plenty of space. Call it every 0.1 s."""
+        store = self._store
+        plenty = 2 * (store.options.disk_reserve_mb * MEGABYTE + store.unflushed_bytes())
+        with suppress(OSError):  # the log reports a failing disk
+            if self._is_watching or store.free_bytes() < plenty:
+                self._wakeup.ring()
+
+    async def run(self) -> None:
+        while True:
+            await self._wakeup.wait()
+            with suppress(OSError):  # a file was removed meanwhile, or the disk fails
+                await self._measure()
+
+    async def _measure(self) -> None:
+        store, version = self._store, self._tables.version
+        passing = await self._run_blocking(self._passing_bytes, self._tables.referenced_numbers())
+        if version is not self._tables.version:
+            return
+        unflushed = store.unflushed_bytes()
+        reserve = self._reserve_bytes(unflushed + sum(table.size for table in version.tables()))
+        free = store.free_bytes() - unflushed
+        room = free + passing // store.options.disk_users
+        self._set_shortage(room, reserve)
+        store.is_tight = self._compactor.is_reclaiming = bool(reserve) and room < 2 * reserve
+        self._is_watching = bool(reserve) and free < 2 * reserve
+        self._backlog.yields_to_bytes = int(reserve * _BACKLOG) if self._is_watching else None
+        if self._is_watching and passing and not self._flushed_segments.waiting:
+            self._flushed_segments.wakeup.ring()
+        if trio.current_time() >= self._reclaim_at:
+            self._reclaim_at = trio.current_time() + _RECLAIM_INTERVAL_S
+            if store.is_tight:
+                store.flush_wakeup.ring()
+                self._compactor.wakeup.ring()
+            if reserve and free > 0 and (self.shortage or unflushed > room - reserve):
+                self._seal()
+
+    def _passing_bytes(self, referenced: frozenset[int]) -> int:
+        """Returns the size of the files that count as free (blocking)."""
+        files, tables, segments = self._store.files, 0, 0
+        for name in files.names():
+            kind, number = parse_name(name) or (None, 0)
+            if kind is FileKind.SEGMENT:
+                segments += files.size(name)
+            elif kind is FileKind.TABLE and number not in referenced:
+                tables += files.size(name)
+        return tables + max(0, segments - 2 * self._store.options.segment_bytes)
+
+    def _reserve_bytes(self, data_bytes: int) -> int:
+        most = self._store.options.disk_reserve_mb * MEGABYTE
+        return 0 if data_bytes < most * _SMALL_DATA else min(most, data_bytes * 3 // 2)
+
+    def _set_shortage(self, room: int, reserve: int) -> None:
+        before = self.shortage
+        if reserve and room < reserve * (1 + _HYSTERESIS if before else 1):
+            kept_mb = -(-reserve * self._store.options.disk_users // MEGABYTE)
+            reason = f"the disk is almost full, and {kept_mb} MB are reserved for compactions"
+            self.shortage = Shortage(reason, room < reserve // 2 and self._compactor.is_busy)
+            if before is None:
+                logger.error("%s; commands that may add data are refused", reason)
+        elif before is not None:
+            self.shortage = None
+            logger.warning("the disk has room again; all writes are accepted")
+
+    def _seal(self) -> None:
+        """Starts a flush, which drops overwritten records and passes deletions to compaction."""
+        store = self._store
+        if store.memtables()[0].puts and not (store.seals or self._compactor.is_descending):
+            with suppress(WriteRefusedError):  # the keeper reports it
+                store.seal_nowait()

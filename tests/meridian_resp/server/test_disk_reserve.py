@@ -1,0 +1,158 @@
+"""A server that has filled its disk can be brought back by deleting keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from meridian_resp.config.choices import CompactionStyle
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.simulated_server import LiveClient, SimulatedServer, serving
+
+MEGABYTE = 1 << 20
+CAPACITY = 5 * MEGABYTE
+#: The proportions of the defaults, with a reserve of 1 MB.
+SIZES = {
+    "segment_bytes_override": MEGABYTE // 3,
+    "table_bytes_override": MEGABYTE // 3,
+    "level1_bytes_override": 10 * MEGABYTE // 3,
+    "wal_reserve_bytes": MEGABYTE // 48,
+}
+VALUE = "x" * 8000
+OK = b"+OK\r\n"
+NO_GROWTH = b"-MISCONF Commands that may add data are refused: the disk is almost full"
+
+
+def small_server(
+    files: CrashableFileSystem, **options: Any
+) -> AbstractAsyncContextManager[SimulatedServer]:
+    return serving(files=files, storage=SIZES, disk_reserve_mb=1, **options)
+
+
+async def fill(client: LiveClient, command: Callable[[int], str] = "SET {}".format) -> int:
+    """Writes until that is refused for good; returns the number of accepted commands."""
+    count = refusals = 0
+    while refusals < 5:
+        reply = await client.ask(f"{command(count)} {VALUE}")
+        if reply.startswith(b"-"):
+            assert reply.startswith(NO_GROWTH)
+            refusals += 1
+        else:
+            count, refusals = count + 1, 0
+        await trio.sleep(0.5 if refusals else 0.02)
+    return count
+
+
+@pytest.mark.parametrize("style", CompactionStyle)
+async def test_deleted_keys_make_room(autojump_clock: Clock, style: CompactionStyle) -> None:
+    files = CrashableFileSystem(CAPACITY)
+    async with small_server(files, compaction_style=style) as server:
+        count = await fill(LiveClient(server.io.connect()))
+        assert count * len(VALUE) > 0.6 * CAPACITY
+        before = server.engine.statistics()
+        assert "almost full" in str(before.refusal)
+        await trio.sleep(5)
+        assert server.engine.statistics().compactions == before.compactions
+        files = files.process_clone()
+    async with small_server(files, compaction_style=style) as server:
+        client = LiveClient(server.io.connect())
+        deleted = range(0, count, 4)
+        assert await client.ask(*[f"DEL {key}" for key in deleted]) == b":1\r\n" * len(deleted)
+        await trio.sleep(5)
+        assert await fill(client, "SET new{}".format) > 0.8 * len(deleted)
+        for key in range(count):
+            assert await client.ask(f"STRLEN {key}") == (b":8000\r\n" if key % 4 else b":0\r\n")
+        assert server.engine.statistics().compaction_failures == 0
+
+
+@pytest.mark.parametrize(
+    ("write", "deletion"),
+    [("SET {}", "FLUSHALL"), ("SET {}", "FLUSHDB"), ("RPUSH list", "DEL list")],
+)
+async def test_deletions_without_a_tombstone_for_each_record_make_room(
+    autojump_clock: Clock, write: str, deletion: str
+) -> None:
+    files = CrashableFileSystem(CAPACITY)
+    async with small_server(files) as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SELECT 1", *[f"SET {key} 1" for key in range(300)], "SELECT 0")
+        count = await fill(client, write.format)
+        assert not (await client.ask(deletion)).startswith(b"-")
+        await trio.sleep(5)
+        assert await fill(client, "SET new{}".format) > 0.9 * count
+
+
+async def test_scripts_and_transactions_may_only_delete(autojump_clock: Clock) -> None:
+    async with small_server(CrashableFileSystem(CAPACITY // 3)) as server:
+        client = LiveClient(server.io.connect())
+        await fill(client)
+        assert (await client.ask("EVAL return(redis.call('incr','a')) 0")).startswith(NO_GROWTH)
+        assert b"-EXECABORT" in await client.ask("MULTI", "DEL 0", "INCR a", "EXEC")
+        assert await client.ask("EVAL return(redis.call('del','0')) 0") == b":1\r\n"
+        assert (await client.ask("MULTI", "DEL 1", "EXEC")).endswith(b"*1\r\n:1\r\n")
+        await client.ask("CONFIG SET disk-reserve-mb 0")
+        await trio.sleep(2)
+        assert await client.ask("SET a 1") == OK
+
+
+async def test_overwrites_on_a_small_disk_are_never_refused(autojump_clock: Clock) -> None:
+    async with small_server(CrashableFileSystem(CAPACITY // 2)) as server:
+        client = LiveClient(server.io.connect())
+        for number in range(600):
+            assert await client.ask(f"SET {number % 50} {VALUE}") == OK
+            await trio.sleep(0.02)
+
+
+async def test_little_data_needs_no_reserve(autojump_clock: Clock) -> None:
+    async with small_server(files := CrashableFileSystem(CAPACITY)) as server:
+        client = LiveClient(server.io.connect())
+        await trio.sleep(1)
+        files.capacity = CAPACITY - files.free_bytes()
+        for number in range(5):
+            assert await client.ask(f"SET {number} {VALUE}") == OK
+            await trio.sleep(1)
+
+
+async def test_flushall_makes_room_after_another_program_took_the_reserve(
+    autojump_clock: Clock,
+) -> None:
+    async with small_server(files := CrashableFileSystem(CAPACITY // 2)) as server:
+        client = LiveClient(server.io.connect())
+        await fill(client)
+        files.capacity = CAPACITY // 2 - files.free_bytes() + 4096
+        await trio.sleep(2)
+        assert await client.ask("FLUSHALL") == OK
+        await trio.sleep(5)
+        assert await client.ask("SET a 1") == OK
+
+
+async def test_deletions_leave_the_last_room_to_a_running_compaction(
+    autojump_clock: Clock,
+) -> None:
+    async with small_server(files := CrashableFileSystem(CAPACITY)) as server:
+        client = LiveClient(server.io.connect())
+        await fill(client)
+        files.capacity = CAPACITY - files.free_bytes() + MEGABYTE * 9 // 20
+        await client.ask("CONFIG SET compaction-throughput-mb 1", "DEL 0 1 2 3 4 5 6 7 8 9")
+        replies = []
+        for _ in range(100):
+            await trio.sleep(0.2)
+            replies.append(await client.ask("DEL 0"))
+        assert any(reply.startswith(b"-MISCONF Writes are refused while") for reply in replies)
+        assert replies[-1] == b":0\r\n"
+
+
+async def test_deletions_count_until_the_shortage_has_ended(autojump_clock: Clock) -> None:
+    async with small_server(files := CrashableFileSystem(CAPACITY // 2)) as server:
+        client = LiveClient(server.io.connect())
+        await fill(client)
+        files.capacity = CAPACITY // 2 - files.free_bytes() + MEGABYTE * 17 // 16
+        assert (await client.ask("SET a 1")).startswith(NO_GROWTH)
+        await client.ask(*[f"DEL {key}" for key in range(20)])
+        await trio.sleep(5)
+        assert await client.ask("SET a 1") == OK
