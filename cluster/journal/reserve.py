@@ -1,8 +1,8 @@
 """Disk space that is set aside for the journal.
 
 A node needs its journal to start, to vote and to lead. Without it, a full disk would also end the
-reads. The file `reserve` has no content. It is halved rather than deleted, because other writers
-may take the space that becomes free.
+reads. The file `reserve` has no content. It is halved for a write, and then takes back what the
+write has left, because other programs may take any space that is free.
 """
 
 from __future__ import annotations
@@ -17,12 +17,15 @@ from storage.files import FileSystem
 NAME: Final = "reserve"
 #: Enough to replace a journal that is about to be compacted.
 RESERVE_BYTES: Final = 16 << 20
+#: Space that the reserve leaves free when it grows back, for the file system's own records.
+_SLACK_BYTES: Final = 64 << 10
 
 _Result = TypeVar("_Result")
 
 
 def with_reserve(files: FileSystem, write: Callable[[], _Result]) -> _Result:
     """Calls `write`, and repeats it with space from the reserve while the disk is full; blocks."""
+    size_before = _size(files)
     while True:
         try:
             result = write()
@@ -31,7 +34,7 @@ def with_reserve(files: FileSystem, write: Callable[[], _Result]) -> _Result:
                 raise
         else:
             with suppress(OSError):  # the next write tries again
-                _refill(files)
+                _refill(files, size_before)
             return result
 
 
@@ -47,8 +50,11 @@ def _release(files: FileSystem) -> bool:
     return size > 0
 
 
-def _refill(files: FileSystem) -> None:
-    size = _size(files)
-    if size < RESERVE_BYTES and files.free_bytes() >= 2 * RESERVE_BYTES:
+def _refill(files: FileSystem, size_before: int) -> None:
+    size, free = _size(files), files.free_bytes()
+    wanted = min(size_before, size + free - _SLACK_BYTES)
+    if free >= 2 * RESERVE_BYTES:
+        wanted = RESERVE_BYTES
+    if size < wanted:
         with closing(files.open_append(NAME) if size else files.create(NAME)) as file:
-            file.preallocate(RESERVE_BYTES)
+            file.preallocate(wanted)

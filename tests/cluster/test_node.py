@@ -141,6 +141,10 @@ async def test_a_node_starts_and_saves_on_a_full_disk(tmp_path: Path) -> None:
     async with running(options_for(tmp_path), files) as node:
         fill()
         await node.request(SetConfigEpoch(node.own_id, 7))
+    for _ in range(3):
+        fill()
+        async with running(options_for(tmp_path), files):
+            assert files.size("reserve") > 0.9 * RESERVE_BYTES
     fill()
     async with running(options_for(tmp_path), files) as node:
         assert node.claims().config_epoch == 7
