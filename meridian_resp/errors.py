@@ -122,6 +122,10 @@ REPLICAS_FULL: Final = (
     "MISCONF Too many replicas of this key refuse writes, usually because their disks are full. "
     "Nothing was done. `meridian-ctl status` on these nodes shows the reason. Reads still work."
 )
+REPLICAS_ALMOST_FULL: Final = (
+    "MISCONF Commands that may add data are refused: too many replicas of this key have almost "
+    "full disks (disk-reserve-mb). Delete keys, enlarge the disks or add nodes. Reads still work."
+)
 REPLICAS_DOWN_OR_FULL: Final = (
     "NOQUORUM a replica of this key is down, and another one refuses writes; nothing was done"
 )

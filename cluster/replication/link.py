@@ -20,6 +20,8 @@ class Link:
     peer: str
     is_declining: bool = False
     """The peer declines leadership transfers, because it is stopping or refuses writes."""
+    is_short: bool = False
+    """The peer's disk is almost full."""
     is_refusing: bool = False
     """The peer refuses writes."""
 

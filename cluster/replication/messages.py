@@ -118,6 +118,8 @@ class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """The sender declines leadership transfers, because it is stopping or refuses writes."""
     is_refusing: bool = False
     """The sender refuses writes. Builds before version 9 neither send nor read this field."""
+    is_short: bool = False
+    """The sender's disk is almost full. Builds before version 10 neither send nor read this."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):

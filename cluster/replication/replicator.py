@@ -249,24 +249,32 @@ class Replicator:
             self.state.is_clean = is_clean
             self.state.unsaved |= dict.fromkeys(self.state.groups.values())
 
-    def set_refusing(self, is_refusing: bool) -> None:
-        """Set whether other nodes should lead, because this one refuses its clients' writes."""
+    def set_refusing(self, is_refusing: bool, *, is_short: bool) -> None:
+        """Set whether other nodes should lead, because this one refuses all or some writes."""
         state = self.state
-        is_declining = is_refusing or state.is_resigning
-        if (is_declining, is_refusing) != (state.declining_since is not None, state.is_refusing):
-            state.declining_since = state.now if is_declining else None
-            state.is_refusing = is_refusing
+        before = state.leaderships()
+        state.is_refusing, state.is_short = is_refusing, is_short
+        if not (is_refusing or is_short or state.is_resigning):
+            state.declining_since = None
+        elif state.declining_since is None:
+            state.declining_since = state.now
+        if (message := state.leaderships()) != before:
             for link in state.links.values():
-                link.messages.append(Leaderships(False, [], [], is_declining, is_refusing))
+                link.messages.append(message)
 
-    def find_cramped(self) -> dict[int, bool]:
+    def find_cramped(self, *, for_growth: bool) -> dict[int, bool]:
         """Returns the groups led here whose writes need a follower that refuses writes.
 
         More writes would use up the last room in its log. It could then not even confirm reads.
         The value says whether that follower is needed only because another one is down.
+        With `for_growth`, followers whose disks are almost full count as well.
         """
         state, cramped = self.state, {}
-        refusing = {name for name, link in state.links.items() if link.is_refusing}
+        refusing = {
+            name
+            for name, link in state.links.items()
+            if link.is_refusing or (for_growth and link.is_short)
+        }
         for number, group in state.copies.items() if refusing else ():
             if group.role is Role.LEADER and not refusing.isdisjoint(group.replicas):
                 others = [name for name in group.replicas if name not in refusing]
@@ -277,7 +285,7 @@ class Replicator:
     def resign(self) -> None:
         """Hand over all leaderships in the next ticks, and campaign no more."""
         self.state.is_resigning = True
-        self.set_refusing(self.state.is_refusing)
+        self.set_refusing(self.state.is_refusing, is_short=self.state.is_short)
         self.state.timers_at = self.state.now
 
     @property
@@ -308,8 +316,7 @@ class Replicator:
         state.heard_at[peer] = now
         led = [group for group in state.groups.values() if group.role is Role.LEADER]
         terms = [(group.number, group.term) for group in led]
-        is_declining = state.declining_since is not None
-        link.messages.append(Leaderships(True, terms, [], is_declining, state.is_refusing))
+        link.messages.append(state.leaderships(terms, is_complete=True))
         if state.damaged:
             link.messages.append(Damaged(state.damaged))
         for group in led:

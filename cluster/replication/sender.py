@@ -10,7 +10,7 @@ from cluster.replication.catch_up import send_probes, send_tails
 from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
-from cluster.replication.messages import Leaderships, Message, Replicate
+from cluster.replication.messages import Message, Replicate
 from cluster.replication.remainders import apply_splits, is_map_too_old
 from cluster.replication.remote import encode_shedding
 from cluster.replication.state import NodeState
@@ -258,7 +258,7 @@ def announce_leaderships(state: NodeState) -> None:
     """Sends all peers the leaderships that this node has gained and lost."""
     led = [(group.number, group.term) for group in state.won]
     lost = [(group.number, term) for group, term in state.lost.items()]
-    message = Leaderships(False, led, lost, state.declining_since is not None, state.is_refusing)
+    message = state.leaderships(led, lost)
     for link in state.links.values():
         link.messages.append(message)
     state.won, state.lost = {}, {}

@@ -7,7 +7,7 @@ interface for the server.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 
 import attrs
@@ -22,6 +22,7 @@ from cluster.replication.messages import (
     CLEAN,
     RECOVERING,
     JournalRecord,
+    Leaderships,
     Message,
     RepairMessage,
     TransferMessage,
@@ -112,6 +113,8 @@ class NodeState:
     is_resigning: bool = False
     is_refusing: bool = False
     """This node refuses its clients' writes."""
+    is_short: bool = False
+    """This node refuses writes that may add data, because its disk is almost full."""
 
     # Changes of copies, voters and slots.
     review_at: float = float("inf")
@@ -329,6 +332,17 @@ class NodeState:
             group.learners_in_sync.remove(link)
         link.tails.pop(group.number, None)
         link.probes.pop(group.number, None)
+
+    def leaderships(
+        self,
+        led: Iterable[tuple[int, int]] = (),
+        lost: Iterable[tuple[int, int]] = (),
+        *,
+        is_complete: bool = False,
+    ) -> Leaderships:
+        """Returns the announcement of these (group, term), and of what this node refuses."""
+        refusals = self.declining_since is not None, self.is_refusing, self.is_short
+        return Leaderships(is_complete, list(led), list(lost), *refusals)
 
     def end_hand_over(self, group: Group) -> None:
         """Ends a leadership transfer. This node resumes serving if it is still the leader."""

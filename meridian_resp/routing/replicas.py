@@ -295,8 +295,9 @@ class Replicas:
 
     def decline_if_refusing(self) -> None:
         """Gives up leaderships while the engine refuses writes, even if no append has failed."""
-        self._engine.store.assess()  # the keeper looks at the remaining room only once a second
-        self.core.set_refusing(self._engine.refusal is not None)
+        shortage = self._engine.space.shortage
+        is_refusing = self._engine.refusal is not None or bool(shortage and shortage.is_acute)
+        self.core.set_refusing(is_refusing, is_short=shortage is not None)
 
     def serves(self, partition: MapPartition) -> bool:
         """Returns whether this node serves a partition, and log and map agree on its slots."""

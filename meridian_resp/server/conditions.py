@@ -64,6 +64,8 @@ class Conditions:
         self.shortage: Shortage | None = None
         #: Partitions that refuse writes; see `Replicator.find_cramped`.
         self.cramped: dict[int, bool] = {}
+        #: The same for writes that may add data. It includes all of `cramped`.
+        self.cramped_for_growth: dict[int, bool] = {}
         #: Writes are refused because of `min-replicas-to-write`.
         self.lacks_replicas = False
         #: `role_refusal` may return an error.
@@ -113,9 +115,19 @@ class Conditions:
             return errors.deletion_refused(self.shortage.reason)
         return None
 
-    def set_cramped(self, partitions: dict[int, bool]) -> None:
-        self.cramped = partitions
+    def set_cramped(self, partitions: dict[int, bool], for_growth: dict[int, bool]) -> None:
+        self.cramped, self.cramped_for_growth = partitions, for_growth
         self._derive()
+
+    def replicas_refusal(self, session: Session, spec: CommandSpec, partition: int) -> str | None:
+        """Returns the error for a write that the followers' disks cannot take."""
+        if partition in self.cramped:
+            is_down, full = self.cramped[partition], errors.REPLICAS_FULL
+        elif partition in self.cramped_for_growth and needs_memory(session, spec):
+            is_down, full = self.cramped_for_growth[partition], errors.REPLICAS_ALMOST_FULL
+        else:
+            return None
+        return errors.REPLICAS_DOWN_OR_FULL if is_down else full
 
     def set_out_of_memory(self, is_out: bool) -> None:
         """Sets whether commands that need memory are refused."""
@@ -239,7 +251,7 @@ class Conditions:
         self.is_plain = not (
             self.refusal is not None
             or self.shortage is not None
-            or self.cramped
+            or self.cramped_for_growth
             or self.has_role_checks
             or self.is_busy
             or self.is_starting

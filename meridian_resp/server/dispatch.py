@@ -353,15 +353,13 @@ class Dispatcher:
         self, session: Session, spec: CommandSpec, arguments: list[bytes]
     ) -> str | None:
         """Returns the error for a write that this node or its followers have no room for."""
-        router, cramped = self._router, self._conditions.cramped
+        router, cramped = self._router, self._conditions.cramped_for_growth
         refusal = self._conditions.disk_refusal(session, spec)
         if refusal is not None and not (router and router.is_elsewhere(session, spec, arguments)):
             return refusal
         for one in router.find_served(session, spec, arguments) if cramped and router else ():
-            if one is not None and one.number in cramped:
-                return (
-                    errors.REPLICAS_DOWN_OR_FULL if cramped[one.number] else errors.REPLICAS_FULL
-                )
+            if one and (refusal := self._conditions.replicas_refusal(session, spec, one.number)):
+                return refusal
         return None
 
     def _answer(self, session: Session, arguments: list[bytes]) -> Outcome:

@@ -440,7 +440,8 @@ class Node:
         if self.engine.refusal != self.conditions.refusal:
             self.conditions.set_refusal(self.engine.refusal)
         if self.serving is not None:
-            self.conditions.set_cramped(self.serving.replicas.core.find_cramped())
+            find = self.serving.replicas.core.find_cramped
+            self.conditions.set_cramped(find(for_growth=False), find(for_growth=True))
         if self.conditions.end_pause_if_over(self.io.wall_ms()):
             self._wake_waiting()
         if self.dispatcher.blocked.has_due(self.io.wall_ms()):

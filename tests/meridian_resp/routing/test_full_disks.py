@@ -6,7 +6,8 @@ import pytest
 import trio
 from trio.abc import Clock
 
-from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.meridian_resp.server.test_disk_reserve import CAPACITY, SIZES
 
 A = KEYS[1]
 VALUE = "x" * 40_000
@@ -119,3 +120,34 @@ async def test_a_script_at_one_waits_for_a_new_leader(
         script = f"CONSISTENCY ONE EVAL_RO return(redis.call('get',KEYS[1])) 1 {A}"
         for _ in range(20):
             assert await servers.ask(4, script) == "1"
+
+
+@pytest.mark.parametrize("small", [(1, 2, 3), (2, 3)])
+async def test_deleted_keys_make_room_on_disks_that_the_cluster_has_filled(
+    autojump_clock: Clock, small: tuple[int, ...]
+) -> None:
+    async with joined(storage=SIZES, disk_reserve_mb=1) as servers:
+        for number in small:
+            servers[number].files.capacity = CAPACITY * 3 // 5
+        client, count = servers.connect(1), 0
+        while (reply := await client.ask(f"SET {{{A}}}{count} {VALUE[:20_000]}")) == "OK":
+            count += 1
+            await trio.sleep(0.05)
+        assert reply.startswith("MISCONF Commands that may add data are refused")
+        assert count > 60  # the backlog has given way
+        await trio.sleep(2)
+        for key in range(count // 2):
+            assert await client.ask(f"DEL {{{A}}}{key}") == 1
+        await trio.sleep(5)
+        assert await client.ask(f"APPEND {{{A}}}{count - 1} x") == 20_001
+        await servers.settle()
+
+
+async def test_a_node_whose_disk_is_almost_full_hands_over(autojump_clock: Clock) -> None:
+    async with joined(storage=SIZES, disk_reserve_mb=1) as servers:
+        await servers.ask(1, *[f"SET {{{A}}}{key} {VALUE}" for key in range(4)])
+        files = servers[1].files
+        files.capacity = sum(map(files.size, files.names())) + 200_000
+        await trio.sleep(5)
+        assert servers[1].engine.space.shortage is not None
+        assert await servers.ask(1, f"SET {A} 1") == "OK"
