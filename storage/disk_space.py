@@ -20,6 +20,7 @@ The store itself accepts writes in all these states.
 from __future__ import annotations
 
 import logging
+import math
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -48,6 +49,8 @@ _HYSTERESIS: Final = 1 / 8
 #: Fraction of the reserve that old log segments may take on a disk that is nearly full.
 _BACKLOG: Final = 1 / 8
 _RECLAIM_INTERVAL_S: Final = 0.5
+#: Writes are flushed at once for this long after a shortage, because deletions usually go on.
+_AFTER_SHORTAGE_S: Final = 30.0
 
 
 @frozen
@@ -84,7 +87,7 @@ class DiskSpace:
         self._run_blocking = run_blocking
         self._wakeup = Wakeup()
         self._is_watching = False
-        self._reclaim_at = 0.0
+        self._reclaim_at = self._flushes_until = -math.inf
 
     def check(self) -> None:
         """Starts a measurement unless the disk has plenty of space. Call it every 0.1 s."""
@@ -111,16 +114,20 @@ class DiskSpace:
         room = free + passing // store.options.disk_users
         self._set_shortage(room, reserve)
         store.is_tight = self._compactor.is_reclaiming = bool(reserve) and room < 2 * reserve
-        self._is_watching = bool(reserve) and free < 2 * reserve
+        self._is_watching = bool(reserve) and min(free, room) < 2 * reserve
         self._backlog.yields_to_bytes = int(reserve * _BACKLOG) if self._is_watching else None
-        if self._is_watching and passing and not self._flushed_segments.waiting:
+        if self._is_watching and passing > 0 and not self._flushed_segments.waiting:
             self._flushed_segments.wakeup.ring()
-        if trio.current_time() >= self._reclaim_at:
-            self._reclaim_at = trio.current_time() + _RECLAIM_INTERVAL_S
+        now = trio.current_time()
+        if self.shortage is not None:
+            self._flushes_until = now + _AFTER_SHORTAGE_S
+        if now >= self._reclaim_at:
+            self._reclaim_at = now + _RECLAIM_INTERVAL_S
             if store.is_tight:
                 store.flush_wakeup.ring()
                 self._compactor.wakeup.ring()
-            if reserve and free > 0 and (self.shortage or unflushed > room - reserve):
+            is_due = (store.is_tight and now < self._flushes_until) or unflushed > room - reserve
+            if is_due and reserve and free > 0:
                 self._seal()
 
     def _passing_bytes(self, referenced: frozenset[int]) -> int:
@@ -132,7 +139,9 @@ class DiskSpace:
                 segments += files.size(name)
             elif kind is FileKind.TABLE and number not in referenced:
                 tables += files.size(name)
-        return tables + max(0, segments - 2 * self._store.options.segment_bytes)
+        # This is negative if the next segment is missing. The keeper allocates it if it fits.
+        beyond = segments - 2 * self._store.options.segment_bytes
+        return tables + (beyond if files.free_bytes() + beyond >= 0 else 0)
 
     def _reserve_bytes(self, data_bytes: int) -> int:
         most = self._store.options.disk_reserve_mb * MEGABYTE
@@ -153,6 +162,7 @@ class DiskSpace:
     def _seal(self) -> None:
         """Starts a flush, which drops overwritten records and passes deletions to compaction."""
         store = self._store
-        if store.memtables()[0].puts and not (store.seals or self._compactor.is_descending):
+        has_news = store.memtables()[0].puts or store.group_logs.has_changes
+        if has_news and not (store.seals or self._compactor.is_descending):
             with suppress(WriteRefusedError):  # the keeper reports it
                 store.seal_nowait()

@@ -170,6 +170,11 @@ class GroupLogs:
                 waiting += islice(log.waiting, end - log.applied)
         return encode_payload([encode_committed(positions), *waiting])
 
+    @property
+    def has_changes(self) -> bool:
+        """Whether `take_states` would return something."""
+        return bool(self._changed)
+
     def take_states(self) -> dict[str, bytes]:
         """Returns the group states that changed since the last call, encoded for the manifest."""
         states = {}

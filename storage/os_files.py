@@ -11,6 +11,7 @@ import fcntl
 import logging
 import mmap
 import os
+import sys
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
@@ -194,7 +195,8 @@ class OsFileSystem:
     def free_bytes(self) -> int:
         """Returns the free space for an unprivileged process."""
         status = os.statvfs(self.directory)
-        return status.f_bavail * status.f_frsize
+        # Some file systems, such as ramfs, report no size at all.
+        return status.f_bavail * status.f_frsize if status.f_blocks else sys.maxsize
 
     def lock(self, name: str) -> OsDirectoryLock:
         """Locks the directory for this process.

@@ -144,3 +144,7 @@ def test_an_error_of_close_is_logged_and_not_raised(
         patch.setattr(os, "close", close_and_fail)
         file.close()
     assert "closing a has failed" in caplog.text
+
+
+def test_a_file_system_without_a_size_is_not_full() -> None:
+    assert OsFileSystem("/proc").free_bytes() > 1 << 40

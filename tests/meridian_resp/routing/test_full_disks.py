@@ -122,9 +122,11 @@ async def test_a_script_at_one_waits_for_a_new_leader(
             assert await servers.ask(4, script) == "1"
 
 
-@pytest.mark.parametrize("small", [(1, 2, 3), (2, 3)])
+@pytest.mark.parametrize(
+    ("small", "flushes"), [((1, 2, 3), False), ((2, 3), False), ((1, 2, 3), True)]
+)
 async def test_deleted_keys_make_room_on_disks_that_the_cluster_has_filled(
-    autojump_clock: Clock, small: tuple[int, ...]
+    autojump_clock: Clock, small: tuple[int, ...], flushes: bool
 ) -> None:
     async with joined(storage=SIZES, disk_reserve_mb=1) as servers:
         for number in small:
@@ -136,10 +138,12 @@ async def test_deleted_keys_make_room_on_disks_that_the_cluster_has_filled(
         assert reply.startswith("MISCONF Commands that may add data are refused")
         assert count > 60  # the backlog has given way
         await trio.sleep(2)
-        for key in range(count // 2):
+        if flushes:
+            assert await client.ask("FLUSHALL") == "OK"
+        for key in range(0 if flushes else count // 2):
             assert await client.ask(f"DEL {{{A}}}{key}") == 1
         await trio.sleep(5)
-        assert await client.ask(f"APPEND {{{A}}}{count - 1} x") == 20_001
+        assert await client.ask(f"APPEND {{{A}}}{count - 1} x") == (1 if flushes else 20_001)
         await servers.settle()
 
 

@@ -108,6 +108,12 @@ async def test_overwrites_on_a_small_disk_are_never_refused(autojump_clock: Cloc
             await trio.sleep(0.02)
 
 
+async def test_the_room_of_the_next_segment_does_not_count_as_free(autojump_clock: Clock) -> None:
+    async with small_server(files := CrashableFileSystem(MEGABYTE * 7 // 6)) as server:
+        count = await fill(LiveClient(server.io.connect()))
+        assert files.free_bytes() > count * len(VALUE)
+
+
 async def test_little_data_needs_no_reserve(autojump_clock: Clock) -> None:
     async with small_server(files := CrashableFileSystem(CAPACITY)) as server:
         client = LiveClient(server.io.connect())
@@ -147,7 +153,7 @@ async def test_deletions_leave_the_last_room_to_a_running_compaction(
         assert replies[-1] == b":0\r\n"
 
 
-async def test_deletions_count_until_the_shortage_has_ended(autojump_clock: Clock) -> None:
+async def test_deletions_are_compacted_during_and_after_a_shortage(autojump_clock: Clock) -> None:
     async with small_server(files := CrashableFileSystem(CAPACITY // 2)) as server:
         client = LiveClient(server.io.connect())
         await fill(client)
@@ -156,3 +162,7 @@ async def test_deletions_count_until_the_shortage_has_ended(autojump_clock: Cloc
         await client.ask(*[f"DEL {key}" for key in range(20)])
         await trio.sleep(5)
         assert await client.ask("SET a 1") == OK
+        free = files.free_bytes()
+        await client.ask(*[f"DEL {key}" for key in range(20, 40)])
+        await trio.sleep(5)
+        assert files.free_bytes() > free + 10 * len(VALUE)
