@@ -357,7 +357,7 @@ STORAGE_ROWS: Final[tuple[MetricRow[StorageStatistics], ...]] = (
     _Storage(
         "meridian_writes_refused",
         _GAUGE,
-        "1 while writes are refused (disk full, I/O error), else 0.",
+        "1 while writes are refused (disk full or almost full, I/O error), else 0.",
         lambda storage: storage.refusal is not None,
     ),
     _Storage(
