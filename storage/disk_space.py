@@ -15,6 +15,10 @@ files before they remove old ones. So the server stops the growth of its data ea
 | below half the reserve | | it refuses other writes too, while a compaction runs |
 
 The store itself accepts writes in all these states.
+
+A single deletion can make the compactions rewrite all tables, so a trickle of deletions would wear
+out a disk that stays short. The rewrites therefore pause when they have written much and freed
+little (`Compactor.wasted_bytes`). They go on slowly, or at once after a sign of a large deletion.
 """
 
 from __future__ import annotations
@@ -27,9 +31,12 @@ from typing import TYPE_CHECKING, Final
 import trio
 from attrs import frozen
 
+from storage.compaction.compactor import WORTH
 from storage.errors import WriteRefusedError
 from storage.filenames import FileKind, parse_name
+from storage.keys import owner_of
 from storage.options import MEGABYTE
+from storage.records import is_tombstone
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
@@ -51,6 +58,10 @@ _BACKLOG: Final = 1 / 8
 _RECLAIM_INTERVAL_S: Final = 0.5
 #: Writes are flushed at once for this long after a shortage, because deletions usually go on.
 _AFTER_SHORTAGE_S: Final = 30.0
+#: Rewrites pause when they have wasted this multiple of the data. It allows one complete round.
+_WASTE_MAX: Final = 4
+#: After that, they may waste the size of the reserve in this time: 55 GB a day by default.
+_WASTE_S: Final = 300.0
 
 
 @frozen
@@ -88,6 +99,7 @@ class DiskSpace:
         self._wakeup = Wakeup()
         self._is_watching = False
         self._reclaim_at = self._flushes_until = -math.inf
+        self._sealed_keyspaces: set[int] = set()
 
     def check(self) -> None:
         """Starts a measurement unless the disk has plenty of space. Call it every 0.1 s."""
@@ -96,6 +108,10 @@ class DiskSpace:
         with suppress(OSError):  # the log reports a failing disk
             if self._is_watching or store.free_bytes() < plenty:
                 self._wakeup.ring()
+
+    def resume_rewrites(self) -> None:
+        """Ends a pause of the rewrites, because there may be much to free."""
+        self._compactor.wasted_bytes = 0
 
     async def run(self) -> None:
         while True:
@@ -109,26 +125,49 @@ class DiskSpace:
         if version is not self._tables.version:
             return
         unflushed = store.unflushed_bytes()
-        reserve = self._reserve_bytes(unflushed + sum(table.size for table in version.tables()))
+        data = unflushed + sum(table.size for table in version.tables())
+        reserve = self._reserve_bytes(data)
         free = store.free_bytes() - unflushed
         room = free + passing // store.options.disk_users
         self._set_shortage(room, reserve)
-        store.is_tight = self._compactor.is_reclaiming = bool(reserve) and room < 2 * reserve
+        store.is_tight = bool(reserve) and room < 2 * reserve
         self._is_watching = bool(reserve) and min(free, room) < 2 * reserve
         self._backlog.yields_to_bytes = int(reserve * _BACKLOG) if self._is_watching else None
         if self._is_watching and passing > 0 and not self._flushed_segments.waiting:
             self._flushed_segments.wakeup.ring()
         now = trio.current_time()
-        if self.shortage is not None:
+        is_next_round = now >= self._reclaim_at
+        if self.shortage is None:
+            self.resume_rewrites()
+        else:
             self._flushes_until = now + _AFTER_SHORTAGE_S
-        if now >= self._reclaim_at:
+            if is_next_round:
+                self._forgive_waste(reserve)
+        is_paused = self._compactor.wasted_bytes > _WASTE_MAX * data
+        self._compactor.is_reclaiming = store.is_tight and not is_paused
+        if is_next_round:
             self._reclaim_at = now + _RECLAIM_INTERVAL_S
             if store.is_tight:
                 store.flush_wakeup.ring()
                 self._compactor.wakeup.ring()
             is_due = (store.is_tight and now < self._flushes_until) or unflushed > room - reserve
-            if is_due and reserve and free > 0:
+            if is_due and reserve and free > 0 and not is_paused:
                 self._seal()
+
+    def _forgive_waste(self, reserve: int) -> None:
+        left = self._compactor.wasted_bytes - int(reserve * _RECLAIM_INTERVAL_S / _WASTE_S)
+        self._compactor.wasted_bytes = 0 if self._is_much_deleted() else max(0, left)
+
+    def _is_much_deleted(self) -> bool:
+        """Looks for an emptied database, many changed records, or a deleted large collection."""
+        memtable, tables = self._store.memtables()[0], list(self._tables.version.tables())
+        # A table that begins with an element continues the collection of the table before it.
+        owners = filter(None, [owner_of(table.smallest) for table in tables])
+        return (
+            not self._sealed_keyspaces.issuperset(self._compactor.live_keyspaces() or ())
+            or WORTH * memtable.count() > sum(table.entries for table in tables)
+            or any(map(is_tombstone, filter(None, map(memtable.get, owners))))
+        )
 
     def _passing_bytes(self, referenced: frozenset[int]) -> int:
         """Returns the size of the files that count as free (blocking)."""
@@ -161,8 +200,10 @@ class DiskSpace:
 
     def _seal(self) -> None:
         """Starts a flush, which drops overwritten records and passes deletions to compaction."""
-        store = self._store
-        has_news = store.memtables()[0].puts or store.group_logs.has_changes
-        if has_news and not (store.seals or self._compactor.is_descending):
+        store, compactor = self._store, self._compactor
+        if store.seals or not (store.memtables()[0].puts or store.group_logs.has_changes):
+            return
+        if not compactor.is_descending:
             with suppress(WriteRefusedError):  # the keeper reports it
-                store.seal_nowait()
+                if store.seal_nowait():
+                    self._sealed_keyspaces = set(compactor.live_keyspaces() or ())

@@ -284,6 +284,7 @@ class Engine:
             WriteRefusedError: the memtable cannot be sealed now.
         """
         target = self.store.log.appended_offset
+        self.space.resume_rewrites()
         self._flusher.waiters += 1
         self.store.flush_wakeup.ring()
         self._share_out()

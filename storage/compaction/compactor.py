@@ -45,6 +45,8 @@ logger = logging.getLogger(__name__)
 
 RETRY_FIRST_S = 1.0
 RETRY_MAX_S = 60.0
+#: Freeing one byte of a nearly full disk is worth writing this many.
+WORTH = 32
 
 
 class Compactor:
@@ -58,6 +60,7 @@ class Compactor:
     Attributes:
         wakeup: ring it when a compaction may be due.
         is_reclaiming: set it to free all the disk space that can be freed.
+        wasted_bytes: written while `is_reclaiming`, less the `WORTH` of what that has freed.
         compactions, failures: counters for statistics.
         is_busy: a compaction is running.
         lock: held while a compaction runs. Other jobs that take or replace tables hold it, too.
@@ -85,6 +88,7 @@ class Compactor:
         self.failures = 0
         self.is_busy = False
         self.is_reclaiming = False
+        self.wasted_bytes = 0
         self.lock = trio.Lock()
         self.options = options
         self._tables = tables
@@ -227,6 +231,9 @@ class Compactor:
         result = JobResult() if job.is_move else await self.merge(job)
         await self._installer.install(lambda: job.edit(result), _installed)
         clean |= {table.number for table in result.tables}
+        if self.is_reclaiming and not job.is_move:
+            freed = max(0, job.input_bytes - result.bytes_written)
+            self.wasted_bytes = max(0, self.wasted_bytes + result.bytes_written - WORTH * freed)
         if result.expired:
             self._on_expired([(found.key, found.version) for found in result.expired])
 

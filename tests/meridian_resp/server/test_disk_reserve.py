@@ -166,3 +166,37 @@ async def test_deletions_are_compacted_during_and_after_a_shortage(autojump_cloc
         await client.ask(*[f"DEL {key}" for key in range(20, 40)])
         await trio.sleep(5)
         assert files.free_bytes() > free + 10 * len(VALUE)
+
+
+@pytest.mark.parametrize(
+    "deletion",
+    [
+        ["DEL " + " ".join(map(str, range(30)))],
+        ["DEL list"],
+        ["SELECT 1", "FLUSHDB"],
+        ["DEL large", "SAVE"],
+    ],
+    ids=["keys", "collection", "database", "save"],
+)
+async def test_rewrites_that_free_nothing_pause_until_more_is_deleted(
+    autojump_clock: Clock, deletion: list[str]
+) -> None:
+    async with small_server(files := CrashableFileSystem()) as server:
+        client = LiveClient(server.io.connect())
+        for key in range(50):
+            await client.ask(f"SET {key} {VALUE}", f"RPUSH list {VALUE}")
+            await client.ask(*[f"SET small{key}:{part} 1" for part in range(12)])
+        await client.ask(f"SET large {VALUE * 30}", "SELECT 1", f"SET a {VALUE * 30}", "SELECT 0")
+        await client.ask("SAVE")
+        await trio.sleep(5)
+        files.capacity = sum(map(files.size, files.names())) + MEGABYTE * 15 // 16
+        for key in range(20):
+            if key == 10:
+                before = server.engine.statistics().compactions
+            assert await client.ask(f"DEL small{key}:0") == b":1\r\n"
+            await trio.sleep(1)
+        assert server.engine.statistics().compactions <= before + 2
+        assert (await client.ask("SET a 1")).startswith(NO_GROWTH)
+        await client.ask(*deletion)
+        await trio.sleep(5)
+        assert await client.ask("SET a 1") == OK
