@@ -203,7 +203,8 @@ class DiskSpace:
         store, compactor = self._store, self._compactor
         if store.seals or not (store.memtables()[0].puts or store.group_logs.has_changes):
             return
-        if not compactor.is_descending:
+        # A compaction that has no room may fit with the new deletions.
+        if not compactor.is_descending or (compactor.has_failed and self._is_much_deleted()):
             with suppress(WriteRefusedError):  # the keeper reports it
                 if store.seal_nowait():
                     self._sealed_keyspaces = set(compactor.live_keyspaces() or ())

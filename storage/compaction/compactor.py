@@ -63,6 +63,7 @@ class Compactor:
         wasted_bytes: written while `is_reclaiming`, less the `WORTH` of what that has freed.
         compactions, failures: counters for statistics.
         is_busy: a compaction is running.
+        has_failed: the last compaction has failed.
         lock: held while a compaction runs. Other jobs that take or replace tables hold it, too.
     """
 
@@ -86,7 +87,7 @@ class Compactor:
         self._on_compacted = on_compacted
         self.compactions = 0
         self.failures = 0
-        self.is_busy = False
+        self.is_busy = self.has_failed = False
         self.is_reclaiming = False
         self.wasted_bytes = 0
         self.lock = trio.Lock()
@@ -143,11 +144,13 @@ class Compactor:
             if isinstance(error, CorruptionError) and error.name in job.names:
                 return True
             self.failures += 1
+            self.has_failed = True
             logger.error("a compaction into level %d failed: %s", job.output_level, error)
             return True
         finally:
             self.is_busy = False
         self.compactions += 1
+        self.has_failed = False
         self._on_compacted(job.output_level, time.perf_counter() - started)
         return True
 

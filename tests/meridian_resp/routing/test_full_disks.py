@@ -155,3 +155,21 @@ async def test_a_node_whose_disk_is_almost_full_hands_over(autojump_clock: Clock
         await trio.sleep(5)
         assert servers[1].engine.space.shortage is not None
         assert await servers.ask(1, f"SET {A} 1") == "OK"
+
+
+async def test_flushall_makes_room_while_no_compaction_fits(autojump_clock: Clock) -> None:
+    async with joined(storage=SIZES, disk_reserve_mb=1) as servers:
+        client = servers.connect(1)
+        for key in range(30):
+            assert await client.ask(f"SET {{{A}}}{key} {VALUE}") == "OK"
+            await trio.sleep(0.1)
+        for _ in range(20):  # another program takes what the backlog gives up
+            for number in (1, 2, 3):
+                files = servers[number].files
+                files.capacity = sum(map(files.size, files.names())) + 250_000
+            await trio.sleep(0.1)
+        await trio.sleep(5)
+        assert all(servers[number].engine.statistics().compaction_failures for number in (1, 2, 3))
+        assert await client.ask("FLUSHALL") == "OK"
+        await trio.sleep(20)
+        assert await client.ask(f"SET {A} 1") == "OK"

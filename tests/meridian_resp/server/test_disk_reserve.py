@@ -200,3 +200,20 @@ async def test_rewrites_that_free_nothing_pause_until_more_is_deleted(
         await client.ask(*deletion)
         await trio.sleep(5)
         assert await client.ask("SET a 1") == OK
+
+
+async def test_deletions_make_room_while_no_compaction_fits(autojump_clock: Clock) -> None:
+    async with small_server(files := CrashableFileSystem()) as server:
+        client = LiveClient(server.io.connect())
+        for key in range(180):
+            await client.ask(f"SET {key} {VALUE}")
+        await client.ask("SAVE")
+        await trio.sleep(5)
+        files.capacity = sum(map(files.size, files.names())) + MEGABYTE // 4
+        await trio.sleep(1)
+        await client.ask("DEL 0")
+        await trio.sleep(3)
+        assert server.engine.statistics().compaction_failures
+        await client.ask(*[f"DEL {key}" for key in range(180)])
+        await trio.sleep(20)
+        assert await client.ask("SET a 1") == OK
