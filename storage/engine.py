@@ -335,13 +335,16 @@ class Engine:
         self._executor.shares.set(WHOLE_PERCENT if is_hurried else flush, compaction)
 
     def _compaction_room_bytes(self) -> int | None:
-        """Leaves most of the space beyond the reserve to writes during the compaction."""
-        store = self.store
+        """Returns the space for a compaction, without that for the flushes during it."""
+        store, options = self.store, self.store.options
         try:
             free = store.free_bytes() - store.unflushed_bytes()
         except OSError:
             return None
-        return (free + min(free, store.options.disk_reserve_mb * MEGABYTE)) // 3
+        reserve = options.disk_reserve_mb * MEGABYTE
+        # Back-pressure limits these flushes. On a small disk, they get most of the space instead.
+        flushes = options.level0_tables_stop * options.segment_bytes
+        return max(free - reserve - flushes, (free + min(free, reserve)) // 3)
 
     def limit_snapshots(self, bytes_per_s: int) -> None:
         """Limits the write rate of running and future snapshot jobs; 0 means no limit."""

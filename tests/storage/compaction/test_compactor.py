@@ -156,3 +156,15 @@ async def test_merges_fit_into_the_free_space(strategy: CompactionStrategy, seed
         assert {key: record for key, record in found if not record[0] & TOMBSTONE} == live
         files.capacity = None
         files = files.process_clone()
+
+
+async def test_a_large_merge_that_fits_is_not_divided() -> None:
+    files = CrashableFileSystem()
+    options = evolve(open_engine(CrashableFileSystem()).store.options, disk_reserve_mb=0)
+    engine = Engine(options, files, run_blocking=run_inline, unix_ms=lambda: NOW_MS)
+    engine.open()
+    for version in range(1, 5):
+        files.capacity = 1 << 20 if version == 4 else None
+        keys = [metadata_key(1, b"%d" % number) for number in range(10 if version > 2 else 300)]
+        await flush(engine, *[(key, encode_string(version, bytes(1000))) for key in keys])
+    assert [level.tables for level in engine.statistics().levels] == [0, 1]
