@@ -180,6 +180,8 @@ class DiskSpace:
                 tables += files.size(name)
         # This is negative if the next segment is missing. The keeper allocates it if it fits.
         beyond = segments - 2 * self._store.options.segment_bytes
+        if self._flushed_segments.waiting:  # they stay until the archive works again
+            beyond = min(0, beyond)
         return tables + (beyond if files.free_bytes() + beyond >= 0 else 0)
 
     def _reserve_bytes(self, data_bytes: int) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -200,6 +201,19 @@ async def test_rewrites_that_free_nothing_pause_until_more_is_deleted(
         await client.ask(*deletion)
         await trio.sleep(5)
         assert await client.ask("SET a 1") == OK
+
+
+async def test_segments_that_wait_for_the_archive_do_not_count_as_free(
+    autojump_clock: Clock, tmp_path: Path
+) -> None:
+    archive = tmp_path / "archive"
+    files = CrashableFileSystem(CAPACITY)
+    async with small_server(files, wal_archive_dir=str(archive)) as server:
+        archive.rmdir()
+        client = LiveClient(server.io.connect())
+        await fill(client)
+        assert server.engine.statistics().archive_waiting
+        assert await client.ask("DEL 0") == b":1\r\n"
 
 
 async def test_deletions_make_room_while_no_compaction_fits(autojump_clock: Clock) -> None:
