@@ -56,6 +56,8 @@ _HYSTERESIS: Final = 1 / 8
 #: Fraction of the reserve that old log segments may take on a disk that is nearly full.
 _BACKLOG: Final = 1 / 8
 _RECLAIM_INTERVAL_S: Final = 0.5
+#: More than a server writes in a second.
+_BYTES_PER_S_MAX: Final = 1 << 30
 #: Writes are flushed at once for this long after a shortage, because deletions usually go on.
 _AFTER_SHORTAGE_S: Final = 30.0
 #: Rewrites pause when they have wasted this multiple of the data. It allows one complete round.
@@ -102,22 +104,24 @@ class DiskSpace:
         self._sealed_keyspaces: set[int] = set()
 
     def check(self) -> None:
-        """Starts a measurement unless the disk has plenty of space. Call it every 0.1 s."""
-        store = self._store
-        plenty = 2 * (store.options.disk_reserve_mb * MEGABYTE + store.unflushed_bytes())
-        with suppress(OSError):  # the log reports a failing disk
-            if self._is_watching or store.free_bytes() < plenty:
-                self._wakeup.ring()
+        """Starts a measurement. Call it every 0.1 s."""
+        self._wakeup.ring()
 
     def resume_rewrites(self) -> None:
         """Ends a pause of the rewrites, because there may be much to free."""
         self._compactor.wasted_bytes = 0
 
     async def run(self) -> None:
+        store = self._store
         while True:
             await self._wakeup.wait()
             with suppress(OSError):  # a file was removed meanwhile, or the disk fails
-                await self._measure()
+                free = await self._run_blocking(store.free_bytes)  # with NFS, this asks the server
+                plenty = 2 * (store.options.disk_reserve_mb * MEGABYTE + store.unflushed_bytes())
+                if self._is_watching or free < plenty:
+                    await self._measure()
+                elif free > plenty + _BYTES_PER_S_MAX:
+                    await trio.sleep(1)
 
     async def _measure(self) -> None:
         store, version = self._store, self._tables.version
