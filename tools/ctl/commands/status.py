@@ -138,7 +138,9 @@ def troubles_of(persistence: Mapping[str, str]) -> list[str]:
     troubles = []
     if persistence.get("loading", "0") != "0":
         troubles.append("the server is still loading its data")
-    if persistence.get("aof_last_write_status", "ok") != "ok":
+    if refusal := persistence.get("meridian_writes_refused"):
+        troubles.append(f"writes are refused: {refusal}")
+    elif persistence.get("aof_last_write_status", "ok") != "ok":
         troubles.append("the server cannot write to its log")
     failures = persistence.get("meridian_read_failures", "0")
     if failures != "0":

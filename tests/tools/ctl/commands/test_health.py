@@ -40,6 +40,10 @@ def test_healthy_server_gives_code_zero(capsys: pytest.CaptureFixture[str]) -> N
         (b"loading:1\r\n", "the server is still loading its data"),
         (b"aof_last_write_status:err\r\n", "the server cannot write to its log"),
         (
+            b"aof_last_write_status:err\r\nmeridian_writes_refused:the disk is almost full\r\n",
+            "writes are refused: the disk is almost full",
+        ),
+        (
             b"meridian_read_failures:7\r\nmeridian_last_read_failure:table is damaged\r\n",
             "7 commands have failed because data could not be read: table is damaged",
         ),
