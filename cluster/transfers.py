@@ -37,7 +37,7 @@ from cluster.replication.messages import (
 from cluster.replication.state import NodeState
 from storage.codec import checksum
 from storage.engine import Engine
-from storage.errors import CorruptionError, StorageError
+from storage.errors import CorruptionError, GroupChangedError, StorageError
 from storage.snapshots import PartitionSnapshot
 from storage.sstable.metadata import decode_metadata, encode_metadata
 from storage.wakeup import Wakeup
@@ -240,6 +240,8 @@ class Transfers:
                     async with self._remote_senders if is_remote else self._senders:
                         index = copies.snapshot_index_min(self._state, peer, group)
                         await self._serve(transfer, await self._snapshots.make(group.log, index))
+            except GroupChangedError as error:
+                logger.info("The transfer to %s starts again: %s", peer, error)
             except (StorageError, OSError) as error:
                 logger.error("Partition %d cannot be sent to %s: %s", number, peer, error)
                 self._has_transfer_failed = True
@@ -451,6 +453,8 @@ class Transfers:
         leadership = group.term, group.first
         try:
             correction = await self._snapshots.count_error(group.log)
+        except GroupChangedError as error:
+            logger.info("The keys are counted again: %s", error)
         except (StorageError, OSError) as error:
             logger.error("The keys of partition %d cannot be counted: %s", group.number, error)
             await trio.sleep(_AFTER_ERROR_S)

@@ -18,7 +18,7 @@ import trio
 from attrs import frozen
 
 from storage.compaction.job import InputTable
-from storage.errors import WriteRefusedError
+from storage.errors import GroupChangedError, WriteRefusedError
 from storage.group_state import Slots, key_ranges
 from storage.iterators import Chunk, merge_chunks
 from storage.keys import DRAFT_MARKER, PREFIX_BYTES, SLOT_COUNT, TERMINATOR, element_prefix
@@ -215,7 +215,7 @@ class BackupSource:
                 stack.push_async_callback(self._installer.unpin, copy.pin)
                 state, recent, inputs = copy.state, copy.recent, _all_tables(copy.pin)
             else:
-                raise WriteRefusedError(f"partition {log.group} has changed during the flush")
+                raise GroupChangedError(log.group)
             yield PinnedTables(self._runs(inputs), recent, state.slots, state.counts.keyspace, {})
 
     def _has_many_recent(self, log: GroupLog) -> bool:

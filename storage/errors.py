@@ -6,7 +6,8 @@ StorageError
 ├─ DirectoryLockedError   another process has the data directory open
 ├─ ClosedError            the engine is not open
 ├─ WriteRefusedError      writes cannot be made durable at present; reads continue
-│  └─ DiskFullError       the operator must free disk space
+│  ├─ DiskFullError       the operator must free disk space
+│  └─ GroupChangedError   a split or move has interrupted the work; the caller tries again
 ├─ UncertainWriteError    a failed append could not be undone, so the next start may find it
 ├─ RollForwardError       log segments cannot bring a copy of a directory to the wanted time
 │  └─ LogGapError         no file has a part of the log
@@ -94,6 +95,11 @@ class WriteRefusedError(StorageError):
 
 class DiskFullError(WriteRefusedError):
     pass
+
+
+class GroupChangedError(WriteRefusedError):
+    def __init__(self, group: int) -> None:
+        super().__init__(f"partition {group} has changed during the flush")
 
 
 class UncertainWriteError(StorageError):

@@ -21,7 +21,7 @@ from storage.compaction.job import CompactionJob, InputTable, JobResult
 from storage.compaction.merge import KeyRanges
 from storage.compaction.picker import clear
 from storage.entry_format import EntryKind, KeyCounts, decode_effects
-from storage.errors import CorruptionError, StorageError, WriteRefusedError
+from storage.errors import CorruptionError, GroupChangedError, StorageError, WriteRefusedError
 from storage.filenames import table_name
 from storage.files import FileSystem
 from storage.group_log import GroupLog
@@ -165,7 +165,7 @@ class Snapshots:
         try:
             state = find(manifest.values.get(name))
             if state is None:
-                raise WriteRefusedError(f"partition {log.group} has changed during the flush")
+                raise GroupChangedError(log.group)
             yield Checkpoint(state, _inputs(pin.version, state.slots))
         finally:
             await self._installer.unpin(pin)

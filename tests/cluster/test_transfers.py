@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from random import Random
@@ -318,3 +319,35 @@ async def test_the_snapshot_of_one_part_of_a_split_waits_for_the_other(
         held.clear()
         await pair.run_until(lambda: b.transfers.installed == 5 and b.records() == a.records())
         assert b.transfers.received_bytes - before < 2 * waiting, "nothing is sent twice"
+
+
+@pytest.mark.parametrize("work", ["make", "count_error"])
+async def test_work_that_a_split_interrupts_is_repeated_without_an_alarm(
+    autojump_clock: MockClock,
+    work: str,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    flush, is_flushing, is_split = Engine.flush, trio.Event(), trio.Event()
+
+    async def slow_flush(engine: Engine) -> None:
+        await flush(engine)
+        if engine.groups.logs and not is_flushing.is_set():
+            is_flushing.set()
+            await is_split.wait()
+
+    monkeypatch.setattr(Engine, "flush", slow_flush)
+    caplog.set_level(logging.INFO)
+    async with running() as pair:
+        groups = pair.a.core.groups
+        if work == "count_error":
+            pair.want("A")
+        await pair.run_until(is_flushing.is_set)
+        slots = groups[1].log.slots
+        pair.maps.split(1)
+        await pair.run_until(lambda: groups[1].log.slots != slots)
+        is_split.set()
+        await pair.run_to_end("AB" if work == "make" else "A")
+        await pair.run_until(lambda: not any(group.log.is_estimate for group in groups.values()))
+    assert "partition 1 has changed during the flush" in caplog.text
+    assert max(record.levelno for record in caplog.records) < logging.WARNING
