@@ -92,6 +92,32 @@ async def test_blocked_clients_keep_their_deadlines_across_a_split(
         await follow(servers, maps)
 
 
+async def test_restarts_never_turn_a_timeout_into_none_or_none_into_a_timeout(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    key, maps = key_in(range(100)), Maps.starting_with(servers.map)
+
+    async def time_out(number: int, seconds: float) -> None:
+        client, started = servers.connect(number), trio.current_time()
+        client.send(f"BLMPOP {seconds} 1 {key} LEFT")
+        assert await client.read() is None
+        assert seconds - 0.01 < trio.current_time() - started < seconds + 0.6, (number, seconds)
+
+    patient = [servers.connect(number) for number in (1, 4)]
+    for client in patient:
+        client.send(f"BLPOP {key} 0")
+    with trio.fail_after(20):
+        async with trio.open_nursery() as nursery:
+            for number, seconds in product((1, 4), (1, 1.001, 5.001, 11)):
+                nursery.start_soon(time_out, number, seconds)
+            await trio.sleep(1)
+            for _ in range(3):
+                maps.split(1)
+                await follow(servers, maps)
+    assert await servers.ask(2, f"RPUSH {key} job job") == 2
+    assert [await client.replies(1) for client in patient] == [[[key, "job"]]] * 2
+
+
 async def test_a_blocked_client_is_disconnected_when_the_leader_dies(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
