@@ -272,6 +272,10 @@ class ClusterNode:
         """Whether this node was removed or reset, and has not been invited since."""
         return self._plane.state.is_detached
 
+    @property
+    def has_left(self) -> bool:
+        return self._plane.state.bootstrap.durable.is_detached
+
     def slot_view(self) -> SlotView | None:
         current = self.map()
         if current is None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
+from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.protocol.replies import Reply, array, bulk, bulks, integer
+from meridian_resp.session.cluster_port import is_outside
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.session.replies import PushedMessage
@@ -28,6 +30,10 @@ MESSAGE: Final = Argument("message")
 PATTERN: Final = Argument("pattern", "pattern", optional=True)
 EACH: Final = "O(N) where N is the number of channels."
 PATTERNS_TOO: Final = "O(N+M) where N is the number of subscribers and M the number of patterns."
+_OUTSIDE: Final = (
+    "CLUSTERDOWN This node is not a member of a cluster, so it exchanges no messages with other "
+    "nodes. Connect to a member"
+)
 
 HELP: Final = (
     ("CHANNELS [<pattern>]", "Channels that have subscribers (default: all of them)."),
@@ -74,6 +80,7 @@ def ssubscribe(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _subscribe(context: Context, topics: Topics, arguments: list[bytes]) -> Reply:
+    _check_membership(context)
     session = context.session
     confirmations = [topics.add(session, topic) for topic in arguments[1:]]
     context.server.change_state(session)
@@ -141,12 +148,19 @@ def spublish(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def _publish(context: Context, arguments: list[bytes], *, is_for_shard: bool) -> Reply:
+    _check_membership(context)
     server, (_, channel, message) = context.server, arguments
     awaits_commit = server.is_in_transaction or bool(context.session.needs)
     count = server.pubsub.publish(
         channel, message, is_for_shard=is_for_shard, awaits_commit=awaits_commit
     )
     return integer(count)
+
+
+def _check_membership(context: Context) -> None:
+    port = context.server.cluster
+    if port is not None and is_outside(port, context.settings.seeds):
+        raise CommandError(_OUTSIDE)
 
 
 @command(

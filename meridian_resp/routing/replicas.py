@@ -27,6 +27,7 @@ from cluster.transfers import Transfers
 from meridian_resp.config.component_options import replication_options
 from meridian_resp.errors import CommandError, append_failed
 from meridian_resp.protocol.replies import error
+from meridian_resp.session.cluster_port import is_outside
 from storage.entry_format import KeyCounts
 from storage.errors import StorageError
 from storage.options import MEGABYTE
@@ -337,8 +338,7 @@ class Replicas:
         if self.map is not None:
             return False
         port, settings = self._port, self._settings
-        sees_cluster = any(view.cluster and view.node != port.own_id for view in port.members())
-        if (settings.seeds or sees_cluster or port.is_detached) and not settings.cluster_redirects:
+        if is_outside(port, settings.seeds) and not settings.cluster_redirects:
             return True
         return port.is_starting or count_stored_keys(self._engine, self._keyspace) > 0
 

@@ -30,6 +30,7 @@ from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.routing.routing import Routing
 from meridian_resp.server.replication_health import ReplicationHealth
+from meridian_resp.session.cluster_port import is_outside
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -381,6 +382,9 @@ class ClusterServing:
             for connection in list(connections.by_node.values()):
                 connections.drop(connection, "this node has left its cluster", now)
             self.replicas.change_map(None)
+        if cluster_map is None and (before or is_outside(self._port, self._settings.seeds)):
+            for session in self._pubsub.find_subscribers():  # they would get no more messages
+                self._output.close_after_output(session, "this node has left its cluster")
         connections.own.node = self._port.own_id
         self.replicas.change_map(cluster_map)
         self.gathering.note_failovers(self._sessions)

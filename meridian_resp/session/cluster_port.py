@@ -53,8 +53,8 @@ class ClusterPort(Protocol):
         """True after a restart until the cluster confirms the node. `map` is None meanwhile."""
 
     @property
-    def is_detached(self) -> bool:
-        """Whether this node was removed or reset, and has not been invited since."""
+    def has_left(self) -> bool:
+        """Whether this node was removed or reset, and has not joined a cluster since."""
 
     def slot_view(self) -> SlotView | None:
         """Returns the newest map by slot. There is one object per epoch."""
@@ -170,3 +170,14 @@ class SlotMarks:
             else:
                 for slot in slots:
                     marks.pop(slot, None)
+
+
+def is_outside(port: ClusterPort, seeds: Sequence[str]) -> bool:
+    """Returns whether a node has left a cluster or has yet to join one.
+
+    Its clients expect a cluster, so the node must not answer as if it were alone.
+    """
+    if port.map() is not None or port.is_starting:
+        return False
+    sees_cluster = any(view.cluster and view.node != port.own_id for view in port.members())
+    return bool(seeds) or sees_cluster or port.has_left

@@ -231,6 +231,11 @@ class PubSub:
             self._close_flooded()
         return count
 
+    def find_subscribers(self) -> set[Session]:
+        """Returns the clients that have any subscription."""
+        kinds = self.channels, self.patterns, self.shard_channels
+        return {one for topics in kinds for some in topics.subscribers.values() for one in some}
+
     def forget(self, session: Session) -> None:
         """Removes all subscriptions of a client without a message."""
         for topics in (self.channels, self.patterns, self.shard_channels):

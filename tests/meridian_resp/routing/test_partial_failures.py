@@ -74,7 +74,7 @@ async def test_a_removed_node_does_not_end_a_scan_or_confirm_flushall(
     client = servers.connect(4)
     await client.pipeline(*[f"SET {key} v" for key in KEYS.values()])
     cursor, _ = await client.ask("SCAN 0 COUNT 1")
-    servers[4].cluster.is_detached = True
+    servers[4].cluster.has_left = True
     servers[4].cluster.set_map(None)
     for command in (f"SCAN {cursor}", "KEYS *", "RANDOMKEY", "FLUSHALL"):
         assert str(await client.ask(command)).startswith("CLUSTERDOWN"), command
