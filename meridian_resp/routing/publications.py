@@ -1,4 +1,4 @@
-"""Sends published messages to the subscribers on all nodes, in the order of publication.
+"""Sends this node's published messages to the subscribers on all nodes, in order.
 
 A notification, or a message of a transaction or script, may reveal changes. It waits until the
 changes of its tick are committed, and is dropped if they may be lost.
