@@ -28,6 +28,8 @@ class Keeper:
     def __init__(self, store: Store, run_blocking: BlockingRunner) -> None:
         self._store = store
         self._run_blocking = run_blocking
+        #: Why the last allocation has failed. Each refused append causes another attempt.
+        self._logged_error = ""
 
     async def run(self) -> None:
         while True:
@@ -57,9 +59,12 @@ class Keeper:
                 return False
             file = await self._run_blocking(store.log.reserve, store.log.spare_name())
         except OSError as error:
-            logger.error("the next log segment could not be allocated: %s", error)
+            if str(error) != self._logged_error:
+                self._logged_error = str(error)
+                logger.error("the next log segment could not be allocated: %s", error)
             store.note_reserve_error(error)
             return False
+        self._logged_error = ""
         store.note_spare(file)
         if refusal_before is not None and store.refusal is None:
             logger.warning("writes are accepted again")

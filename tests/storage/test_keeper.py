@@ -49,6 +49,22 @@ async def test_refusal_lasts_as_long_as_its_cause() -> None:
     assert store.refusal is None
 
 
+async def test_repeated_failures_to_allocate_are_logged_once(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Each append that a full follower refuses wakes the keeper."""
+    files = CrashableFileSystem(capacity=4096)
+    store, keeper = make(files)
+    for outages in (1, 2):
+        for _ in range(5):
+            await keeper.step()
+        assert caplog.text.count("could not be allocated") == outages
+        files.capacity = (outages + 1) * 4096
+        await keeper.step()
+        store.append(b"record")
+        store.seal()
+
+
 async def test_wanted_seals_happen_without_a_commit() -> None:
     store, keeper = make(CrashableFileSystem())
     await keeper.step()
