@@ -437,8 +437,6 @@ class Node:
         self.engine.space.check()
         if self.engine.space.shortage != self.conditions.shortage:
             self.conditions.set_shortage(self.engine.space.shortage)
-        if self.engine.refusal != self.conditions.refusal:
-            self.conditions.set_refusal(self.engine.refusal)
         if self.serving is not None:
             find = self.serving.replicas.core.find_cramped
             self.conditions.set_cramped(find(for_growth=False), find(for_growth=True))

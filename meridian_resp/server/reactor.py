@@ -181,10 +181,12 @@ class Reactor:
         length_s = self._settings.tick_time_max_us / 1e6
         deadline = started + length_s
         self._context.begin_tick(self._io.wall_ms())
-        self._keyspace.state.may_log = self._engine.refusal is None
-        if self._conditions.refusal is not None:
-            # The health checks report the end of a refusal at once, so do not wait for a beat.
-            self._conditions.set_refusal(self._engine.refusal)
+        refusal = self._engine.refusal
+        # Both must change together. Without `may_log`, a write would change an expired value
+        # instead of replacing it, and be lost with it.
+        self._keyspace.state.may_log = refusal is None
+        if refusal != self._conditions.refusal:
+            self._conditions.set_refusal(refusal)
         turns.pressure_s = self._engine.delay_s()
         if self._cluster is not None:
             events = self._cluster.begin_tick(events)

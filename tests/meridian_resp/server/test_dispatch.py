@@ -223,7 +223,6 @@ def test_refused_writes() -> None:
     server, client = server_and_client()
     server.ask(client, "SET a 1", "MULTI", "SET a 2")
     server.node.engine.store.refusal = "No space left on device"
-    server.node.conditions.set_refusal(server.node.engine.refusal)
     reply = server.ask(client, "EXEC")
     assert reply.startswith(b"-EXECABORT") and b"MISCONF" in reply
     other = server.connect()
@@ -232,6 +231,18 @@ def test_refused_writes() -> None:
     assert b"$1\r\n1\r\n" in reply and reply.endswith(PONG)
     server.node.engine.store.refusal = None
     assert server.ask(client, "SET a 4", "GET a") == b"+OK\r\n$1\r\n4\r\n"
+
+
+@pytest.mark.parametrize("write", ["RPUSH a", "SADD a", "HSET a field", "ZADD a 1"])
+def test_no_write_goes_to_an_expired_value_when_a_refusal_begins(write: str) -> None:
+    """The log still takes appends, but the expired value is no longer deleted first."""
+    server, client = server_and_client()
+    server.ask(client, f"{write} old", "PEXPIRE a 10")
+    server.pass_s(1)
+    server.node.engine.store.refusal = "no room for the next log segment"
+    assert server.ask(client, f"{write} new").startswith(b"-MISCONF")
+    server.node.engine.store.refusal = None
+    assert server.ask(client, f"{write} new", "TTL a") == b":1\r\n:-1\r\n"
 
 
 # --- transactions ---
