@@ -363,6 +363,7 @@ class _Run:
             _signal(self._nodes[name], signal.SIGKILL)
         for name in victims:
             self._nodes[name] = self._stack.enter_context(started_again(self._nodes[name]))
+        self._wait(lambda: all(_has_map(self._nodes[name]) for name in victims))
         for server in self._nodes.values():
             _call(server, "CONFIG", "SET", _THROTTLE, usual)
         self._wait(lambda: all(p["leader"] for p in self._partitions()))
@@ -446,6 +447,15 @@ def _ask(server: Server, question: str) -> dict[str, Any]:
 
 def _status(server: Server) -> dict[str, Any]:
     return _ask(server, "CLUSTER-STATUS")
+
+
+def _has_map(server: Server) -> bool:
+    """A restarted node accepts clients before the other members have confirmed it."""
+    try:
+        _ask(server, "MAP")
+    except ErrorReply:
+        return False
+    return True
 
 
 def _redis_cli(server: Server, action: str, *options: str) -> None:
