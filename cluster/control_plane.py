@@ -316,8 +316,8 @@ class ControlPlane:
     def _is_trusted(self, node: NodeId, start: int, current: ClusterMap) -> bool:
         """Returns whether to accept this sender's gossip about members of the cluster.
 
-        While half of the members or voters are down, any sender is trusted. Otherwise nodes that
-        were down while these were replaced could not find their cluster again.
+        While `is_deserted()` holds, any sender is trusted. Otherwise a node that was down while
+        the members were replaced could not find its cluster again.
         """
         state = self.state
         if node in current.members:

@@ -144,7 +144,8 @@ class ControlState:
     def is_deserted(self) -> bool:
         """Whether half of the members, or of the voters, are down.
 
-        They may have been replaced by nodes that this one never knew.
+        They may have been replaced by nodes that this one never knew. If this node knows no
+        voters, one member that is down is enough.
         """
         assert self.map is not None
         live = {member.node for member in self.live_members()}

@@ -47,7 +47,7 @@ class StorageParameters(SearchParameters):
         "disk-reserve-mb", 192, 0, 1 << 20, Section.STORAGE,
         "Free disk space that is kept for deleting keys and for the compactions that follow. With"
         " less, commands that may add data are refused. It should be three times table-size-mb."
-        " Small data needs a smaller reserve, and gets one; 0 means none.",
+        " The reserve is at most 1.5 times the size of the data; 0 turns it off.",
         unit="MB", change=Change.HOOK,
     )
     compaction_workers: int = integer(

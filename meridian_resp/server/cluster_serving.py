@@ -384,7 +384,7 @@ class ClusterServing:
             self.replicas.change_map(None)
         if cluster_map is None and (before or is_outside(self._port, self._settings.seeds)):
             for session in self._pubsub.find_subscribers():  # they would get no more messages
-                self._output.close_after_output(session, "this node has left its cluster")
+                self._output.close_after_output(session, "this node is not a member of a cluster")
         connections.own.node = self._port.own_id
         self.replicas.change_map(cluster_map)
         self.gathering.note_failovers(self._sessions)

@@ -60,7 +60,7 @@ class Compactor:
     Attributes:
         wakeup: ring it when a compaction may be due.
         is_reclaiming: set it to free all the disk space that can be freed.
-        wasted_bytes: written while `is_reclaiming`, less the `WORTH` of what that has freed.
+        wasted_bytes: bytes written while `is_reclaiming`, minus `WORTH` times the bytes freed.
         compactions, failures: counters for statistics.
         is_busy: a compaction is running.
         has_failed: the last compaction has failed.
