@@ -62,7 +62,7 @@ async def started(pool, directory):
 
 
 def is_alive(pid):
-    """Whether a process exists that is not a zombie."""
+    """Whether a process exists. A zombie exists until it is reaped."""
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -280,6 +280,7 @@ from storage.compaction.pool import WorkerPool
 
 async def main():
     pool = WorkerPool(1)
+    pool.shares.set_throughput(1)  # the job must still run when this process is killed
     async with trio.open_nursery() as nursery:
         await nursery.start(pool.run)
         job = decode_job(bytes.fromhex(sys.argv[1]))
