@@ -82,6 +82,7 @@ class Result(msgspec.Struct, tag=True):
         settings: the new ones, from the first worker after a change.
         slots: those whose keys the reply counts; None if it counts no keys.
         slots_wanted: how many slots all workers must lead; 0 if the cluster has other nodes.
+        is_estimate: the keys of some of these slots were not counted since a split.
     """
 
     call: int
@@ -89,12 +90,14 @@ class Result(msgspec.Struct, tag=True):
     settings: bytes = b""
     slots: str | None = None
     slots_wanted: int = 0
+    is_estimate: bool = False
 
 
 class Results(msgspec.Struct, tag=True):
     """The replies to `Run` by worker, and the workers that are down or did not answer in time.
 
     `is_miscounted`: the replies count the keys of some slot twice or not at all.
+    `is_estimate`: the count of some reply is an estimate.
     """
 
     call: int
@@ -102,6 +105,7 @@ class Results(msgspec.Struct, tag=True):
     down: list[int] = []
     late: list[int] = []
     is_miscounted: bool = False
+    is_estimate: bool = False
 
 
 Message = Start | Stop | Report | Run | Result | Results

@@ -393,7 +393,8 @@ class MainProcess:
         late = [number for number, call in calls.items() if not call.done.is_set()]
         down = set(self._numbers).difference(replies, late, self._retired)
         answered = [call.result for call in calls.values() if call.result]
-        return Results(0, replies, sorted(down), late, is_miscounted(answered))
+        is_estimate = any(result.is_estimate for result in answered)
+        return Results(0, replies, sorted(down), late, is_miscounted(answered), is_estimate)
 
 
 async def _poll(condition: Callable[[], bool]) -> None:

@@ -77,8 +77,8 @@ class Rule:
             text = one[1:-2].decode("utf-8", "replace")
             raise CommandError(text if is_unanimous else f"UNKNOWN {worker_name(number)}: {text}")
         if self.join is _information:
-            is_exact = not (results.is_miscounted or results.down or results.late)
-            return _information(replies, is_exact=is_exact)
+            doubts = results.is_miscounted, results.is_estimate, results.down, results.late
+            return _information(replies, is_exact=not any(doubts))
         if results.is_miscounted:
             raise CommandError("TRYAGAIN Some keys are moving between workers, or have no leader")
         return self.join(replies)

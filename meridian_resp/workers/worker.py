@@ -311,8 +311,10 @@ class Worker:
         if (current := replicas.map) and len(current.members) <= self._node.settings.workers:
             machines = {member.machine for member in current.members.values()}
             wanted = SLOT_COUNT - len(current.unassigned_slots()) if len(machines) == 1 else 0
-        slots = SlotSet.union(partition.slots for partition in replicas.served.values())
-        return Result(run.call, reply, slots=str(slots), slots_wanted=wanted)
+        served = replicas.served.values()
+        slots = str(SlotSet.union(partition.slots for partition in served))
+        is_estimate = any(partition.group.log.is_estimate for partition in served)
+        return Result(run.call, reply, slots=slots, slots_wanted=wanted, is_estimate=is_estimate)
 
     async def _answer(
         self, run: Run, outcomes: trio.MemoryReceiveChannel[Result | Slices | Later]

@@ -415,14 +415,20 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
         server.check_keys()
         with server.client() as client:
 
+            def is_counted() -> bool:
+                information = client.info()
+                is_exact = bool(information["meridian_keyspace_exact"])
+                assert not is_exact or information["db0"]["keys"] == len(KEYS)
+                return is_exact
+
             def has_share() -> bool:
                 for _ in range(20):
                     with suppress(redis.exceptions.TryAgainError):
                         assert client.dbsize() == len(KEYS)
-                    if (information := client.info())["meridian_keyspace_exact"]:
-                        assert information["db0"]["keys"] == len(KEYS)
+                    is_counted()
                 return server.own_keys(2) > 100
 
+            wait_until(is_counted, 90, "the keys of the single server are counted")
             wait_until(has_share, 90, "the new worker has its share")
         with server.wire() as wire:
             wire.send("SHUTDOWN")

@@ -22,6 +22,8 @@ INFO = "# Server\r\nrun_id:a\r\n\r\n# Keyspace\r\ndb0:keys=%d\r\n"
 class CountingWorker:
     """Has one key per slot. It leads other slots at each call, and then keeps the last ones."""
 
+    is_estimate = False
+
     def __init__(self, number: int, slots: Iterable[range], wanted: int) -> None:
         self.number, self.channel = number, self
         self._slots, self._wanted = list(slots), wanted
@@ -29,8 +31,8 @@ class CountingWorker:
     def ask(self, run: Run) -> _Call:
         slots = self._slots.pop(0) if self._slots[1:] else self._slots[0]
         reply = bulk(INFO.encode() % len(slots)) if run.name == "info" else integer(len(slots))
-        result = Result(run.call, reply, b"", " ".join(map(str, slots)), self._wanted)
-        call = _Call(run, result=result)
+        led = " ".join(map(str, slots))
+        call = _Call(run, result=Result(run.call, reply, b"", led, self._wanted, self.is_estimate))
         call.done.set()
         return call
 
@@ -38,9 +40,10 @@ class CountingWorker:
         self.results = results
 
 
-async def ask(name: str, wanted: int, *slots: list[range]) -> bytes:
+async def ask(name: str, wanted: int, *slots: list[range], is_estimate: bool = False) -> bytes:
     main, rule = MainProcess(load(["--workers", "2"]), []), RULES[name]
     workers: Any = {n: CountingWorker(n, one, wanted) for n, one in enumerate(slots, 1)}
+    workers[2].is_estimate = is_estimate
     main._running = workers
     await main._run_on_all(workers[1], Run(1, name, [], 1, rule.timeout_s, is_change=False))
     return encode(rule.reply(workers[1].results), 2)
@@ -72,3 +75,9 @@ async def test_each_slot_must_be_counted_once(first: range, second: range) -> No
     with pytest.raises(CommandError, match="TRYAGAIN"):
         await ask("dbsize", 20, [first], [second])
     assert b"meridian_keyspace_exact:0" in await ask("info", 20, [first], [second])
+
+
+async def test_an_estimate_is_given_but_not_called_exact() -> None:
+    halves = [range(10)], [range(10, 20)]
+    assert await ask("dbsize", 20, *halves, is_estimate=True) == integer(20)
+    assert b"meridian_keyspace_exact:0" in await ask("info", 20, *halves, is_estimate=True)
