@@ -91,8 +91,16 @@ class ServerProcess:
         raise AssertionError("it ended: " + "".join(self.log))
 
     def wait_end(self) -> int:
-        """Reads the log until the process ends; returns the exit code."""
-        rest, _ = self.process.communicate(timeout=PATIENCE_S)
+        """Reads the log until the process ends; returns the exit code. A timeout kills it."""
+        try:
+            rest, _ = self.process.communicate(timeout=PATIENCE_S)
+        except subprocess.TimeoutExpired:
+            # Left running, it would fail whichever test runs when its object is collected.
+            self.process.kill()
+            self.process.wait()
+            if self.process.stdout is not None:
+                self.process.stdout.close()
+            raise
         self.log.append(rest)
         return self.process.returncode
 
