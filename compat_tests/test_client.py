@@ -271,11 +271,11 @@ def test_pause_of_writes(both2: Both) -> None:
 def test_pause_of_everything(both2: Both) -> None:
     """Reads wait too, until the timeout."""
     other = both2.another()
-    both2.do("CLIENT", "PAUSE", "250", "ALL")
-    for client in (other.redis, other.meridian):
-        client.send("GET", "key")
-    other.silence()
-    other.reply()
+    for pausing, reading in ((both2.redis, other.redis), (both2.meridian, other.meridian)):
+        started = time.monotonic()
+        assert pausing.value("CLIENT", "PAUSE", "250", "ALL") == b"OK"
+        assert reading.value("GET", "key") is None
+        assert time.monotonic() - started > 0.24
 
 
 def test_pause_ends_by_itself(both2: Both) -> None:
@@ -295,9 +295,7 @@ def test_connection_limit_is_an_error(both2: Both) -> None:
         for server in (both2.pair.redis, both2.pair.meridian):
             clients = [RawClient(server.address) for _ in range(8)]
             opened += clients
-            for client in clients:
-                if client.has_input(0.1):
-                    answers.append(client.read_to_end())
+            answers.append(clients[-1].read_to_end())
     finally:
         both2.do("CONFIG", "SET", "maxclients", "10000")
         for client in opened:

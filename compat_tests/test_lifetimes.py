@@ -185,15 +185,14 @@ def test_keys_expire_without_being_read(both2: Both) -> None:
 
 
 def test_a_shorter_lifetime_wins(both2: Both) -> None:
-    both2.do("SET", "key", "value", "PX", "30")
-    both2.do("EXPIRE", "key", "1000")
+    # No key expires inside a transaction, however slow the machine is.
+    both2.pipeline(["MULTI"], ["SET", "key", "value", "PX", 30], ["EXPIRE", "key", 1000], ["EXEC"])
     both2.do("SET", "gone", "value", "EX", "1000")
     both2.do("PEXPIRE", "gone", "10")
-    both2.do("SET", "kept", "value", "PX", "30")
-    both2.do("PERSIST", "kept")
+    both2.pipeline(["MULTI"], ["SET", "kept", "value", "PX", 30], ["PERSIST", "kept"], ["EXEC"])
     both2.do("SET", "probe", "value", "PX", "40")
     both2.eventually(0, "EXISTS", "probe")
-    both2.do("MGET", "key", "gone", "kept")
+    assert both2.do("MGET", "key", "gone", "kept") == [b"value", None, b"value"]
 
 
 def test_a_recreated_key_has_no_lifetime(both2: Both) -> None:

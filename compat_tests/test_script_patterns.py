@@ -84,7 +84,7 @@ def test_locks(both: Both) -> None:
 def test_rate_limiters(both: Both) -> None:
     """A window in a sorted set and a bucket in a hash, with fractions."""
     for now in (1000, 1001, 1002, 1003, 1600, 2001, 2002):
-        both.do("EVAL", SLIDING_WINDOW, "1", "window", now, "1000", "3")
+        both.do("EVAL", SLIDING_WINDOW, "1", "window", now * 100, "100000", "3")
         both.do("EVAL", TOKEN_BUCKET, "1", "bucket", "2", "0.3", now - 1000)
         both.do("HGETALL", "bucket")
 

@@ -340,15 +340,16 @@ def test_slowlog_keeps_the_newest(both: Both) -> None:
 
 def test_latency(both: Both) -> None:
     """LATENCY reports the event `command` after a slow command, in the same form."""
-    both.do("CONFIG", "SET", "latency-monitor-threshold", "10")
     both.do("LATENCY", "RESET")
     both.do("LATENCY", "LATEST")
-    both.do("DEBUG", "SLEEP", "0.02")
-    both.do("CONFIG", "SET", "latency-monitor-threshold", "0")
+    # On a busy machine any command may be slow, so no others run while the monitor is on.
+    threshold, started = ("CONFIG", "SET", "latency-monitor-threshold"), time.monotonic()
+    both.pipeline([*threshold, 100], ["DEBUG", "SLEEP", "0.11"], [*threshold, 0])
+    took_ms = (time.monotonic() - started) * 1000
     for reply in both.shape("clock", "LATENCY", "LATEST"):
         assert b"command" in [entry[0] for entry in reply]
     for reply in both.shape("clock", "LATENCY", "HISTORY", "command"):
-        assert all(15 <= milliseconds < 2000 for _, milliseconds in reply)
+        assert all(105 <= milliseconds < took_ms for _, milliseconds in reply)
     for arguments in (
         ("HISTORY", "nothing"),
         ("RESET", "nothing"),

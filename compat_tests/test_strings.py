@@ -139,18 +139,14 @@ def test_set_options_in_every_combination(
 def test_set_lifetime_numbers(both2: Both, option: str) -> None:
     """Each number of SET, GETEX, SETEX and PSETEX is accepted or refused with the same text."""
     for number in [*INTEGER_TEXTS, "-100", str(2**53), str(MAXIMUM // 1000)]:
-        if (option, number) == ("PX", "1"):
-            number = "100000"  # a millisecond is over before the next command
-        both2.do("SET", "key", "old")
-        both2.do("SET", "key", "new", option, number)
-        both2.do("GET", "key")
-        both2.approx("PTTL", "key")
-        both2.do("SET", "key", "old")
-        both2.do("GETEX", "key", option, number)
-        both2.approx("PTTL", "key")
+        commands = [("SET", "key", "new", option, number), ("GETEX", "key", option, number)]
         if option in ("EX", "PX"):
-            both2.do("SETEX" if option == "EX" else "PSETEX", "key", number, "value")
-            both2.approx("PTTL", "key")
+            commands.append(("SETEX" if option == "EX" else "PSETEX", "key", number, "value"))
+        for command in commands:
+            both2.do("SET", "key", "old")
+            # A transaction reads the key before the shortest lifetime is over.
+            both2.pipeline(["MULTI"], command, ["GET", "key"], ["PTTL", "key"])
+            both2.approx("EXEC")
 
 
 @pytest.mark.parametrize(

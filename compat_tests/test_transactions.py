@@ -225,9 +225,8 @@ def test_watch(
 def test_watched_key_that_expires(both2: Both) -> None:
     """A watched key that expires before EXEC makes it fail; one that had expired does not."""
     other = both2.another()
-    both2.do("SET", "key", "1", "PX", "20")
-    both2.do("WATCH", "key")
-    other.do("SET", "probe", "1", "PX", "25")
+    both2.pipeline(["SET", "key", "1", "PX", "200"], ["WATCH", "key"])  # read in one piece
+    other.do("SET", "probe", "1", "PX", "205")
     other.eventually(0, "EXISTS", "probe")
     both2.do("MULTI")
     both2.do("PING")

@@ -65,7 +65,7 @@ async def test_wake_ends_a_wait_once() -> None:
 def test_clocks_are_monotonic_and_unix_time() -> None:
     io = SystemIo()
     assert io.monotonic() <= io.monotonic()
-    assert abs(io.wall_ms() - time.time() * 1000) < 1000
+    assert time.time() * 1000 - 2 < io.wall_ms() < time.time() * 1000 + 2
     io.close()
 
 

@@ -250,11 +250,10 @@ def test_a_key_does_not_expire_before_its_extension_arrives(
 ) -> None:
     with following(old, single) as process:
         wait_following(process)
-        old.set("session", "kept", px=1000)
-        old.set("short", 1, px=1000)
-        assert old.wait(1, 20_000) == 1
         process.send_signal(signal.SIGSTOP)
-        assert old.pexpireat("session", FUTURE_MS)
+        # No key expires inside a transaction, however slow the machine is.
+        writes = old.pipeline().set("session", "kept", px=50).set("short", 1, px=50)
+        assert all(writes.pexpireat("session", FUTURE_MS).execute())
         wait_until(lambda: not old.exists("short"), 10, "the first expiry has passed")
         process.send_signal(signal.SIGCONT)
         process.send_signal(signal.SIGTERM)
