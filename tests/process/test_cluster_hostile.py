@@ -24,7 +24,7 @@ from cluster.metadata.records import recover
 from cluster.metadata.values import ClusterMap
 from cluster.transport.messages import GroupConnection, GroupMessages
 from storage.os_files import OsFileSystem
-from tests.harness.cluster_processes import ClusterProcess, agree, cluster_of, wait_until
+from tests.harness.cluster_processes import PATIENT, ClusterProcess, agree, cluster_of, wait_until
 from tests.harness.server_process import free_port
 from tests.harness.visitors import Visitor
 from tests.sim.forged_messages import Forger, Known
@@ -86,7 +86,7 @@ def be_refused(foreign: ClusterProcess, target: ClusterProcess) -> None:
 def test_strangers_change_nothing_and_are_counted(tmp_path: Path) -> None:
     seed = int(os.environ.get("FORGED_SEED", "1"))
     http_port = free_port()
-    common = ("--cluster-secret", "right")
+    common = (*PATIENT, "--cluster-secret", "right")
     with cluster_of(tmp_path, 2, options=common) as nodes:
         nodes[0].stop()
         nodes[0].options = (*common, "--http-port", str(http_port))
@@ -150,7 +150,7 @@ def test_forged_messages_change_nothing(tmp_path: Path) -> None:
     """All nodes serve, keep the keys, agree on one map of the same members, and start again."""
     seed = int(os.environ.get("FORGED_SEED", "1"))
     count = int(os.environ.get("FORGED_MESSAGES", "400"))
-    with cluster_of(tmp_path, 3) as nodes:
+    with cluster_of(tmp_path, 3, options=PATIENT) as nodes:
         for node in nodes[1:]:
             command = f"CLUSTER MEET {nodes[0].address} {nodes[0].port} {nodes[0].gossip_port}"
             assert node.ask(command) == b"+OK"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.cluster_processes import ClusterProcess, agree, cluster_of, wait_until
+from tests.harness.cluster_processes import PATIENT, ClusterProcess, agree, cluster_of, wait_until
 from tests.harness.server_process import free_port
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(180)]
@@ -44,7 +44,7 @@ def flags(asked: ClusterProcess, about: ClusterProcess) -> list[str]:
 
 @pytest.mark.extended
 def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> None:
-    with cluster_of(tmp_path, 5) as nodes:
+    with cluster_of(tmp_path, 5, options=PATIENT) as nodes:
         assert nodes[0].ask("SET key value").startswith(b"-CLUSTERDOWN")
         meet(nodes)
         wait_until(lambda: agree(nodes), 15, "one agreed map after CLUSTER MEET")
@@ -73,7 +73,7 @@ def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> N
 
 
 def test_a_copied_directory_never_serves_beside_or_after_the_original(tmp_path: Path) -> None:
-    with cluster_of(tmp_path, 2) as nodes:
+    with cluster_of(tmp_path, 2, options=PATIENT) as nodes:
         meet(nodes)
         wait_until(lambda: agree(nodes), 15, "one agreed map")
         # The only voter is the hard case, because its copy could elect itself.

@@ -64,7 +64,7 @@ def test_an_index_goes_from_a_server_to_a_cluster_and_back(tmp_path: Path) -> No
         single.stop(signal.SIGKILL)
     with running(tmp_path / "single") as restarted:
         assert ask(restarted.port, *SEARCH) == FOUND
-    with cluster_of(tmp_path, 3) as nodes:
+    with cluster_of(tmp_path, 3, options=PATIENT) as nodes:
         form(nodes)
         wait_healthy(nodes)
         assert ctl(nodes[0].port, "restore", tmp_path / "first") == 0

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.harness.cluster_processes import ClusterProcess, cluster_of, form
+from tests.harness.cluster_processes import PATIENT, ClusterProcess, cluster_of, form
 from tests.harness.server_process import running
 from tests.tools.ctl.transfers import (
     client_of,
@@ -32,7 +32,7 @@ def single_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[ClusterProcess]]:
-    with cluster_of(tmp_path_factory.mktemp("cluster"), 3) as started:
+    with cluster_of(tmp_path_factory.mktemp("cluster"), 3, options=PATIENT) as started:
         form(started)
         yield started
 
