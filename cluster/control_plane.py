@@ -261,6 +261,7 @@ class ControlPlane:
         elif isinstance(message, wire.ReportRequest | wire.ReportReply | wire.CopiesReply):
             self._reporting.receive(node, endpoint, message)
         elif isinstance(message, wire.NodeStateRequest):
+            state.has_contact = True  # the sender may confirm a CLUSTER MEET before it gossips
             state.outbox.send(endpoint, self.node_state(message.token))
         elif isinstance(message, wire.NodeStateReply):
             self._announcements.on_node_state(node, message)
@@ -305,7 +306,7 @@ class ControlPlane:
         if has_own_keys or (state.is_detached and INVITATION not in messages):
             state.outbox.counts["packets_uninvited"] += 1
             return
-        state.is_detached = False
+        state.is_detached, state.has_contact = False, True
         if cluster is None or packet.cluster in (None, cluster):
             if gossip.Heartbeat in map(type, messages) and state.is_known(node, start):
                 self.heartbeats.receive(node, state.now)

@@ -36,6 +36,7 @@ class ControlState:
         callbacks: receive the answers to the control plane's own proposals, by request id.
         resets: ids of `Reset` requests in progress. No key may be written meanwhile.
         is_detached: the node was removed or reset, and ignores others until a CLUSTER MEET.
+        has_contact: this node has got a CLUSTER MEET, or another node has contacted it.
         is_unverified: the data directory may be an old copy, see `old_copies`.
         is_disputed: another process may have this node's id, see `duplicates`.
         is_ended: a `Restart` or `Stop` was issued; further input is ignored.
@@ -94,7 +95,7 @@ class ControlState:
         self.resets: list[int] = []
         self.is_detached = durable.is_detached
         self.is_unverified = log.map is not None and bool(log.map.members.keys() - {own})
-        self.is_disputed = self.is_ended = False
+        self.has_contact = self.is_disputed = self.is_ended = False
 
     @property
     def serving_map(self) -> ClusterMap | None:

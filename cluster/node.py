@@ -273,8 +273,8 @@ class ClusterNode:
         return self._plane.state.is_detached
 
     @property
-    def has_left(self) -> bool:
-        return self._plane.state.bootstrap.durable.is_detached
+    def expects_cluster(self) -> bool:
+        return self._plane.state.has_contact or self._plane.state.bootstrap.durable.is_detached
 
     def slot_view(self) -> SlotView | None:
         current = self.map()

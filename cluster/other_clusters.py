@@ -129,7 +129,7 @@ class OtherClusters:
     def _join(self, request_id: int, endpoints: tuple[Endpoint, ...]) -> None:
         state = self._state
         self._meetings.pop(request_id, None)
-        state.is_detached = False
+        state.is_detached, state.has_contact = False, True
         state.swim.join(endpoints, state.now)
         state.outbox.answer(request_id, r.Done())
 

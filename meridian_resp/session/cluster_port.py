@@ -53,8 +53,8 @@ class ClusterPort(Protocol):
         """True after a restart until the cluster confirms the node. `map` is None meanwhile."""
 
     @property
-    def has_left(self) -> bool:
-        """Whether this node was removed or reset, and has not joined a cluster since."""
+    def expects_cluster(self) -> bool:
+        """Whether a node without a map was removed or reset, or has begun to meet others."""
 
     def slot_view(self) -> SlotView | None:
         """Returns the newest map by slot. There is one object per epoch."""
@@ -179,5 +179,4 @@ def is_outside(port: ClusterPort, seeds: Sequence[str]) -> bool:
     """
     if port.map() is not None or port.is_starting:
         return False
-    sees_cluster = any(view.cluster and view.node != port.own_id for view in port.members())
-    return bool(seeds) or sees_cluster or port.has_left
+    return bool(seeds) or port.expects_cluster

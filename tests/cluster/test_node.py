@@ -204,15 +204,21 @@ async def test_a_reset_is_durable_keeps_settings_and_ends_other_requests(tmp_pat
         assert node.own_id == new != former
 
 
-async def test_a_reset_node_has_left_until_it_is_in_a_cluster_again(tmp_path: Path) -> None:
+async def test_a_reset_node_expects_a_cluster(tmp_path: Path) -> None:
     async with running(options_for(tmp_path)) as node:
         await node.request(Form())
-        assert not node.has_left
+        assert not node.expects_cluster
         await node.request(Reset())
+        assert node.expects_cluster
         await node.request(Meet((Endpoint(HOST, 1),)))
-        assert (node.has_left, node.is_detached) == (True, False)
-        await node.request(Form())
-        assert not node.has_left
+        assert (node.expects_cluster, node.is_detached) == (True, False)
+
+
+async def test_a_new_node_expects_a_cluster_as_soon_as_meet_is_answered(tmp_path: Path) -> None:
+    async with running(options_for(tmp_path)) as node:
+        assert not node.expects_cluster
+        await node.request(Meet((Endpoint(HOST, 1),)))
+        assert node.expects_cluster
 
 
 async def test_a_port_in_use_is_reported_before_anything_is_written(tmp_path: Path) -> None:

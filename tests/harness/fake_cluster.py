@@ -113,7 +113,7 @@ class FakeCluster:
 
     def __init__(self, number: int) -> None:
         self.number = number
-        self.is_starting = self.has_left = False
+        self.is_starting = self.expects_cluster = False
         self.own_id = node_id(number)
         self.endpoint = gossip_endpoint(number)
         self.views = [member(number)]

@@ -6,7 +6,6 @@ import pytest
 import trio
 from trio.abc import Clock
 
-from tests.harness.fake_cluster import member
 from tests.harness.histories import CLOSED
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.simulated_server import request
@@ -18,20 +17,19 @@ PUBLISHING = ("PUBLISH news text", "SPUBLISH news text")
 
 def remove(servers: JoinedServers, number: int) -> None:
     cluster = servers[number].cluster
-    cluster.is_starting, cluster.has_left = False, True
+    cluster.is_starting, cluster.expects_cluster = False, True
     cluster.set_map(None)
 
 
-@pytest.mark.parametrize("why", ["removed", "seeds", "gossip"])
+@pytest.mark.parametrize("why", ["contact", "seeds"])
 async def test_a_node_outside_its_cluster_refuses_to_publish_and_subscribe(
     why: str, servers: JoinedServers, autojump_clock: Clock
 ) -> None:
     node = servers[4]
     node.cluster.set_map(None)
     assert await servers.ask(4, "PUBLISH news text") == 0, "a node on its own behaves like Redis"
-    node.cluster.has_left = why == "removed"
+    node.cluster.expects_cluster = why == "contact"
     node.settings.seeds = ("10.0.0.1",) if why == "seeds" else ()
-    node.cluster.views += [member(1)] if why == "gossip" else []
     script = request("EVAL", "return redis.call('publish', 'news', 'text')", "0")
     for redirects in ("yes", "no"):
         await servers.ask(4, f"CONFIG SET cluster-redirects {redirects}")

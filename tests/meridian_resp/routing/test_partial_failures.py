@@ -9,7 +9,7 @@ import trio
 from trio.abc import Clock
 
 from tests.harness.failing_files import FailWhile
-from tests.harness.fake_cluster import member, node_id
+from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.sim.replication.maps import Maps
 
@@ -52,7 +52,7 @@ async def test_flushall_fails_on_a_node_without_copies_that_has_no_map_yet(
     assert (await servers.ask(4, "FLUSHALL")).startswith("CLUSTERDOWN")
 
 
-@pytest.mark.parametrize("contact", ["seeds", "gossip"])
+@pytest.mark.parametrize("contact", ["seeds", "meeting"])
 async def test_a_node_that_is_about_to_join_does_not_answer_for_all_keys(
     contact: str, servers: JoinedServers, autojump_clock: Clock
 ) -> None:
@@ -62,7 +62,7 @@ async def test_a_node_that_is_about_to_join_does_not_answer_for_all_keys(
     if contact == "seeds":
         node.settings.seeds = ("10.0.0.1",)
     else:
-        node.cluster.views.append(member(1))
+        node.cluster.expects_cluster = True
     for command in ("FLUSHALL", "KEYS *", "SCAN 0"):
         assert (await servers.ask(4, command)).startswith("CLUSTERDOWN")
     assert await servers.ask(4, "CONFIG SET cluster-redirects yes", "KEYS *") == []
@@ -74,7 +74,7 @@ async def test_a_removed_node_does_not_end_a_scan_or_confirm_flushall(
     client = servers.connect(4)
     await client.pipeline(*[f"SET {key} v" for key in KEYS.values()])
     cursor, _ = await client.ask("SCAN 0 COUNT 1")
-    servers[4].cluster.has_left = True
+    servers[4].cluster.expects_cluster = True
     servers[4].cluster.set_map(None)
     for command in (f"SCAN {cursor}", "KEYS *", "RANDOMKEY", "FLUSHALL"):
         assert str(await client.ask(command)).startswith("CLUSTERDOWN"), command
