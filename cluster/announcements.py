@@ -83,7 +83,7 @@ class Announcements:
             if lagging:
                 self._state.outbox.refuse(request_id, self._refusal(pending, lagging[0]))
             else:
-                self._state.outbox.answer(request_id, Done())
+                self._state.outbox.answer(request_id, Done(self._left_out(pending)))
 
     def _lagging(self, pending: _Announcement) -> list[MapMember]:
         state, current = self._state, self._state.map
@@ -95,6 +95,12 @@ class Announcements:
         if pending.noun and state.now >= pending.began_at + _SILENCE_S:
             awaited &= pending.sharing
         return [member for member in current.members.values() if member.node in awaited]
+
+    def _left_out(self, pending: _Announcement) -> str:
+        state = self._state
+        assert state.map is not None
+        silent = state.map.members.keys() - pending.confirmed - {state.own_id}
+        return ", ".join(sorted([state.map.members[node].label for node in silent]))
 
     def _ask(self, request_id: int, members: list[MapMember]) -> None:
         state = self._state

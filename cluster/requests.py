@@ -104,7 +104,7 @@ class AnnounceEpoch:
 @frozen
 class AwaitShared:
     """Waits until no live member names this noun in `DataPort.unshared`, and this node has the
-    newest of their maps. Members that do not answer are left out.
+    newest of their maps. Members that do not answer are left out, and named in `Done.text`.
     """
 
     noun: str

@@ -129,14 +129,18 @@ class LibraryStore:
             raise CommandError(_SHARING)
         return self.sources()
 
-    async def wait_complete(self) -> None:
-        """Waits until `sources` has the libraries of all live nodes. Raises CommandError."""
+    async def wait_complete(self) -> str:
+        """Waits until `sources` has the libraries of all live nodes. Raises CommandError.
+
+        Returns the names of the members that have not answered, as a text.
+        """
         port = self._server.cluster
-        if port is not None and port.map() is not None:
-            try:
-                await port.request(AwaitShared(self._subject.noun))
-            except ClusterRequestRefused as refusal:
-                raise CommandError(refusal_text(refusal)) from None
+        if port is None or port.map() is None:
+            return ""
+        try:
+            return (await port.request(AwaitShared(self._subject.noun))).text
+        except ClusterRequestRefused as refusal:
+            raise CommandError(refusal_text(refusal)) from None
 
     def change(self, edit: Edit, reply: bytes) -> bytes | Later:
         """Changes the libraries and returns the reply. `edit` may be called several times."""

@@ -109,11 +109,11 @@ class Backups:
             async with AsyncExitStack() as pin:
                 pinning = self._source.pin_all() if log is None else self._source.pin_group(log)
                 tables = await pin.enter_async_context(pinning)
+                notes = []
                 # The tool takes the definitions from the part with slot 0.
                 if any(first == 0 for first, _ in tables.slots):
-                    await self._libraries.wait_complete()
-                    await self._indexes.wait_complete()
-                opened = self.describe(tables)
+                    notes = await self._wait_for_definitions()
+                opened = msgspec.structs.replace(self.describe(tables), notes=notes)
                 drafts: list[Entry] = []
                 self._open[opened.identifier] = _Backup(
                     pin.pop_all(),
@@ -130,6 +130,18 @@ class Backups:
             self._opening -= 1
         self._wakeup.ring()
         return bulk(msgspec.json.encode(opened))
+
+    async def _wait_for_definitions(self) -> list[str]:
+        """Returns notes on the members whose definitions may be missing."""
+        silent: dict[str, list[str]] = {}
+        for what, store in (("functions", self._libraries), ("search indexes", self._indexes)):
+            if names := await store.wait_complete():
+                silent.setdefault(names, []).append(what)
+        return [
+            f"no answer from {names}. If a node has just joined with {' or '.join(what)} of its "
+            "own, the backup may lack them. Take another one when the node is back"
+            for names, what in silent.items()
+        ]
 
     def describe(self, tables: PinnedTables) -> Opened:
         """Returns the databases, libraries and indexes of pinned tables. Raises CommandError."""

@@ -108,6 +108,7 @@ class Opened(msgspec.Struct, frozen=True, kw_only=True):
         libraries: the code of the function libraries, by name.
         indexes: the definitions of the search indexes, by name.
         log: only from a single server.
+        notes: texts that the tool shows to the operator.
     """
 
     identifier: int
@@ -118,6 +119,7 @@ class Opened(msgspec.Struct, frozen=True, kw_only=True):
     libraries: dict[str, bytes]
     indexes: dict[str, bytes] = {}
     log: Continuation | msgspec.UnsetType = msgspec.UNSET
+    notes: list[str] = []
 
 
 def checked_slot(context: Context, arguments: list[bytes]) -> int:

@@ -172,3 +172,19 @@ def test_a_partition_is_split_and_moved(
     assert "retry" in back_up_during(nodes[0], move_slots, single, tmp_path / "b")
     # A slot is not split off if the balancing of leaders has brought it to that node meanwhile.
     assert len(read_manifest(str(tmp_path / "b")).parts) > count
+
+
+def test_a_member_that_is_down_is_named(
+    nodes: list[ClusterProcess], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """It could have joined with functions or indexes that it has not added to the map."""
+    first, _, down = nodes
+    down.stop()
+    try:
+        with client_of(first.port) as client:
+            assert ctl(client, "backup", tmp_path / "b") == 0
+    finally:
+        down.start()
+    wait_healthy(nodes)
+    notes = [line for line in capsys.readouterr().out.splitlines() if line.startswith("note:")]
+    assert any(f"(127.0.0.1:{down.gossip_port})" in note for note in notes)

@@ -27,12 +27,16 @@ def test_a_live_member_with_an_unshared_index_is_named() -> None:
     world = formed()
     first, second, third = world.machines
     third.data.unshared_nouns = ("index",)
-    world.must(first, AwaitShared("library"))
+    assert world.must(first, AwaitShared("library")).text == ""
     for machine in (first, third):
         text = world.refused(machine, AwaitShared("index"))
         assert text.startswith("TRYAGAIN") and "has not added each index" in text
+    label = map_of(first).members[third.state.own_id].label
     world.world.crash(third, "kept")
-    world.must(second, AwaitShared("index"))
+    assert world.must(second, AwaitShared("index")).text == label
+    world.run(60.0)
+    assert len(second.state.live_members()) == 2
+    assert world.must(second, AwaitShared("index")).text == label
 
 
 def test_a_live_member_that_cannot_be_reached_is_left_out() -> None:

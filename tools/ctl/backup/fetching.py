@@ -79,6 +79,7 @@ class Fetching:
             self._disconnect()
         first = self._first
         assert first is not None
+        yield from [Line(f"note: {note}", {"event": "note", "text": note}) for note in first.notes]
         return Manifest(
             cluster=first.cluster,
             libraries=first.libraries,
