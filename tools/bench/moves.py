@@ -262,10 +262,11 @@ class _Run:
         with ThreadPoolExecutor() as pool:
             writing = pool.submit(counters.keep_incrementing, pause_s, done)
             try:
+                before = {p["partition"]: set(p["voters"]) for p in self._partitions()}
                 leaving = self._begin(event)
                 if event in _FAILURES:
                     counters.errors.clear()
-                before = {p["partition"]: set(p["in_sync"]) for p in self._partitions()}
+                    before = {p["partition"]: set(p["in_sync"]) for p in self._partitions()}
                 cpu_before = self._cpu_seconds()
                 result = self._read_during(pool.submit(self._complete, event, leaving, done))
             finally:
