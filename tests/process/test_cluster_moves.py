@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.cluster_processes import ClusterProcess, cluster_of, wait_until
+from tests.harness.cluster_processes import PATIENT, ClusterProcess, cluster_of, wait_until
 from tests.harness.effort import IS_LONG
 from tests.harness.server_process import Wire, running
 
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 
 KEYS = 1000
 COUNTERS = 50
-OPTIONS = ("--replication-backlog-mb", "0", "--rebalance-settle", "1")
+OPTIONS = (*PATIENT, "--replication-backlog-mb", "0", "--rebalance-settle", "1")
 
 
 def value(number: int, round_: int) -> str:

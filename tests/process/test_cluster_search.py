@@ -116,7 +116,7 @@ def searching(port: int) -> Iterator[None]:
 @pytest.mark.extended
 @pytest.mark.timeout(400)
 def test_results_are_complete_while_a_node_joins_and_another_is_drained(tmp_path: Path) -> None:
-    with cluster_of(tmp_path, 4, options=(*PATIENT, *OPTIONS)) as nodes:
+    with cluster_of(tmp_path, 4, options=OPTIONS) as nodes:
         first, second, _, late = nodes
         form(nodes[:3])
         fill(first.port)

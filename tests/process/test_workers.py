@@ -339,6 +339,7 @@ def test_killed_processes_lose_no_writes_and_no_password(tmp_path: Path) -> None
             server.wait_logged("started again in 0.4 s")
             (tmp_path / "away").rename(server.directory / "worker-2")
             wait_until(lambda: _answers(client, "DBSIZE"), 60, "the worker is back")
+            assert client.config_set("cluster-forward-timeout", 15_000)
             assert all(client.mget(acknowledged))
         with server.wire(2) as wire:
             assert wire.ask("AUTH new").startswith(b"-WRONGPASS")
