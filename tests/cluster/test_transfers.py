@@ -332,7 +332,7 @@ async def test_work_that_a_split_interrupts_is_repeated_without_an_alarm(
 
     async def slow_flush(engine: Engine) -> None:
         await flush(engine)
-        if engine.groups.logs and not is_flushing.is_set():
+        if engine.groups.logs:
             is_flushing.set()
             await is_split.wait()
 
