@@ -14,7 +14,6 @@ leftover temporary files.
 
 from __future__ import annotations
 
-import errno
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -41,16 +40,10 @@ _PIECE_BYTES: Final = 1 << 16
 _WRITE_BYTES: Final = 1 << 18
 
 
-def check_room(store: Store) -> None:
-    """Checks that the disk has enough free space for a condensed copy (blocking).
-
-    Raises:
-        OSError: the free space is needed for the log and the tables.
-    """
+def has_room(store: Store) -> bool:
+    """Returns whether a condensed copy leaves enough space for log and tables (blocking)."""
     wanted = store.options.memtable_bytes_max + _SPARE_SEGMENTS * store.options.segment_bytes
-    free = store.files.free_bytes()
-    if free < wanted:
-        raise OSError(errno.ENOSPC, f"{free} bytes are free, {wanted} are needed")
+    return store.files.free_bytes() >= wanted
 
 
 async def condense(files: FileSystem, seal: Seal, run_blocking: BlockingRunner) -> SegmentInput:

@@ -104,6 +104,7 @@ class Flusher:
         self._resting_since: float | None = None
         self._under_way: list[Seal] = []
         self._merged = 0
+        self._has_room = True
 
     async def run(self) -> None:
         """Flushes until cancelled. The data of an abandoned flush is still in the log."""
@@ -290,13 +291,15 @@ class Flusher:
         """
         if seal.has_entries or seal_groups.is_overwritten(seal):
             try:
-                await self._run_blocking(condensing.check_room, self._store)
-                return await condensing.condense(self._store.files, seal, self._run_blocking)
+                had_room = self._has_room
+                self._has_room = await self._run_blocking(condensing.has_room, self._store)
+                if self._has_room:
+                    return await condensing.condense(self._store.files, seal, self._run_blocking)
+                if had_room:
+                    logger.info("flushes take more CPU time while the disk has little free space")
             except OSError as error:
                 logger.warning("segment %d could not be condensed: %s", seal.number, error)
-                if seal.has_entries:
-                    return None
-        return SegmentInput(seal.number, seal.end_offset)
+        return None if seal.has_entries else SegmentInput(seal.number, seal.end_offset)
 
     async def _install(self, seals: list[Seal], result: JobResult) -> None:
         store = self._store

@@ -171,8 +171,9 @@ async def test_no_condensed_copy_is_written_on_a_nearly_full_disk(
     overwrite(engine, 1)
     manifest_bytes = 1000
     files.capacity = sum(map(files.size, files.names())) + SEGMENT + manifest_bytes
-    await engine.background_step()
-    assert "bytes are free" in caplog.text
+    with caplog.at_level(logging.INFO):
+        await engine.background_step()
+    assert [record.levelname for record in caplog.records if "flusher" in record.name] == ["INFO"]
     assert [segment.is_condensed for segment in recorder.jobs[0].segments] == [False]
     assert_newest(engine, 1)
 
