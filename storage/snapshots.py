@@ -453,11 +453,15 @@ class Snapshots:
         """
         keys = key_ranges(slots)
         deepest = self._store.options.levels_max - 1
-        numbers = set()
-        for source in _inputs(self._tables.version, slots):
-            if source.level >= deepest or await self._has_records(source.table, keys):
-                numbers.add(source.table.number)
-        jobs = self._clear(keys, numbers)
+        while True:
+            levels = {
+                source.table.number: source.level
+                for source in _inputs(self._tables.version, slots)
+                if source.level >= deepest or await self._has_records(source.table, keys)
+            }
+            if 0 not in levels.values() or not await self._compactor.prepare_clear():
+                break
+        jobs = self._clear(keys, set(levels))
         removed: list[RemovedTable] = []
         added: list[AddedTable] = []
         try:
@@ -490,13 +494,16 @@ class Snapshots:
             await self._compactor.set_damaged_aside()
             slots = store.group_logs.unowned_slots()
             keys, reshaped_offset = key_ranges(slots), store.group_logs.reshaped_offset
-            for source in _inputs(self._tables.version, slots):
+            # Deepest first: such a job needs room for one table, that of level 0 for many.
+            for source in reversed(_inputs(self._tables.version, slots)):
                 if await self._has_records(source.table, keys):
                     break
             else:
                 return False
             if reshaped_offset != store.group_logs.reshaped_offset:
                 return True  # a new group may have flushed records of these slots meanwhile
+            if source.level == 0 and await self._compactor.prepare_clear():
+                return True
             job = self._clear(keys, {source.table.number})[0]
             edit = job.edit(JobResult(tables=await self._rewrite(job, slots)))
             await self._installer.install(lambda: edit, self._compactor.wakeup.ring)

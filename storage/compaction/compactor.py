@@ -21,7 +21,7 @@ import trio
 
 from storage.compaction.flush import flush_memtables
 from storage.compaction.job import CompactionJob, FlushJob, JobResult
-from storage.compaction.picker import pick, reclaim
+from storage.compaction.picker import pick, prepare_clear, reclaim
 from storage.compaction.salvage import doubtful, salvage
 from storage.compaction.set_aside import close_gaps, set_aside
 from storage.errors import CorruptionError, StorageError
@@ -219,6 +219,20 @@ class Compactor:
         """Gives each damaged table a level of its own. The caller holds `lock`."""
         while self._way_around() is not None:
             await self._step()
+
+    async def prepare_clear(self) -> bool:
+        """Takes a step towards emptying level 0, unless its merge fits; returns whether it did.
+
+        The caller holds `lock`. Raises the same errors as `merge`.
+        """
+        tables, options, room = self._tables, self.options, self._room_bytes()
+        version, pointers, live = tables.version, tables.state.pointers, self.live_keyspaces()
+        if room is None or tables.damaged_numbers() or len(version.levels) > options.levels_max:
+            return False
+        job = prepare_clear(version, options, live, pointers=pointers, room_bytes=room)
+        if job is not None:
+            await self._compact(job)
+        return job is not None
 
     def _way_around(self) -> VersionEdit | None:
         """Returns an edit that sets a damaged table aside, or undoes that after a repair."""

@@ -129,6 +129,21 @@ def reclaim(
     return evolve(job, live_keyspaces=live_keyspaces)
 
 
+def prepare_clear(
+    version: Version,
+    options: StorageOptions,
+    live_keyspaces: LiveKeyspaces | None,
+    *,
+    pointers: Mapping[int, bytes],
+    room_bytes: int,
+) -> CompactionJob | None:
+    """Returns a smaller step if `clear` has no room to merge level 0. No table may be busy."""
+    planner = _Planner(version, options, frozenset())
+    if not version.level(0) or planner.merge_level0().input_bytes <= room_bytes:
+        return None
+    return evolve(planner.descend(0, pointers, room_bytes), live_keyspaces=live_keyspaces)
+
+
 def clear(
     version: Version,
     options: StorageOptions,

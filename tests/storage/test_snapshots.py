@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 from random import Random
+from typing import Any
 
 import pytest
 import trio
@@ -31,7 +32,7 @@ GROUPS = {number: key_ranges(slots) for number, slots in SLOTS.items()}
 
 
 @asynccontextmanager
-async def running(files: CrashableFileSystem) -> AsyncIterator[Engine]:
+async def running(files: CrashableFileSystem, **changes: Any) -> AsyncIterator[Engine]:
     """An engine with its tasks."""
     options = StorageOptions(
         "sim",
@@ -44,7 +45,7 @@ async def running(files: CrashableFileSystem) -> AsyncIterator[Engine]:
         cache_size_mb=1,
         compaction_throughput_mb=0,
     )
-    engine = Engine(options, files, run_blocking=run_inline)
+    engine = Engine(evolve(options, **changes), files, run_blocking=run_inline)
     async with trio.open_nursery() as nursery:
         await nursery.start(engine.run)
         yield engine
@@ -463,3 +464,33 @@ async def test_damage_of_a_replaced_table_is_not_reported(
         with pytest.raises(CorruptionError):
             await engine.snapshots.digest(copy)
         assert not engine.statistics().damaged_tables
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+async def test_a_copy_is_removed_without_room_to_merge_level_0(
+    autojump_clock: trio.testing.MockClock, is_dropped: bool
+) -> None:
+    rng, files = Random(0), CrashableFileSystem()
+    sizes = {"segment_bytes_override": 1 << 20, "table_bytes_override": 1 << 14}
+    async with running(files, level1_bytes_override=1 << 20, disk_reserve_mb=0, **sizes) as engine:
+        await write(engine, rng, [1, 2, 3], 20)
+        log = engine.groups.logs[1]
+        for keys in (200, 1, 1):  # the last flush stays in level 0
+            record = encode_string(log.last + 1, rng.randbytes(2000))
+            effects = [(PACK_SHORT_KEY[3](0, 0, b"%03d" % n), record) for n in range(keys)]
+            engine.groups.append([log], [encode_effects(1, 1, log.last + 1, 1, effects)])
+            engine.groups.apply(log, log.last)
+            await write(engine, rng, [2], 1)
+            await engine.flush()
+            await trio.sleep(1)
+        others = live(engine, 1) | live(engine, 3)
+        assert engine.statistics().levels[0].tables == 1
+        state = engine.groups.logs[2].state()
+        files.capacity = sum(map(files.size, files.names())) + 150_000
+        if is_dropped:
+            engine.groups.drop(engine.groups.logs[2])
+            while await engine.snapshots.reclaim():
+                pass
+        else:
+            await engine.snapshots.install({2: PartitionSnapshot(state, ())})
+        assert not live(engine, 2) and live(engine, 1) | live(engine, 3) == others
