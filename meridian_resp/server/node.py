@@ -249,7 +249,7 @@ class Node:
             on_remove=forgetting,
         )
         self.listeners = Listeners(io, self.registry)
-        self._calls_seen = 0
+        self._activity_seen = 0, 0
         self.beats = Beats(
             self._beat, lambda: min(_TENTH_S, 1 / settings.hz), io.monotonic, self._may_rest
         )
@@ -415,10 +415,12 @@ class Node:
 
     def _may_rest(self) -> bool:
         """Returns whether the server is idle and no timer is due within a second."""
-        keyspace, calls = self.keyspace, self.accounting.total_calls
+        # A follower runs no commands, but must watch its disk while its log grows.
+        activity = self.accounting.total_calls, self.engine.appended_offset
+        keyspace = self.keyspace
         soon_ms = self.io.wall_ms() + round(REST_S * 1000)
-        is_idle = calls == self._calls_seen
-        self._calls_seen = calls
+        is_idle = activity == self._activity_seen
+        self._activity_seen = activity
         return is_idle and not (
             keyspace.state.is_paused
             or keyspace.must_trim
