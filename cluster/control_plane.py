@@ -39,7 +39,7 @@ from cluster.old_copies import OldCopies
 from cluster.other_clusters import OtherClusters
 from cluster.rebalancing import Rebalancing
 from cluster.recovery import Recovery
-from cluster.reporting import Reporting
+from cluster.reporting import Reporting, ReportMessage
 from cluster.statistics import ControlStatistics
 from cluster.transport import messages as wire
 
@@ -258,7 +258,7 @@ class ControlPlane:
             self._on_gossip(node, event.start, endpoint, message.packet, is_stream=True)
         elif isinstance(message, BootstrapMessage):
             state.bootstrap.receive(node, endpoint, message, state.now)
-        elif isinstance(message, wire.ReportRequest | wire.ReportReply | wire.CopiesReply):
+        elif isinstance(message, ReportMessage):
             self._reporting.receive(node, endpoint, message)
         elif isinstance(message, wire.NodeStateRequest):
             state.has_contact = True  # the sender may confirm a CLUSTER MEET before it gossips

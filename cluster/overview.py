@@ -22,7 +22,7 @@ from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.placement.planning import awaited_nodes, new_voters
 from cluster.replication.remote import extend_report
 from cluster.replication.state import NodeState
-from cluster.reports import CopiesReport, NodeReport, PartitionReport
+from cluster.reports import CopiesReport, DiskReport, NodeReport, PartitionReport
 from cluster.slots import SlotSet
 
 #: Assumed for estimates: what one node receives per second, and the fixed cost of a copy.
@@ -201,6 +201,15 @@ class Overview:
             )
         return reasons
 
+    def disk_troubles(self) -> list[str]:
+        """Returns a sentence for each node whose disk is full or failing."""
+        return [
+            f"node {member.label}: {report.trouble}. Delete keys or other files, or enlarge or "
+            "replace its disk"
+            for node, member in self._map.members.items()
+            if isinstance(report := self._reports.get(node), DiskReport)
+        ]
+
     def datacenters(self) -> list[Datacenter]:
         return _datacenters(self._map, self._map.partitions.values(), self._reports.values())
 
@@ -208,6 +217,8 @@ class Overview:
         """Returns the unfinished moves, the running ones first. A throttle of 0 means none."""
         current, items = self._map, []
         splitting, wished = current.splitting(), SlotSet.union(current.wanted_owners.values())
+        # These nodes take no leadership until their disks have room.
+        full = [node for node, report in self._reports.items() if isinstance(report, DiskReport)]
         for partition, state in zip(current.partitions.values(), self.partitions, strict=True):
             if partition.number in splitting:
                 items.append(self._move(partition, state, "splitting"))
@@ -215,7 +226,7 @@ class Overview:
                 items.append(self._move(partition, state, "copying"))
             elif partition.planned or partition.slots & wished:
                 items.append(self._move(partition, state, "queued"))
-            elif state.wanted[0] != state.leader and state.wanted[0] in state.in_sync:
+            elif state.wanted[0] in state.in_sync and state.wanted[0] not in (state.leader, *full):
                 items.append(self._move(partition, state, "handing over"))
         queued = sum(move.state == "queued" for move in items)
         return Moves(

@@ -6,11 +6,13 @@ from msgspec.structs import replace
 
 from cluster.control_state import ControlState
 from cluster.identity import Endpoint, NodeId
-from cluster.reports import CopiesReport, NodeReport
+from cluster.reports import CopiesReport, DiskReport, NodeReport
 from cluster.requests import Done
-from cluster.transport.messages import CopiesReply, ReportReply, ReportRequest
+from cluster.transport.messages import CopiesReply, DiskReply, ReportReply, ReportRequest
 
 TIMEOUT_S = 2.0
+
+ReportMessage = ReportRequest | ReportReply | CopiesReply | DiskReply
 
 
 class Reporting:
@@ -48,13 +50,13 @@ class Reporting:
         if not self._awaited:
             self._finish()
 
-    def receive(
-        self, node: NodeId, endpoint: Endpoint, message: ReportRequest | ReportReply | CopiesReply
-    ) -> None:
+    def receive(self, node: NodeId, endpoint: Endpoint, message: ReportMessage) -> None:
         if isinstance(message, ReportRequest):
             if self._is_member(node):
                 token, report = message.token, self._own_report()
-                if isinstance(report, CopiesReport):
+                if isinstance(report, DiskReport):
+                    self._state.outbox.send(endpoint, DiskReply(token, report))
+                elif isinstance(report, CopiesReport):
                     self._state.outbox.send(endpoint, CopiesReply(token, report))
                 else:
                     self._state.outbox.send(endpoint, ReportReply(token, report))

@@ -8,6 +8,8 @@ from cluster.slots import SlotSet
 
 #: The first protocol version in which reports always list the copies.
 COPIES_PROTOCOL = 9
+#: The first protocol version with `DiskReport`.
+DISK_PROTOCOL = 10
 
 
 class PartitionReport(Value, frozen=True):
@@ -78,3 +80,9 @@ class CopiesReport(NodeReport, frozen=True):
     is_frozen: bool = False
     held: tuple[CopyReport, ...] = ()
     remote: tuple[RemoteReport, ...] = ()
+
+
+class DiskReport(CopiesReport, frozen=True):
+    """The report of a node whose disk is full or failing. `trouble` is a text for operators."""
+
+    trouble: str = ""

@@ -8,13 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import asdict
+
 from cluster.identity import NodeId
 from cluster.raft import Role
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.link import Link
 from cluster.replication.state import NodeState
-from cluster.reports import COPIES_PROTOCOL, CopiesReport, CopyReport, NodeReport, RemoteReport
+from cluster.reports import (
+    COPIES_PROTOCOL,
+    DISK_PROTOCOL,
+    CopiesReport,
+    CopyReport,
+    DiskReport,
+    NodeReport,
+    RemoteReport,
+)
 from cluster.slots import SlotSet
 from storage.group_state import SplitPart, encode_split
 
@@ -34,12 +44,12 @@ def freeze(state: NodeState, layout: Layout) -> None:
     state.frozen_offset, state.is_sync_wanted = state.store.appended_offset, True
 
 
-def extend_report(state: NodeState, report: NodeReport) -> NodeReport:
-    """Adds the state of the copies to a report."""
+def extend_report(state: NodeState, report: NodeReport, trouble: str | None = None) -> NodeReport:
+    """Adds the state of the copies to a report, and what is wrong with the disk."""
     current = None if state.layout is None else state.layout.map
     if current is None or not (current.copies or current.protocol >= COPIES_PROTOCOL):
         return report
-    return CopiesReport(
+    extended = CopiesReport(
         report.copies,
         report.partitions,
         report.commands_per_s,
@@ -48,6 +58,9 @@ def extend_report(state: NodeState, report: NodeReport) -> NodeReport:
         held=tuple(_report_copies(state)),
         remote=tuple(_report_remote(state)),
     )
+    if trouble and current.protocol >= DISK_PROTOCOL:
+        return DiskReport(**asdict(extended), trouble=trouble)
+    return extended
 
 
 def _is_frozen(state: NodeState) -> bool:

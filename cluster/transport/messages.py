@@ -21,7 +21,7 @@ from cluster.metadata.commands import Proposal
 from cluster.metadata.deltas import Delta
 from cluster.metadata.values import Claim, ClusterMap, CommandResult, InitialCluster
 from cluster.raft import Message
-from cluster.reports import CopiesReport, NodeReport
+from cluster.reports import CopiesReport, DiskReport, NodeReport
 
 
 class WireError(ClusterError):
@@ -84,6 +84,13 @@ class CopiesReply(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
     token: int
     report: CopiesReport
+
+
+class DiskReply(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """Replaces `CopiesReply` while the disk is full or failing; protocol version 10."""
+
+    token: int
+    report: DiskReport
 
 
 # Bootstrap: 10 to 19.
@@ -240,6 +247,7 @@ PeerMessage = Union[
     ReportRequest,
     ReportReply,
     CopiesReply,
+    DiskReply,
     ClaimsRequest,
     ClaimsReply,
     BootstrapPrepare,

@@ -91,4 +91,5 @@ class SlotData:
         report = NodeReport(
             len(engine.groups.logs), tuple(partitions), round(self._commands_per_s())
         )
-        return extend_report(replicas.core.state, report)
+        trouble = engine.trouble
+        return extend_report(replicas.core.state, report, trouble)

@@ -135,6 +135,7 @@ def _troubles(
 ) -> Iterable[str]:
     yield from overview.unserved()
     yield from overview.degraded()
+    yield from overview.disk_troubles()
     status = {view.node: view.status for view in views}
     for node, member in cluster_map.members.items():
         found = status.get(node)

@@ -9,7 +9,7 @@ from cluster.metadata.commands import MoveSlots, SetMemberState, SetSetting
 from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
 from cluster.options import ControlOptions
-from cluster.reports import NodeReport, PartitionReport
+from cluster.reports import DiskReport, NodeReport, PartitionReport
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.sim.cluster_world import SimulatedMachine
@@ -137,6 +137,17 @@ def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
     assert asked.process is not None
     reports = asked.process.plane.statistics().reports
     assert {node: it.copies for node, it in reports.items()} == {asked.node: 0, other.node: 7}
+
+
+def test_the_trouble_of_a_disk_reaches_the_node_that_asks() -> None:
+    world = CalmWorld(2)
+    world.meet()
+    asked, other = world.machines
+    other.data.reported = DiskReport(trouble="full")
+    world.must(asked, r.CollectReports())
+    assert asked.process is not None
+    report = asked.process.plane.statistics().reports[other.node]
+    assert isinstance(report, DiskReport) and report.trouble == "full"
 
 
 def test_the_only_voter_of_the_metadata_log_hands_over_before_it_is_removed() -> None:
