@@ -202,10 +202,10 @@ class Overview:
         return reasons
 
     def disk_troubles(self) -> list[str]:
-        """Returns a sentence for each node whose disk is full or failing."""
+        """Returns a sentence for each node whose disk is full, too slow or failing."""
         return [
-            f"node {member.label}: {report.trouble}. Delete keys or other files, or enlarge or "
-            "replace its disk"
+            f"node {member.label} refuses some or all writes: {report.trouble}. Check the free "
+            "space, speed and errors of its disk"
             for node, member in self._map.members.items()
             if isinstance(report := self._reports.get(node), DiskReport)
         ]

@@ -6,11 +6,18 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from cluster.overview import Overview
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.meridian_resp.server.test_disk_reserve import CAPACITY, SIZES
+from tests.sim.datacenter_servers import reports_of
 
 A = KEYS[1]
 VALUE = "x" * 40_000
+
+
+def overview(servers: JoinedServers) -> Overview:
+    assert servers.map is not None
+    return Overview(servers.map, servers.map.members, reports_of(servers))
 
 
 async def write_until_refused(
@@ -155,6 +162,33 @@ async def test_a_node_whose_disk_is_almost_full_hands_over(autojump_clock: Clock
         await trio.sleep(5)
         assert servers[1].engine.space.shortage is not None
         assert await servers.ask(1, f"SET {A} 1") == "OK"
+        seen = overview(servers)
+        assert seen.partitions[0].leader != seen.partitions[0].wanted[0]
+        assert not seen.moves().items
+        (trouble,) = seen.disk_troubles()
+        assert "the disk is almost full" in trouble
+
+
+async def test_the_status_does_not_advise_deletions_for_slow_flushes(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers[3].engine.store.refusal = "9 memtables wait to be flushed"
+    (trouble,) = overview(servers).disk_troubles()
+    assert "9 memtables" in trouble and "Delete" not in trouble
+
+
+async def test_a_node_that_only_follows_notices_a_full_disk_quickly(autojump_clock: Clock) -> None:
+    async with joined(storage=SIZES, disk_reserve_mb=1) as servers:
+        client, files = servers.connect(1), servers[3].files
+        await client.ask(*[f"SET {{{A}}}{key} {VALUE}" for key in range(4)])
+        for is_full in (False,) * 5 + (True, False) * 3:
+            files.capacity = sum(map(files.size, files.names())) + (
+                200_000 if is_full else 1 << 24
+            )
+            for _ in range(6):
+                assert await client.ask(f"SET {A} 1") == "OK"
+                await trio.sleep(0.05)
+            assert (servers[3].engine.space.shortage is not None) == is_full
 
 
 async def test_flushall_makes_room_while_no_compaction_fits(autojump_clock: Clock) -> None:
