@@ -350,6 +350,7 @@ class ControlPlane:
                 self._on_members_changed()
             elif not has_work:
                 break
+        self._recovery.leave_if_lost()
         saves = state.outbox.saves
         has_grown = saves.has_grown(state.options.journal_rewrite_bytes)
         if not state.is_ended and (state.bootstrap.durable.drop_obsolete_proposal() or has_grown):

@@ -83,6 +83,8 @@ class Recovery:
         #: answering the `NodeStateRequest` that carries `_token`.
         self._successor: ClusterMap | None = None
         self._token = 0
+        #: A confirmed map of another cluster that lacks this node, and the node that confirmed it.
+        self._excluding: tuple[ClusterMap, NodeId] | None = None
         self._search_at = state.now + _SEARCH_S
 
     def deadline(self) -> float | None:
@@ -203,6 +205,18 @@ class Recovery:
             # Only a member of both can confirm a rival recovery. Its address may have changed.
             endpoint = successor.members[state.rng.choice(shared)].endpoint
         state.outbox.send(endpoint, NodeStateRequest(self._token))
+
+    def leave_if_lost(self) -> None:
+        """Leaves the cluster if a recovery has replaced it.
+
+        A restarted node first waits for the newest map of its own cluster, which may have removed
+        the other side meanwhile. It serves nothing until then.
+        """
+        state = self._state
+        if self._excluding is not None and state.map is not None and not state.is_unverified:
+            (successor, sender), self._excluding = self._excluding, None
+            if _is_superseded(state.map, successor, state.own_id, sender):
+                state.leave_cluster("it was declared lost (meridian-ctl recover)")
 
     def _finish_reset(self, request_id: int, answer: Answer) -> None:
         state = self._state
@@ -354,10 +368,9 @@ class Recovery:
         if current is None:
             return
         epoch = {each.cluster: each.epoch for each in successor.continues}.get(current.cluster)
-        own = state.own_id
-        if own not in successor.members and _is_superseded(current, successor, own, sender):
-            state.leave_cluster("it was declared lost (meridian-ctl recover)")
-        elif own in successor.members and epoch is not None:
+        if state.own_id not in successor.members:
+            self._excluding = successor, sender
+        elif epoch is not None:
             if current.epoch <= epoch:
                 self._switch_to(successor, None)
                 return
@@ -420,18 +433,17 @@ def _continues(successor: ClusterMap, current: ClusterMap) -> bool:
 def _is_superseded(
     current: ClusterMap, successor: ClusterMap, own: NodeId, sender: NodeId
 ) -> bool:
-    """Returns whether `successor` replaces this node's cluster.
+    """Returns whether `successor`, which lacks this node, replaces this node's cluster.
 
-    It does if it was recovered from this node's cluster. It also does if both were recovered from
-    the same cluster and the other members joined `successor`, as far as they are not lost. This
-    happens when this node began a recovery and crashed before any member had followed. Both maps
-    list those members, so `sender` must be one of them to show which cluster they are in.
+    It does if it was recovered from this cluster. But if this cluster has removed members since
+    then, it may have declared the other side lost, too. Only a member is believed in that case.
+
+    It also does if this cluster is an abandoned recovery: its creator crashed before a member had
+    followed, and the members went on without it. Both maps list those members, so `sender` must be
+    one of them to show which cluster they are in.
     """
     if _continues(successor, current):
-        # A cluster that has removed members of the recovery went on without it.
-        return own in successor.removed or successor.members.keys().isdisjoint(current.removed)
-    continued = {each.cluster for each in successor.continues}
-    others = current.members.keys() - {own}
-    is_sibling = any(each.cluster in continued for each in current.continues)
-    left = others.difference(successor.removed)
-    return is_sibling and sender in left and left <= successor.members.keys()
+        has_removed_none = successor.removed[: len(current.removed)] == current.removed
+        return has_removed_none or sender in current.members
+    left = current.members.keys() - {own, *successor.removed}
+    return sender in left and left <= successor.members.keys()

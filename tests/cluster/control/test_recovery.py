@@ -251,6 +251,62 @@ def test_halves_that_were_both_recovered_stay_apart() -> None:
     assert clusters[0] != clusters[1]
 
 
+def recover_alone(count: int) -> CalmWorld:
+    """The last node is cut off, and declares the others lost."""
+    world = with_keys(count)
+    *majority, alone = world.machines
+    world.network.divide({alone.port.number})
+    world.run_until(lambda: len(alone.state.live_members()) == 1, 90.0)
+    world.run(20.0)
+    accept(world, alone, tuple(machine.state.own_id for machine in majority))
+    return world
+
+
+@pytest.mark.parametrize("has_missed_removal", [False, True])
+def test_a_restarted_node_stays_if_its_cluster_has_removed_the_other_side(
+    has_missed_removal: bool,
+) -> None:
+    world = recover_alone(5)
+    *others, restarted, alone = world.machines
+    asked = others[0]
+    node = restarted.node
+    if has_missed_removal:
+        world.world.crash(restarted, "kept")
+    accept(world, asked, (alone.state.own_id,))
+    world.run(2.0)
+    if not has_missed_removal:
+        world.world.crash(restarted, "kept")
+    world.network.heal()
+    restarted.options = evolve(restarted.options, seeds=(alone.port.endpoint,))
+    for machine in others:
+        world.world.pause(machine, 1.0)
+    world.world.start(restarted)
+    world.run(20.0)
+    assert restarted.node == node
+    assert map_of(restarted).cluster == map_of(asked).cluster != map_of(alone).cluster
+
+
+def test_a_node_stays_if_the_other_side_has_replaced_the_removed_members() -> None:
+    world = recover_alone(3)
+    asked, other, alone = world.machines
+    node, removed = asked.node, alone.state.own_id
+    accept(world, asked, (removed,))
+    new = world.world.add(world.options)
+    world.network.divide({alone.port.number, new.port.number})
+    world.must(new, r.Meet((alone.port.endpoint,)))
+    world.run_until(lambda: new.map is not None)
+    world.world.crash(alone, "kept")
+    world.run(20.0)
+    accept(world, new, (removed,))
+    for machine in (asked, other):
+        world.world.crash(machine, "kept")
+    world.network.heal()
+    asked.options = evolve(asked.options, seeds=(new.port.endpoint,))
+    world.world.start(asked)
+    world.run(20.0)
+    assert asked.node == node and asked.map is not None
+
+
 def abandon_recovery(world: CalmWorld, asked: SimulatedMachine, nodes: tuple[NodeId, ...]) -> None:
     """The asked node recovers the cluster, and crashes before another node follows it."""
     world.run(15.0)
@@ -281,6 +337,19 @@ def test_a_node_that_crashed_during_its_recovery_yields_to_the_next_recovery() -
     assert first.map is None, "no member of its cluster has answered"
     world.run_until(lambda: first.node != former, 60.0)
     assert first.map is None
+
+
+def test_an_abandoned_recovery_ends_if_the_old_cluster_has_gone_on() -> None:
+    world = with_keys(5)
+    *gone, first, kept = world.machines
+    former = first.state.own_id
+    abandon_recovery(world, first, lose(world, gone))
+    for machine in gone:
+        world.world.start(machine)
+    world.run(30.0)
+    accept(world, kept, (former,))
+    world.world.start(first)
+    world.run_until(lambda: first.node != former)
 
 
 def test_no_node_yields_to_an_abandoned_recovery_while_the_other_members_are_down() -> None:
