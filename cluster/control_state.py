@@ -145,18 +145,18 @@ class ControlState:
     def is_deserted(self) -> bool:
         """Whether half of the members, or of the voters, are down.
 
-        They may have been replaced by nodes that this one never knew. If this node knows no
-        voters, one member that is down is enough.
+        They may have been replaced by nodes that this one never knew.
         """
         assert self.map is not None
         live = {member.node for member in self.live_members()}
         members = self.map.members
         # A former voter keeps the configuration of its time.
         voters = set(self.log.status.voters).difference(self.map.removed)
-        if not voters:
-            # A map follower forgets the voters when it restarts, so any member may be one.
+        if not voters and not self.is_unverified:
+            # A restarted map follower learns the voters with the map that records its start. This
+            # one has waited for that map in vain, so the members that are down may be the voters.
             return not live.issuperset(members)
-        return any(2 * len(live.intersection(nodes)) <= len(nodes) for nodes in (members, voters))
+        return any(it and 2 * len(live.intersection(it)) <= len(it) for it in (members, voters))
 
     def leave_cluster(self, reason: str) -> None:
         """Restarts under a new id, because a removed id is never accepted again."""

@@ -205,6 +205,20 @@ def test_a_former_voter_does_not_count_removed_voters_as_down() -> None:
     assert not former.state.is_deserted()
 
 
+def test_a_restarted_map_follower_trusts_no_stranger_because_one_member_is_down() -> None:
+    world = formed(7)
+    restarted, down = [m for m in world.machines if m.state.log.group is None]
+    lose(world, [down])
+    world.world.crash(restarted, "kept")
+    world.world.start(restarted)
+    while len(restarted.state.live_members()) < 5:
+        world.run(0.001)
+    while restarted.map is None:
+        assert not restarted.state.is_deserted()
+        world.run(0.001)
+    assert not restarted.state.is_deserted()
+
+
 def test_a_live_member_that_joined_later_is_not_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ControlState, "is_deserted", lambda _: False)  # its map is not fetched
     world, new, nodes = miss_a_join(5, 2)
