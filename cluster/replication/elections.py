@@ -167,7 +167,7 @@ def take_vote(state: NodeState, voter: str, vote: Vote) -> None:
 
 def _count(state: NodeState, group: Group, voter: str, is_recovering: bool) -> None:
     group.votes[voter] = is_recovering
-    if not has_won(group):
+    if not has_won(group) or _may_be_abandoned(state, group):
         return
     if group.role is Role.PRE_CANDIDATE:
         _stand(state, group, is_hand_over=False)
@@ -191,6 +191,17 @@ def has_won(group: Group) -> bool:
         if unmarked < majority and not votes.keys() >= set(voters):
             return False
     return True
+
+
+def _may_be_abandoned(state: NodeState, group: Group) -> bool:
+    """Whether this node would lead alone in a recovered cluster that no member may have joined.
+
+    The other members could then recover without this node, and its writes would be lost. Only
+    nodes of the same cluster have links.
+    """
+    if state.links or state.layout is None or not group.quorum.has_lost_majority:
+        return False
+    return bool(state.layout.map.continues) and len(state.layout.map.members) > 1
 
 
 def _lead(state: NodeState, group: Group) -> None:

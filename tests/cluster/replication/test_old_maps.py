@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from cluster.encoding import NUMBER_MAX
 from cluster.metadata.commands import AcceptLoss
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
+from cluster.metadata.values import Predecessor
 from cluster.overview import Overview
 from cluster.reports import CopiesReport, CopyReport, PartitionReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
@@ -45,7 +46,7 @@ class OldMap(Script):
         self.checkers.acknowledged.clear()
         first = self.maps.all[0]
         members = {n: member for n, member in first.members.items() if n not in self.unknown}
-        first = replace(first, members=members)
+        first = replace(first, members=members, continues=(Predecessor(first.cluster, 1),))
         self.maps.all = [with_later_changes(first, tuple(self.lost), reports_of(self.processes))]
         assert self.maps.apply(AcceptLoss(tuple(self.lost), first.epoch))
         self.behind = ""
@@ -86,6 +87,19 @@ def test_a_lost_voter_that_no_map_knows_holds_up_no_cluster_with_datacenters() -
 
 def test_a_learner_with_an_older_snapshot_is_better_than_an_empty_partition() -> None:
     run_seed(7798, has_old_maps=True)
+
+
+def test_the_creator_of_a_recovery_leads_alone_only_after_a_member_has_followed() -> None:
+    """Otherwise the others may have recovered without it, and its writes would be lost."""
+    script = OldMap("CD", "AB", unknown="")
+    script.recover()
+    script.stop("D")
+    script.absent.add("D")
+    assert not script.run_ticks(until=script.find_leaders)
+    script.absent.clear()
+    script.start("D")
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"1"}]
 
 
 def test_a_split_off_partition_that_elects_no_leader_is_shown() -> None:
