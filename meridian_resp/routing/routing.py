@@ -116,7 +116,7 @@ class Routing:
             route = None if peer is None else Route(peer, group, term)
             if peer is not None:
                 self.leaders[number] = peer.node
-            elif self.wanted.issuperset(partition.voters):
+            elif self.wanted.issuperset(self._find_voters(partition)):
                 leaderless[number] = self.leaderless.get(number, now)
                 self._show_successor(partition)
             for first, last in partition.slots.ranges:
@@ -191,12 +191,18 @@ class Routing:
     def no_leader(self, slot: int) -> str:
         """Returns the error for a request that found no leader in time. Raises CommandError."""
         partition = self.partition_of(slot)
-        voters = len(partition.voters)
+        voters = len(self._find_voters(partition))
+        needed = min(len(partition.voters) // 2 + 1, voters)
         return (
             f"NOQUORUM no leader within {self._settings.cluster_forward_timeout_ms} ms: slot "
-            f"{slot} needs {voters // 2 + 1} of {voters} replicas, and "
+            f"{slot} needs {needed} of {voters} replicas, and "
             f"{self.count_reachable(partition)} can be reached; nothing was done"
         )
+
+    def _find_voters(self, partition: MapPartition) -> list[NodeId]:
+        """Returns the voters without those that were removed."""
+        members = {} if self._replicas.map is None else self._replicas.map.members
+        return [node for node in partition.voters if node in members]
 
     def count_reachable(self, partition: MapPartition) -> int:
         return sum([self._connections.find(node) is not None for node in partition.voters])

@@ -6,8 +6,10 @@ import errno
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.abc import Clock
 
+from cluster.metadata.member_changes import placeholders
 from meridian_resp.config.choices import AppendFsync
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import client_port
@@ -139,6 +141,22 @@ async def test_watch_notices_a_write_at_the_next_leader(
     await client.take()
     assert await servers.ask(2, f"SET {A} 1") == "OK"
     assert await client.ask("MULTI", f"INCR {A}", "EXEC") is None
+
+
+async def test_a_partition_with_removed_voters_is_reported_without_a_leader(
+    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    servers.kill(2)
+    servers.kill(3)
+    current, gone = servers[1].serving.replicas.map, tuple(placeholders(3))
+    partitions = {
+        number: replace(it, voters=it.voters + gone, configuration=9)
+        for number, it in current.partitions.items()
+    }
+    servers.set_map(replace(current, epoch=current.epoch + 1, partitions=partitions, removed=gone))
+    await trio.sleep(10)
+    assert "3 of 3 partitions have no leader" in caplog.text
+    assert "needs 3 of 3 replicas, and 1 can be reached" in await servers.ask(1, f"GET {A}")
 
 
 async def test_two_of_three_replicas_fail(
