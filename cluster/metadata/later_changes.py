@@ -16,8 +16,9 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from cluster.encoding import NUMBER_MAX
-from cluster.identity import ID_BYTES, NodeId, id_from_bytes
+from cluster.identity import NodeId
 from cluster.metadata.loss import partitions_lost_with
+from cluster.metadata.member_changes import placeholders
 from cluster.metadata.values import ERA, ClusterMap, MapPartition
 from cluster.reports import CopiesReport, CopyReport, NodeReport
 from cluster.slots import SLOT_COUNT, SlotSet
@@ -159,15 +160,15 @@ def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _He
     then agree, so the longest log wins. That takes as many removed voters as remaining ones, so
     placeholders make up the number.
     """
-    partitions, placeholders = dict(current.partitions), set()
+    partitions, added = dict(current.partitions), set()
     for _, copy in held:
         old = current.partitions.get(copy.number)
         if old is None or copy.parent is not None or copy.configuration <= old.configuration:
             continue
         left = [node for node in current.voters_of(old) if node not in lost]
         if left and lost:
-            gone = [_placeholder(number) for number in range(len(left) - len(lost))]
-            placeholders.update(gone)
+            gone = placeholders(len(left) - len(lost))
+            added.update(gone)
             newest = max(copy.configuration + 1, partitions[old.number].configuration)
             partitions[old.number] = replace(
                 old, voters=(*left, *lost, *gone), configuration=newest
@@ -175,10 +176,5 @@ def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _He
         elif not old.voters:
             # An unfinished split would count as served by the leader of its parent.
             partitions[old.number] = replace(old, voters=current.voters_of(old))
-    removed = (*current.removed, *sorted(placeholders.difference(current.removed)))
+    removed = (*current.removed, *sorted(added.difference(current.removed)))
     return replace(current, partitions=partitions, removed=removed)
-
-
-def _placeholder(number: int) -> NodeId:
-    """Returns an id that no node has: those of nodes are UUIDs of version 4."""
-    return NodeId(id_from_bytes((number + 1).to_bytes(ID_BYTES, "big")))

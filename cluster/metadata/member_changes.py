@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from cluster.identity import NodeId
+from cluster.identity import ID_BYTES, NodeId, id_from_bytes
 from cluster.membership.node_metadata import WEIGHT_MIN
 from cluster.metadata.commands import (
     AcceptOldCopy,
@@ -35,6 +35,8 @@ from cluster.metadata.values import (
 )
 
 MEMBERS_MAX = 1000
+#: The first protocol version in which `AcceptOldCopy` changes the voters of partitions.
+_OLD_VOTERS_PROTOCOL = 10
 
 
 def with_member(current: ClusterMap, member: MapMember) -> ClusterMap:
@@ -89,10 +91,32 @@ def set_weight(current: ClusterMap, command: SetWeight) -> ClusterMap:
 
 
 def accept_old_copy(current: ClusterMap, command: AcceptOldCopy) -> ClusterMap:
+    """Marks the member as set back.
+
+    A partition without a majority of intact voters may have lost its last moves and splits. It
+    gets a newer configuration that has lost its majority, so it continues from the longest log.
+    """
     member = known_member(current, command.node)
-    return with_member(
-        current, replace(member, start=0, is_set_back=True, set_backs=member.set_backs + 1)
-    )
+    member = replace(member, start=0, is_set_back=True, set_backs=member.set_backs + 1)
+    current = with_member(current, member)
+    if current.protocol < _OLD_VOTERS_PROTOCOL:
+        return current
+    changed, removed = [], dict.fromkeys(current.removed)
+    for partition in current.partitions.values():
+        voters = current.voters_of(partition)
+        old = sum(current.members[node].is_set_back for node in voters)
+        # The first voters of a partition may have yet to create it, which needs configuration 0.
+        is_first = not partition.configuration and partition.nodes() == set(voters)
+        if member.node in partition.voters and 2 * old >= len(voters) and not is_first:
+            gone, number = placeholders(len(voters)), partition.configuration + 1
+            removed |= dict.fromkeys(gone)
+            changed.append(replace(partition, voters=(*voters, *gone), configuration=number))
+    return with_partitions(replace(current, removed=tuple(removed)), *changed)
+
+
+def placeholders(count: int) -> list[NodeId]:
+    """Returns ids for removed voters. No node has them: ids of nodes are UUIDs of version 4."""
+    return [NodeId(id_from_bytes(n.to_bytes(ID_BYTES, "big"))) for n in range(1, count + 1)]
 
 
 def remove_member(current: ClusterMap, command: RemoveMember) -> ClusterMap:

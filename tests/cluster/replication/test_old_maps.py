@@ -6,12 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.encoding import NUMBER_MAX
-from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.commands import AcceptLoss, AcceptOldCopy
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
 from cluster.metadata.values import Predecessor
 from cluster.overview import Overview
 from cluster.reports import CopiesReport, CopyReport, PartitionReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
+from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
 from tests.sim.replication.script import Script
 from tests.sim.replication.server import Process
@@ -100,6 +101,40 @@ def test_the_creator_of_a_recovery_leads_alone_only_after_a_member_has_followed(
     script.start("D")
     assert script.is_healed()
     assert script.values() == [{b"k": b"1"}]
+
+
+@pytest.mark.parametrize("seed", [0, 2])
+def test_an_old_map_is_recovered_around_a_switchover(seed: int) -> None:
+    assert run_seed(seed, has_old_maps=True, has_datacenters=True)["switchovers"]
+
+
+@pytest.mark.parametrize("seed", [4, 22, 54])
+def test_old_copies_continue_although_their_partitions_have_changed_since(seed: int) -> None:
+    assert not run_seed(seed, has_old_copies=True)["histories with a partition in no backup"]
+
+
+def test_old_copies_do_not_repeat_a_term_that_a_remote_copy_has() -> None:
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABC", "dc2": "F"}, ["ABCF"]))
+    script = Script(maps=maps, power="many")
+    script.write(b"1", need=3)
+    backups = {name: script.back_up(name) for name in "ABC"}
+    for name in backups:
+        script.start(name)
+    script.write(b"2", need=3)
+    assert script.is_healed()
+    for name in "ABCF":
+        script.stop(name)
+    script.disks.update(backups)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    for name in backups:
+        assert maps.apply(AcceptOldCopy(name))
+    for name, disk in backups.items():
+        disk.epoch = maps.newest.epoch
+        script.start(name)
+    if script.run_ticks(until=script.leader):
+        script.write(b"3")
+    script.start("F")
+    assert script.is_healed()
 
 
 def test_a_split_off_partition_that_elects_no_leader_is_shown() -> None:

@@ -39,6 +39,8 @@ class Checkers:
         """The newest group that has answered a command, by slot."""
         self.ignored = ""
         """Nodes whose loss was accepted."""
+        self.has_old_copies = False
+        """Disks were restored from backups, and have lost entries that they had fsynced."""
         self._disks = disks
         self._stores = stores
         self._is_committed_kept = is_committed_kept
@@ -108,7 +110,7 @@ class Checkers:
         """A majority has fsynced a configuration when it is committed."""
         entry = log.group, index, log.term_at(index)
         has_lost = any(name in self.ignored for name in quorum_of(log).voters)
-        if entry not in self._configurations and not has_lost:
+        if entry not in self._configurations and not (has_lost or self.has_old_copies):
             self._configurations.add(entry)
             has = {name: disk.has(*entry) for name, disk in self._disks.items()}
             has |= {n: True for n, other in self.logs(log.group).items() if other.start >= index}

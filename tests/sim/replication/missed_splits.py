@@ -36,6 +36,7 @@ class MissedSplitWorld(World):
 
     homes: tuple[str, ...] = ("ABCD", "ABCDE")
     """The choices for the nodes of the home datacenter."""
+    remote_nodes, remote_copies = "FG", 1
 
     def __init__(
         self,
@@ -52,8 +53,8 @@ class MissedSplitWorld(World):
         count = 5 if len(nodes["dc1"]) == 5 and random.random() < 0.2 else 3
         groups = [random.sample(nodes["dc1"], count) for _ in range(random.choice((1, 1, 2)))]
         if changes.pop("has_datacenters", False):
-            nodes["dc2"] = "FG"
-            groups = [[*names, random.choice("FG")] for names in groups]
+            nodes["dc2"] = remote = self.remote_nodes
+            groups = [names + random.sample(remote, self.remote_copies) for names in groups]
         self.marked = SlotSet()
         """The slots whose markers must survive."""
         self.kept: dict[str, SlotSet] = {}

@@ -1,4 +1,4 @@
-"""Histories in which the metadata log is recovered from an old map.
+"""Histories in which the metadata log is recovered from an old map, or nodes from old copies.
 
 Some nodes get no more maps, while the others split and move partitions. These others are then
 lost, and so are their maps. Each slot must be served again, with the newest marker that a
@@ -7,11 +7,13 @@ remaining node has applied.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
 
 import attrs
 from msgspec.structs import replace
 
+from cluster.metadata.commands import AcceptOldCopy, SetHome
 from cluster.metadata.later_changes import with_later_changes
 from cluster.slots import ALL_SLOTS, SlotSet
 from tests.sim.replication.checkers import Violation
@@ -33,9 +35,7 @@ class OldMapWorld(MissedSplitWorld):
         self._write_markers()
         self.kept, self.marked = {}, SlotSet()
         self._change_partitions(random.choice((0, 0, 1, 2)))
-        home = maps.nodes_in("dc1")
-        left = random.sample(home, random.randint(1, max(3, len(home) - 2)))
-        left += maps.nodes_in("dc2")
+        left = self._choose_remaining()
         known = maps.newest.epoch
         self.run_until(lambda: all(self.disks[name].epoch >= known for name in left), 1)
         self.behind = tuple(left)
@@ -58,6 +58,15 @@ class OldMapWorld(MissedSplitWorld):
         for name in left:  # the control plane restarts with the new map
             self.kill(name, "")
             self.disks[name].epoch = maps.newest.epoch
+        self._finish(newest)
+
+    def _choose_remaining(self) -> list[str]:
+        random, home = self.random, self.maps.nodes_in("dc1")
+        left = random.sample(home, random.randint(1, max(3, len(home) - 2)))
+        return left + self.maps.nodes_in("dc2")
+
+    def _finish(self, newest: dict[int, int]) -> None:
+        """Runs the rest of the history, and checks the markers by slot."""
         self._restart_clients()
         World.run(self)
         for slot, value in newest.items():
@@ -67,13 +76,16 @@ class OldMapWorld(MissedSplitWorld):
     def _change_partitions(self, count: int) -> None:
         random, maps = self.random, self.maps
         for _ in range(count):
-            random.choice((self.split, self.move))()
+            random.choice(self._list_changes())()
             self.run_until(
                 lambda: not (maps.newest.has_moves or maps.newest.splitting()),
                 random.choice((0.01, 0.05, 1, 1)),
             )
             self._request_markers(ALL_SLOTS, maps.newest.epoch)
             self.run_steps(random.choice((0, 10, 30)))
+
+    def _list_changes(self) -> list[Callable[[], None]]:
+        return [self.split, self.move]
 
     def _forget_members(self, lost: list[str]) -> list[str]:
         """Some lost nodes have joined after the remaining map. Returns the others."""
@@ -94,8 +106,8 @@ class OldMapWorld(MissedSplitWorld):
 
     def _find_markers(self, name: str) -> list[tuple[int, int]]:
         """Returns the slot and the value of each marker on a node."""
-        logs = [group.log for group in self.processes[name].core.groups.values()]
-        records = [item for log in logs for item in self.stores[name].scan(log.slots).items()]
+        store = self.stores[name]
+        records = [item for log in store.logs.values() for item in store.scan(log.slots).items()]
         return [(int.from_bytes(key[:2]), int(it[9:])) for key, it in records if MARKER in key]
 
     def work(self, process: Process) -> None:
@@ -106,3 +118,66 @@ class OldMapWorld(MissedSplitWorld):
 
     def _check_markers(self, process: Process) -> None:
         """Only the end is checked."""
+
+
+class SwitchoverWorld(OldMapWorld):
+    """The home changes too, before or after the remaining map. Any nodes may remain."""
+
+    homes = ("ABC", "ABCD")
+    remote_nodes, remote_copies = "FGJK", 3
+
+    def _choose_remaining(self) -> list[str]:
+        random = self.random
+        names = random.choice((self.names, self.names, *map(self.maps.nodes_in, ("dc1", "dc2"))))
+        return random.sample(names, random.randint(1, min(len(names), len(self.names) - 2)))
+
+    def _list_changes(self) -> list[Callable[[], None]]:
+        return [self.split, self.move, self._switch_over, self._switch_over]
+
+    def _switch_over(self) -> None:
+        name = "dc2" if self.maps.newest.home_datacenter == "dc1" else "dc1"
+        if self.maps.apply(SetHome(name)):
+            self.log(f"{name} should be the home")
+            self.counts["switchovers"] += 1
+
+
+class OldCopyWorld(OldMapWorld):
+    """Some nodes are restored from backups that were made between splits and moves."""
+
+    def run(self) -> None:
+        random, faulty, maps = self.random, self.mixture, self.maps
+        self._write_markers()
+        self.kept, self.marked = {}, SlotSet()
+        if random.random() < 0.3:
+            self._begin_faults(faulty)
+        backups = {}
+        for name in random.sample(self.names, random.randint(1, len(self.names) - 1)):
+            self._change_partitions(random.choice((0, 0, 1)))
+            backups[name] = self.back_up(name)
+        self._change_partitions(random.choice((0, 1, 2)))
+        self._keep_down(list(backups))
+        self._forget_logs()
+        self.disks.update(backups)
+        self._calm_down()
+        for name, disk in backups.items():
+            self.stores[name] = disk.open_store()
+            assert maps.apply(AcceptOldCopy(name))
+        for disk in backups.values():
+            disk.epoch = maps.newest.epoch  # a node serves only after the map has its start
+        markers = [
+            (slot, value)
+            for partition in maps.newest.partitions.values()
+            for name in maps.newest.voters_of(partition)
+            for slot, value in self._find_markers(name)
+            if slot in partition.slots
+        ]
+        newest = dict(sorted(markers))
+        if SlotSet.of(newest) != SlotSet.union(p.slots for p in maps.newest.partitions.values()):
+            self.counts["histories with a partition in no backup"] = 1
+            return
+        self.absent.clear()
+        self._finish(newest)
+
+    def _forget_logs(self) -> None:
+        super()._forget_logs()
+        self.checkers.has_old_copies = True

@@ -14,7 +14,7 @@ from tests.sim.replication.datacenters import DatacenterWorld
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
 from tests.sim.replication.missed_splits import MissedSplitWorld
-from tests.sim.replication.old_maps import OldMapWorld
+from tests.sim.replication.old_maps import OldCopyWorld, OldMapWorld, SwitchoverWorld
 from tests.sim.replication.world import World
 
 #: One of so many histories has voters that miss splits.
@@ -28,6 +28,7 @@ def run_seed(
     has_engine: bool = False,
     has_datacenters: bool = False,
     has_old_maps: bool = False,
+    has_old_copies: bool = False,
 ) -> Counter[str]:
     """Run one history and return what happened in it.
 
@@ -41,7 +42,10 @@ def run_seed(
     if seed % MISSED_SPLITS_EVERY == 1:
         kind, changes = MissedSplitWorld, {"has_datacenters": has_datacenters}
     if has_old_maps:
-        kind, changes = OldMapWorld, {"has_datacenters": has_datacenters}
+        kind = SwitchoverWorld if has_datacenters and seed % 2 == 0 else OldMapWorld
+        changes = {"has_datacenters": has_datacenters}
+    if has_old_copies:
+        kind, changes = OldCopyWorld, {"has_datacenters": has_datacenters}
     world = kind(seed, changes=changes, trace=trace, make_disk=EngineDisk if has_engine else Disk)
     try:
         world.run()
@@ -50,6 +54,7 @@ def run_seed(
         replay += " --engine" if has_engine else ""
         replay += " --datacenters" if has_datacenters else ""
         replay += " --old-maps" if has_old_maps else ""
+        replay += " --old-copies" if has_old_copies else ""
         raise AssertionError(f"{error}\nreplay with: {replay}") from error
     return world.counts
 
@@ -84,7 +89,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--engine", action="store_true", help="run the real storage engine")
     parser.add_argument("--datacenters", action="store_true", help="remote copies and failovers")
     parser.add_argument("--old-maps", action="store_true", help="recoveries from an old map")
+    parser.add_argument("--old-copies", action="store_true", help="nodes restored from backups")
     options = parser.parse_args(arguments)
+    if options.old_copies and options.engine:
+        parser.error("--old-copies cannot copy the disks of --engine")
     logging.disable(logging.ERROR)  # the storage engine reports each fault
     run = functools.partial(
         run_seed,
@@ -92,6 +100,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         has_engine=options.engine,
         has_datacenters=options.datacenters,
         has_old_maps=options.old_maps,
+        has_old_copies=options.old_copies,
     )
     return run_seeds(run, range(options.first, options.first + options.seeds))
 

@@ -7,6 +7,7 @@ replicas must become equal.
 
 from __future__ import annotations
 
+import copy
 from collections import Counter
 from collections.abc import Callable
 from random import Random
@@ -141,6 +142,11 @@ class World:
         self.stores[name] = self.disks[name].open_store()
         self.counts["power losses" if is_power_lost else "kills"] += 1
         self.log(f"{name} {'loses power' if is_power_lost else 'is killed'}")
+
+    def back_up(self, name: str) -> Disk:
+        """Stops a node, and returns a copy of its disk."""
+        self.kill(name, "")
+        return copy.deepcopy(self.disks[name], {id(self.random): self.random})
 
     def end_connection(self, connection: Connection) -> None:
         """Delivers some of the queued messages, then closes the connection."""
