@@ -183,12 +183,14 @@ def has_won(group: Group) -> bool:
     agree. After the loss of a majority, the learners must agree, too: they may have entries that
     the remaining voters lack, including their own promotion.
     """
-    votes = group.votes
+    votes, target = group.votes, group.target
     if group.quorum.has_lost_majority and not votes.keys() >= set(group.members):
         return False
+    # An older copy of a directory may have lost the entries that added the map's voters.
+    later = set(target.reported) - target.removed if group.is_outdated else ()
     for voters, majority in group.quorum.sets:
         unmarked = sum([not votes.get(name, True) for name in voters])
-        if unmarked < majority and not votes.keys() >= set(voters):
+        if unmarked < majority and not votes.keys() >= {*voters, *later}:
             return False
     return True
 

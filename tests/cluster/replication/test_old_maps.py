@@ -14,6 +14,7 @@ from cluster.reports import CopiesReport, CopyReport, PartitionReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
 from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
+from tests.sim.replication.disk import Disk
 from tests.sim.replication.script import Script
 from tests.sim.replication.server import Process
 from tests.sim.replication.simulation import run_seed
@@ -135,6 +136,40 @@ def test_old_copies_do_not_repeat_a_term_that_a_remote_copy_has() -> None:
         script.write(b"3")
     script.start("F")
     assert script.is_healed()
+
+
+def restore(script: Script, name: str, backup: Disk) -> None:
+    """Accepts and starts an older copy of a node that is stopped."""
+    script.disks[name] = backup
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.has_old_copies = True
+    assert isinstance(script.maps, DatacenterMaps) and script.maps.apply(AcceptOldCopy(name))
+    backup.epoch = script.maps.newest.epoch
+    script.start(name)
+
+
+@pytest.mark.parametrize("voters", ["AB", "ABC"])
+def test_an_old_copy_of_the_only_voter_does_not_replace_the_later_voters(voters: str) -> None:
+    maps = DatacenterMaps(datacenter_map({"dc1": voters}, ["A"]))
+    script = Script(maps=maps, power="many")
+    script.write(b"1")
+    backup = script.back_up("A")
+    script.start("A")
+    maps.move(1, voters)
+    maps.do_duties({})
+    assert script.run_ticks(until=lambda: maps.newest.partitions[1].voters == tuple(voters))
+    script.write(b"2", need=len(voters))
+    for name in voters:
+        script.stop(name)
+    restore(script, "A", backup)
+    for _ in range(3):  # each election would raise its term above that of the others
+        script.run_ticks(until=lambda: bool(script.leader()), seconds=0.5)
+        script.stop("A")
+        script.start("A")
+    for name in voters[1:]:
+        script.start(name)
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * len(voters)
 
 
 def test_a_split_off_partition_that_elects_no_leader_is_shown() -> None:
