@@ -93,8 +93,9 @@ def set_weight(current: ClusterMap, command: SetWeight) -> ClusterMap:
 def accept_old_copy(current: ClusterMap, command: AcceptOldCopy) -> ClusterMap:
     """Marks the member as set back.
 
-    A partition without a majority of intact voters may have lost its last moves and splits. It
-    gets a newer configuration that has lost its majority, so it continues from the longest log.
+    If fewer than half of its voters are intact, a partition may have lost its last moves and
+    splits. It gets a newer configuration that has lost its majority, so it continues from the
+    longest log.
     """
     member = known_member(current, command.node)
     member = replace(member, start=0, is_set_back=True, set_backs=member.set_backs + 1)
@@ -104,10 +105,10 @@ def accept_old_copy(current: ClusterMap, command: AcceptOldCopy) -> ClusterMap:
     changed, removed = [], dict.fromkeys(current.removed)
     for partition in current.partitions.values():
         voters = current.voters_of(partition)
-        old = sum(current.members[node].is_set_back for node in voters)
+        intact = sum(not current.members[node].is_set_back for node in voters)
         # The first voters of a partition may have yet to create it, which needs configuration 0.
         is_first = not partition.configuration and partition.nodes() == set(voters)
-        if member.node in partition.voters and 2 * old >= len(voters) and not is_first:
+        if member.node in partition.voters and 2 * intact < len(partition.voters) and not is_first:
             gone, number = placeholders(len(voters)), partition.configuration + 1
             removed |= dict.fromkeys(gone)
             changed.append(replace(partition, voters=(*voters, *gone), configuration=number))

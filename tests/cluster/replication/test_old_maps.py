@@ -172,6 +172,21 @@ def test_an_old_copy_of_the_only_voter_does_not_replace_the_later_voters(voters:
     assert script.values() == [{b"k": b"2"}] * len(voters)
 
 
+def test_one_old_copy_of_two_voters_does_not_wait_for_a_remote_copy() -> None:
+    maps = DatacenterMaps(datacenter_map({"dc1": "AB", "dc2": "F"}, ["ABF"]))
+    script = Script(maps=maps, power="many")
+    script.write(b"1")
+    backup = script.back_up("A")
+    script.start("A")
+    script.write(b"2")
+    for name in "ABF":
+        script.stop(name)
+    restore(script, "A", backup)
+    script.start("B")
+    script.write(b"3", key=b"other")
+    assert script.read(max(maps.newest.partitions[1].slots), b"k") == b"2"
+
+
 def test_a_split_off_partition_that_elects_no_leader_is_shown() -> None:
     first = datacenter_map({"dc1": "ABC"}, ["ABC"])
     low, high = first.partitions[1].slots.pieces(2)
