@@ -30,6 +30,10 @@ COPY_BYTES_PER_S = 30_000_000
 COPY_KEYS_PER_S = 300_000
 COPY_SETUP_S = 0.1
 _NAMED_MAX = 8
+_LOST_MAJORITY = (
+    "after a recovery, a partition waits for all its nodes, also in other datacenters. Start "
+    'them. If that does not help, see "A map that is older than the copies" in docs/cluster.md'
+)
 
 MoveState = Literal["queued", "splitting", "copying", "handing over"]
 
@@ -168,6 +172,9 @@ class Overview:
         reasons = []
         if leaderless := [state for state in self.partitions if state.leader is None]:
             reasons.append(self._sentence(leaderless, "have no leader and are not served"))
+        listed = self._map.partitions  # their voters include the removed ones
+        if any(0 < 2 * len(it.voters) <= len(listed[it.partition].voters) for it in leaderless):
+            reasons.append(_LOST_MAJORITY)
         if self._map.orphans():
             awaited = awaited_members(self._map, self._reports) if self._has_reports else []
             labels = ", ".join(self._map.members[node].label for node in awaited)

@@ -151,7 +151,9 @@ class Replicator:
     def statistics(self) -> ReplicationStatistics:
         state, led = self.state, {}
         for number, group in state.copies.items():
-            if group.role is Role.LEADER:
+            # After the loss of a majority, a leader may wait for a voter's copy without end.
+            is_waiting = group.quorum.has_lost_majority and not group.is_serving
+            if group.role is Role.LEADER and not is_waiting:
                 ready = {state.name, *[link.peer for link in group.in_sync]}
                 led[number] = GroupStatistics(
                     group.replicas,

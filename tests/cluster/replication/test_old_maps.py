@@ -12,9 +12,10 @@ from cluster.metadata.values import Predecessor
 from cluster.overview import Overview
 from cluster.reports import CopiesReport, CopyReport, PartitionReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
-from tests.sim.replication.checkers import Checkers
+from tests.sim.replication.checkers import Checkers, Violation
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
 from tests.sim.replication.disk import Disk
+from tests.sim.replication.old_maps import OldCopyWorld
 from tests.sim.replication.script import Script
 from tests.sim.replication.server import Process
 from tests.sim.replication.simulation import run_seed
@@ -185,6 +186,17 @@ def test_one_old_copy_of_two_voters_does_not_wait_for_a_remote_copy() -> None:
     script.start("B")
     script.write(b"3", key=b"other")
     assert script.read(max(maps.newest.partitions[1].slots), b"k") == b"2"
+
+
+def test_partitions_that_wait_for_each_other_are_shown_with_advice() -> None:
+    """Each has a leader, which cannot commit until a voter installs a snapshot of the other."""
+    world = OldCopyWorld(2472, changes={"has_datacenters": False})
+    with pytest.raises(Violation, match="after healing"):
+        world.run()
+    overview = Overview(world.maps.newest, world.names, reports_of(world.processes))
+    found, advice, *_ = overview.unserved()
+    assert found == "2 of 3 partitions have no leader and are not served: 2, 3"
+    assert "A map that is older than the copies" in advice
 
 
 def test_a_split_off_partition_that_elects_no_leader_is_shown() -> None:
