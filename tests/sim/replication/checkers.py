@@ -102,11 +102,13 @@ class Checkers:
                         f"the acknowledged entry {index} of term {term}"
                     )
             if group.first and log.start < group.configuration_index <= log.applied:
-                self._see_configuration(log, group.configuration_index, group.quorum)
+                # The leader of an outdated log has a later quorum than the one that committed it.
+                quorums = [group.quorum, quorum_of(log)] if group.is_outdated else [group.quorum]
+                self._see_configuration(log, group.configuration_index, quorums)
             if self._is_committed_kept and log.last_term:  # a remainder has term 0
                 self._see_applied(process.name, number, log.applied, log.term_at(log.applied))
 
-    def _see_configuration(self, log: GroupLog, index: int, quorum: Quorum) -> None:
+    def _see_configuration(self, log: GroupLog, index: int, quorums: list[Quorum]) -> None:
         """A majority has fsynced a configuration when it is committed."""
         entry = log.group, index, log.term_at(index)
         has_lost = any(name in self.ignored for name in quorum_of(log).voters)
@@ -114,7 +116,7 @@ class Checkers:
             self._configurations.add(entry)
             has = {name: disk.has(*entry) for name, disk in self._disks.items()}
             has |= {n: True for n, other in self.logs(log.group).items() if other.start >= index}
-            if not quorum.reached(has):
+            if not any(quorum.reached(has) for quorum in quorums):
                 raise Violation(
                     f"configuration {index} of group {log.group} is not fsynced: {has}"
                 )
