@@ -163,7 +163,11 @@ def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _He
     partitions, added = dict(current.partitions), set()
     for _, copy in held:
         old = current.partitions.get(copy.number)
-        if old is None or copy.parent is not None or copy.configuration <= old.configuration:
+        # A split that still waits in the log gives the new group the voters of its parent.
+        origin = current.partitions.get(copy.parent or copy.number)
+        if old is None or origin is None:
+            continue
+        if copy.configuration <= max(old.configuration, origin.configuration):
             continue
         left = [node for node in current.voters_of(old) if node not in lost]
         if left and lost:

@@ -79,7 +79,12 @@ def test_more_voters_may_remain_than_nodes_are_lost(remaining: str, voters: str)
     assert all(values == {b"k": b"2"} for values in script.values())
 
 
-@pytest.mark.parametrize("seed", [1926, 2890])
+@pytest.mark.parametrize("seed", [340374, 341872])
+def test_a_waiting_split_with_unknown_lost_voters_is_served(seed: int) -> None:
+    run_seed(seed, has_old_maps=True)
+
+
+@pytest.mark.parametrize("seed", [1926, 2890, 341219])
 def test_a_copy_whose_voters_have_moved_on_is_served(seed: int) -> None:
     run_seed(seed, has_old_maps=True)
 
