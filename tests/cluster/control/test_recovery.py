@@ -300,6 +300,20 @@ def test_a_restarted_node_stays_if_its_cluster_has_removed_the_other_side(
     assert map_of(restarted).cluster == map_of(asked).cluster != map_of(alone).cluster
 
 
+def test_the_lost_side_leaves_although_it_has_removed_one_of_its_own_members() -> None:
+    world = recover_alone(5)
+    *majority, alone = world.machines
+    *remaining, gone = sorted(majority, key=lambda machine: machine.state.own_id)
+    node = gone.state.own_id
+    world.world.crash(gone, "kept")
+    world.run_until(lambda: len(remaining[0].state.live_members()) == 3, 90.0)
+    accept(world, remaining[0], (node,))
+    world.run(2.0)
+    world.network.heal()
+    world.run_until(lambda: all(machine.map is None for machine in remaining), 120.0)
+    assert alone.map is not None
+
+
 def test_a_node_stays_if_the_other_side_has_replaced_the_removed_members() -> None:
     world = recover_alone(3)
     asked, other, alone = world.machines
