@@ -161,14 +161,16 @@ def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _He
     placeholders make up the number.
     """
     partitions, added = dict(current.partitions), set()
+    leaderless = {copy.number for _, copy in held}
     for _, copy in held:
         old = current.partitions.get(copy.number)
-        # A split that still waits in the log gives the new group the voters of its parent.
-        origin = current.partitions.get(copy.parent or copy.number)
-        if old is None or origin is None:
+        if old is None or copy.configuration <= old.configuration:
             continue
-        if copy.configuration <= max(old.configuration, origin.configuration):
-            continue
+        if copy.parent is not None:
+            # A waiting split passes on the parent's voters, which may be unknown and lost.
+            parent = current.partitions.get(copy.parent) if copy.parent in leaderless else None
+            if not lost or parent is None or copy.configuration <= parent.configuration:
+                continue
         left = [node for node in current.voters_of(old) if node not in lost]
         if left and lost:
             gone = placeholders(len(left) - len(lost))

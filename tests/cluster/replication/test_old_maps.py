@@ -213,6 +213,25 @@ def test_a_split_off_partition_that_elects_no_leader_is_shown() -> None:
     assert "1 of 2 partitions have no leader and are not served: 2" in overview.unserved()
 
 
+@pytest.mark.parametrize(
+    ("known", "is_led", "lost", "is_changed"),
+    [(0, False, "C", True), (2, False, "C", False), (0, True, "C", False), (0, False, "", False)],
+    ids=["unknown voters", "known voters", "the parent has a leader", "no node is lost"],
+)
+def test_a_waiting_split_gets_voters_only_if_its_own_may_be_gone(
+    known: int, is_led: bool, lost: str, is_changed: bool
+) -> None:
+    first = datacenter_map({"dc1": "ABC"}, ["ABC"])
+    parent = replace(first.partitions[1], number=0, configuration=known)
+    first = replace(first, partitions={0: parent})
+    low, high = parent.slots.pieces(2)
+    held = CopyReport(low, 0, 1, 5, 2), CopyReport(high, 2, 1, 5, 2, parent=0)
+    led = (PartitionReport(0, 0, 0, ("A", "B")),) if is_led else ()
+    changed = with_later_changes(first, tuple(lost), {"A": CopiesReport(1, led, held=held)})
+    child = changed.partitions[2]
+    assert bool(child.voters) == bool(child.configuration) == is_changed
+
+
 def test_a_partition_that_continues_from_a_learner_is_named() -> None:
     first = datacenter_map({"dc1": "AB"}, ["A"])
     reports = {"B": CopiesReport(held=(CopyReport(first.partitions[1].slots, 1, 1, 5, 0),))}
