@@ -436,13 +436,14 @@ def test_active_expiry_can_be_stopped(both2: Both) -> None:
     """Without active expiry, expired keys count until a client reads them."""
     both2.do("DEBUG", "SET-ACTIVE-EXPIRE", "0")
     try:
-        both2.do("MSET", "a", "1", "b", "1")
-        both2.do("PEXPIRE", "a", "1")
+        both2.do("SET", "b", "1")
+        # Not PEXPIRE: Redis reads the clock twice in it, and deletes the key if the time is up.
+        both2.do("SET", "a", "1", "PX", "1")
         both2.do("SET", "probe", "1", "PX", "2")
         both2.eventually(-2, "PTTL", "probe")
-        both2.do("DBSIZE")
-        both2.do("GET", "a")
-        both2.do("DBSIZE")
+        assert both2.do("DBSIZE") == 2
+        assert both2.do("GET", "a") is None
+        assert both2.do("DBSIZE") == 1
     finally:
         both2.do("DEBUG", "SET-ACTIVE-EXPIRE", "1")
 
