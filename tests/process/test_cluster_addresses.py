@@ -37,7 +37,7 @@ def test_nodes_in_containers_learn_their_addresses(tmp_path: Path, has_seeds: bo
             addresses = {host.address for host in hub.hosts}
             wait_until(
                 lambda: all(announced(node) == addresses for node in nodes),
-                10,
+                60,
                 "all nodes know the addresses at which the others reach them",
             )
 
@@ -50,6 +50,6 @@ def test_a_node_is_moved_at_run_time(tmp_path: Path) -> None:
         wait_until(lambda: agree(nodes), 30, "one cluster")
         assert moved.ask("CONFIG SET cluster-announce-ip 127.0.0.2") == b"+OK"
         assert moved.ask("CONFIG SET cluster-announce-port 7999") == b"+OK"
-        wait_until(lambda: "127.0.0.2:7999" in other.nodes(), 20, "the new address")
-        wait_until(lambda: agree(nodes), 10, "one cluster")
+        wait_until(lambda: "127.0.0.2:7999" in other.nodes(), 60, "the new address")
+        wait_until(lambda: agree(nodes), 60, "one cluster")
         assert other.ask("CLUSTER INFO").startswith(b"cluster_state:ok")

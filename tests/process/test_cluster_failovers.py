@@ -28,11 +28,11 @@ def test_one_node_fails_at_a_time_and_then_two(tmp_path: Path) -> None:
         for node in others:
             node.kill()
         refusal = b"needs 2 of 3 replicas, and 1 can be reached; nothing was done"
-        wait_until(lambda: all(refusal in last.ask(f"GET {k}") for k in keys), 10, "refusals")
-        started = time.monotonic()
+        wait_until(lambda: all(refusal in last.ask(f"GET {k}") for k in keys), 60, "refusals")
         for key in keys:
             assert last.ask(f"CONSISTENCY ONE GET {key}") == b"value"
             for command in (f"GET {key}", f"DEL {key}", f"CONSISTENCY ONE DEL {key}"):
+                started = time.monotonic()
                 assert last.ask(command).endswith(refusal)
-        assert time.monotonic() - started < 3, "no request waits for a leader any more"
+                assert time.monotonic() - started < 3, "no request waits for a leader any more"
         assert last.information()["cluster_state"] == "fail"

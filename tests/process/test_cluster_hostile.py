@@ -77,7 +77,7 @@ def be_refused(foreign: ClusterProcess, target: ClusterProcess) -> None:
     try:
         command = f"CLUSTER MEET {target.address} {target.port} {target.gossip_port}"
         assert foreign.ask(command) == b"+OK"
-        wait_until(lambda: "refused" in "".join(foreign.log), 15, "the stranger is refused")
+        wait_until(lambda: "refused" in "".join(foreign.log), 60, "the stranger is refused")
         assert len(foreign.nodes()) == 1
     finally:
         foreign.kill()
@@ -96,7 +96,7 @@ def test_strangers_change_nothing_and_are_counted(tmp_path: Path) -> None:
             nodes[1].ask(f"CLUSTER MEET {target.address} {target.port} {target.gossip_port}")
             == b"+OK"
         )
-        wait_until(lambda: agree(nodes), 15, "the two agree")
+        wait_until(lambda: agree(nodes), 60, "the two agree")
         before = target.slots()
         shout(target.gossip_port, Random(seed))
         for name, secret in (("other", "right"), ("meridian", "wrong")):

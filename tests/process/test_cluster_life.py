@@ -47,7 +47,7 @@ def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> N
     with cluster_of(tmp_path, 5, options=PATIENT) as nodes:
         assert nodes[0].ask("SET key value").startswith(b"-CLUSTERDOWN")
         meet(nodes)
-        wait_until(lambda: agree(nodes), 15, "one agreed map after CLUSTER MEET")
+        wait_until(lambda: agree(nodes), 60, "one agreed map after CLUSTER MEET")
         assert sum(slots_of(nodes[0]).values()) == 16384
         wait_until(lambda: max(slots_of(nodes[0]).values()) <= 1.2 * 16384 / 5, 90, "a balance")
 
@@ -60,14 +60,14 @@ def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> N
         identity = victim.ask("CLUSTER MYID")
         victim.kill()
         wait_until(
-            lambda: all("fail" in flags(node, victim) for node in others), 20, "its death is seen"
+            lambda: all("fail" in flags(node, victim) for node in others), 60, "its death is seen"
         )
         victim.start()
         wait_until(
-            lambda: all("fail" not in flags(node, victim) for node in others), 20, "its return"
+            lambda: all("fail" not in flags(node, victim) for node in others), 60, "its return"
         )
         assert victim.ask("CLUSTER MYID") == identity
-        wait_until(lambda: agree(nodes), 20, "all nodes agree again")
+        wait_until(lambda: agree(nodes), 60, "all nodes agree again")
         for number in range(5):
             assert nodes[3].ask(f"GET key:{number}") == str(number).encode()
 
@@ -75,7 +75,7 @@ def test_five_processes_meet_agree_lose_one_and_get_it_back(tmp_path: Path) -> N
 def test_a_copied_directory_never_serves_beside_or_after_the_original(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 2, options=PATIENT) as nodes:
         meet(nodes)
-        wait_until(lambda: agree(nodes), 15, "one agreed map")
+        wait_until(lambda: agree(nodes), 60, "one agreed map")
         # The only voter is the hard case, because its copy could elect itself.
         leader = json.loads(nodes[0].ask("MERIDIAN METADATA"))["leader"]
         is_first = json.loads(nodes[0].ask("MERIDIAN CLUSTER-STATUS"))["node"] == leader

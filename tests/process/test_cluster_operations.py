@@ -23,21 +23,14 @@ import pytest
 import redis
 
 from cluster.slots import slot_of
-from tests.harness.cluster_processes import ClusterProcess, cluster_of, wait_until
+from tests.harness.cluster_processes import PATIENT, ClusterProcess, cluster_of, wait_until
 from tests.harness.effort import effort
 from tools.ctl.__main__ import main
 
 KEYS = 1000 * int(os.environ.get("MEGABYTES", "1"))
 COUNTERS = 200
 PATIENCE_S = 90 + KEYS // 1000
-OPTIONS = (
-    "--rebalance-settle",
-    "1",
-    "--quorum-timeout",
-    "10000",
-    "--cluster-forward-timeout",
-    "20000",
-)
+OPTIONS = (*PATIENT, "--rebalance-settle", "1")
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(5 * PATIENCE_S)]
 

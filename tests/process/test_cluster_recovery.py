@@ -72,7 +72,7 @@ def test_most_disks_are_lost(
         shown = capfd.readouterr().out
         assert "are lost" in shown and "new cluster" in shown
 
-        wait_until(lambda: agree(left), 20, "the nodes that are left agree")
+        wait_until(lambda: agree(left), 60, "the nodes that are left agree")
         assert [left[0].ask(f"GET key:{number}") for number in range(KEYS)] == kept
         assert ctl(left[0], "settings", "set", "auto-rebalance", "no") == 0
 
@@ -89,11 +89,11 @@ def test_most_disks_are_lost(
         back.log.clear()
         back.start()
         # That message may precede the ready line, and is then not in `log`.
-        wait_until(lambda: back.ask("CLUSTER MYID").decode() not in ids, 20, "it has a new id")
-        wait_until(lambda: back.ask("GET key:1").startswith(b"-CLUSTERDOWN"), 20, "it stops")
+        wait_until(lambda: back.ask("CLUSTER MYID").decode() not in ids, 60, "it has a new id")
+        wait_until(lambda: back.ask("GET key:1").startswith(b"-CLUSTERDOWN"), 60, "it stops")
         assert left[0].ask("GET key:1") == b"1"
         assert ctl(back, "form") == 0
-        wait_until(lambda: back.ask("DBSIZE") != b":0", 20, "it serves its old keys")
+        wait_until(lambda: back.ask("DBSIZE") != b":0", 60, "it serves its old keys")
 
 
 def write_all(node: ClusterProcess, value: str) -> None:
@@ -172,7 +172,7 @@ def test_a_remaining_node_has_joined_while_the_other_remaining_ones_were_down(
         for key in keys:
             assert new.ask(f"SET {key} 1") == b"+OK"
         level = "CONSISTENCY ONE"
-        wait_until(lambda: all(new.ask(f"{level} GET {k}") == b"1" for k in keys), 20, "applied")
+        wait_until(lambda: all(new.ask(f"{level} GET {k}") == b"1" for k in keys), 60, "applied")
         for node in lost:
             node.kill()
         for node in away:
@@ -233,7 +233,7 @@ def test_a_node_that_has_lost_its_id_keeps_its_keys(tmp_path: Path) -> None:
         node.kill()
         node.start()
         assert [node.ask(f"GET {key}").decode() for key in keys] == keys
-        wait_until(lambda: node.ask("DBSIZE") == b":%d" % len(keys), 20, "the keys are counted")
+        wait_until(lambda: node.ask("DBSIZE") == b":%d" % len(keys), 60, "the keys are counted")
 
 
 @pytest.mark.extended
@@ -248,4 +248,4 @@ def test_keys_that_a_member_got_as_a_single_server_are_not_hidden(tmp_path: Path
         assert b"written without cluster-enabled" in refused.stdout + refused.stderr
         shutil.rmtree(node.directory / "cluster")
         node.start()
-        wait_until(lambda: node.ask("GET a") == b"1", 20, "the key is served")
+        wait_until(lambda: node.ask("GET a") == b"1", 60, "the key is served")

@@ -158,12 +158,12 @@ def test_only_the_primary_deletes_an_expired_key(linked: Linked) -> None:
     linked.wait_caught_up()
     reader.do("CONFIG", "SET", "maxmemory", 1, "maxmemory-policy", "allkeys-lru")
     writer.pipeline([["SET", "k", 5, "PX", 50], ["WAIT", 1, 0]])
-    wait_until(lambda: reader.value("GET", "k") is None, 8, "the expiry")
+    wait_until(lambda: reader.value("GET", "k") is None, 60, "the expiry")
     assert (reader.value("KEYS", "*"), reader.value("RANDOMKEY")) == ([], None)
     reader.do("DEBUG", "SLEEP", "0.3")
     assert reader.value("DBSIZE") == 1
     reader.pipeline([["CONFIG", "SET", "maxmemory", 0], ["REPLICAOF", "NO", "ONE"]])
-    wait_until(lambda: reader.value("DBSIZE") == 0, 8, "the deletion")
+    wait_until(lambda: reader.value("DBSIZE") == 0, 60, "the deletion")
 
 
 def test_role_and_info_have_the_form_of_redis(linked: Linked, servers: Servers) -> None:

@@ -244,7 +244,8 @@ def test_a_stream_with_other_bytes_than_commands_needs_a_snapshot(scripted: Scri
 
 
 def test_a_silent_primary_times_out(scripted: Scripted) -> None:
-    scripted.reader.do("CONFIG", "SET", "repl-timeout", 1)
+    # The timeout also applies to the handshake, which a busy machine can delay by a second.
+    scripted.reader.do("CONFIG", "SET", "repl-timeout", 4)
     scripted.attach()
     scripted.reader.do("CONFIG", "SET", "repl-timeout", 60)
     wait_for(scripted.reader, "meridian_link_error", "has sent nothing")
@@ -331,4 +332,4 @@ def test_a_promotion_logs_what_it_discards(scripted: Scripted) -> None:
     wait_for(scripted.reader, "slave_read_repl_offset", str(scripted.offset))
     scripted.reader.do("REPLICAOF", "NO", "ONE")
     text = f"{scripted.offset - 100} bytes of commands were received but not applied"
-    wait_until(lambda: text in scripted.replica.tail(), 5, "the warning")
+    wait_until(lambda: text in scripted.replica.tail(), WITHIN_S, "the warning")

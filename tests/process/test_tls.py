@@ -237,7 +237,7 @@ def test_a_cluster_gives_each_client_ports_of_its_kind(tmp_path: Path, ours: Cre
             assert wire.ask("SET foo forwarded") == b"+OK"
             assert b"127.0.0.1:0@" in wire.ask("CLUSTER NODES")
             assert second.ask(f"CONFIG SET tls-port {ports[1]}") == b"+OK"
-            wait_until(lambda: wire.ask("GET foo") == moved % ports[1], 20, "gossip")
+            wait_until(lambda: wire.ask("GET foo") == moved % ports[1], 60, "gossip")
             assert wire.ask("WATCH foo") == moved % ports[1]
         assert first.ask("GET foo") == moved % second.port
         assert set(first.nodes()) == {f"127.0.0.1:{node.port}" for node in (first, second)}

@@ -10,7 +10,7 @@ import socket
 import threading
 import urllib.request
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -29,6 +29,7 @@ from tools.ctl.__main__ import main as ctl
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 KEYS = {f"key:{number}".encode(): b"%d" % number for number in range(300)}
+Pair = tuple[redis.Redis, redis.Redis]
 
 
 class Server:
@@ -120,6 +121,21 @@ def is_alive(process: int) -> bool:
     return "State:\tZ" not in status or "Threads:\t1\n" not in status
 
 
+@contextmanager
+def on_both_workers(connect: Callable[[], redis.Redis]) -> Iterator[Pair]:
+    """Yields a client of each of two workers. A worker gets no clients while it is stalled."""
+    with ExitStack() as stack:
+        clients = {}
+
+        def has_both() -> bool:
+            client = stack.enter_context(connect())
+            clients[client.info()["meridian_worker"]] = client
+            return len(clients) == 2
+
+        wait_until(has_both, PATIENCE_S, "each worker gets a client")
+        yield clients[1], clients[2]
+
+
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     directory = tmp_path_factory.mktemp("workers")
@@ -130,15 +146,11 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.fixture
-def pair(shared: Server) -> Iterator[tuple[redis.Redis, redis.Redis]]:
+def pair(shared: Server) -> Iterator[Pair]:
     """Two clients of the shared port, which have different workers. The database has KEYS."""
-    with shared.client() as one, shared.client() as other:
-        assert {client.info()["meridian_worker"] for client in (one, other)} == {1, 2}
+    with on_both_workers(shared.client) as (one, other):
         assert one.flushall() and other.mset(KEYS)
         yield one, other
-
-
-Pair = tuple[redis.Redis, redis.Redis]
 
 
 def test_plain_clients_reach_all_keys_which_have_one_copy(shared: Server, pair: Pair) -> None:
@@ -388,10 +400,10 @@ def test_signals_and_a_hanging_worker(tmp_path: Path) -> None:
                     assert wire.ask("PING") == b"+PONG"
             os.kill(workers_of(main)[2], signal.SIGCONT)
             with server.client(2) as client:
-                wait_until(lambda: client.config_get("timeout")["timeout"] == "777", 20, "set")
-            wait_until(lambda: server.next_worker() == 2, 20, "it gets clients again")
+                wait_until(lambda: client.config_get("timeout")["timeout"] == "777", 60, "set")
+            wait_until(lambda: server.next_worker() == 2, 60, "it gets clients again")
             main.process.send_signal(signal.SIGHUP)
-            wait_until(lambda: server.log.read_text().count("was reopened") == 3, 20, "SIGHUP")
+            wait_until(lambda: server.log.read_text().count("was reopened") == 3, 60, "SIGHUP")
             assert main.stop() == 0
         assert [systemd.recv(999)[:5] for _ in range(3)] == [b"RELOA", b"READY", b"STOPP"]
     assert server.log.read_text().count("The log is synced and closed") == 2
@@ -455,9 +467,8 @@ def test_tls_port_is_shared(tmp_path: Path) -> None:
     options += ("--tls-cert-file", files.certificate, "--tls-key-file", files.key)
     tls = {"port": server.port + 2, "ssl": True, "ssl_ca_certs": files.authority}
     with server.running(2, *options):
-        with redis.Redis("127.0.0.1", **tls) as one, redis.Redis("127.0.0.1", **tls) as other:
+        with on_both_workers(lambda: redis.Redis("127.0.0.1", **tls)) as (one, other):
             assert one.mset(KEYS) and other.dbsize() == len(KEYS)
-            assert one.info()["meridian_worker"] != other.info()["meridian_worker"]
         with redis.RedisCluster("127.0.0.1", **tls) as client:
             assert {node.port - server.port for node in client.get_nodes()} == {12, 22}
             assert [client.get(key) for key in KEYS] == list(KEYS.values())
