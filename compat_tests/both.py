@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from compat_tests.known_differences import reason_for
 from compat_tests.raw_client import (
+    DEADLINE_S,
     Argument,
     ErrorReply,
     RawClient,
@@ -184,11 +185,11 @@ class Both:
         redis, meridian = self.send(*arguments)
         return parse(redis), parse(meridian)
 
-    def eventually(self, expected: Any, *arguments: Argument, within_s: float = 5.0) -> None:
+    def eventually(self, expected: Any, *arguments: Argument) -> None:
         """Repeat a command on each server until it answers `expected`."""
         self.note(arguments)
         for client, name in ((self.redis, "redis"), (self.meridian, "meridian")):
-            wait_until(partial(_answers, client, arguments, expected), within_s, name)
+            wait_until(partial(_answers, client, arguments, expected), DEADLINE_S, name)
 
     # --- plumbing --------------------------------------------------------------------------
 

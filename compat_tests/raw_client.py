@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from typing import Any
 
 Argument = bytes | str | int | float
+#: How long a test waits for something that must happen. A loaded machine may stall for seconds.
+DEADLINE_S = 60
 LINE_END = b"\r\n"
 _RECEIVE_BYTES = 262_144
 _AGGREGATES = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2, ord("|"): 2}
@@ -195,7 +197,7 @@ def _parse_aggregate(marker: bytes, data: bytes, count: int, after: int) -> tupl
 class RawClient:
     """One connection. Not safe for threads; every read has a deadline of `timeout_s` seconds."""
 
-    def __init__(self, address: Address, *, timeout_s: float = 8.0) -> None:
+    def __init__(self, address: Address, *, timeout_s: float = DEADLINE_S) -> None:
         self._socket = socket.create_connection((address.host, address.port), timeout_s)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._buffer = bytearray()

@@ -8,8 +8,8 @@ Environment variables choose the servers:
 `MERIDIAN_ADDRESS`   host:port of a server that runs already; it is neither started nor stopped.
 `REDIS_SERVER`       the reference server's program, `redis-server` by default.
 
-Every server is ended by its own process id. A free port is asked of the kernel and given to the
-server, so that any number of test processes can run side by side.
+Every server is ended by its own process id. Its ports come from `ports.py`, so that any number of
+test processes can run side by side.
 """
 
 from __future__ import annotations
@@ -26,10 +26,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from compat_tests.ports import free_port
-from compat_tests.raw_client import Address, ConnectionClosedError, RawClient
+from compat_tests.raw_client import DEADLINE_S, Address, ConnectionClosedError, RawClient
 
-START_DEADLINE_S = 20.0
-STOP_DEADLINE_S = 20.0
 POLL_S = 0.01
 REFERENCE_VERSION = "7.0"
 _ROOT = Path(__file__).resolve().parent.parent
@@ -81,12 +79,12 @@ class Server:
 
     def wait_ready(self) -> None:
         """Return when the server answers PING, also with NOAUTH."""
-        deadline = time.monotonic() + START_DEADLINE_S
+        deadline = time.monotonic() + DEADLINE_S
         while time.monotonic() < deadline:
             if self.process is not None and self.process.poll() is not None:
                 break
             with contextlib.suppress(OSError, ConnectionClosedError):
-                client = RawClient(self.address, timeout_s=START_DEADLINE_S)
+                client = RawClient(self.address, timeout_s=DEADLINE_S)
                 try:
                     if client.do("PING").startswith((b"+PONG", b"-NOAUTH")):
                         return
@@ -121,7 +119,7 @@ class Server:
         if process.poll() is None:
             process.send_signal(number)
         try:
-            return process.wait(STOP_DEADLINE_S)
+            return process.wait(DEADLINE_S)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

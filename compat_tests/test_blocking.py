@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from compat_tests.both import wait_until
 from compat_tests.known_differences import reason_for
-from compat_tests.raw_client import ErrorReply, RawClient, encode_command, parse
+from compat_tests.raw_client import DEADLINE_S, ErrorReply, RawClient, encode_command, parse
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
-    from compat_tests.raw_client import Argument
+    from compat_tests.raw_client import DEADLINE_S, Argument
 
 #: Each blocking command on the source `k`, with a deadline that no test reaches.
 CALLS: dict[str, tuple[Argument, ...]] = {
@@ -42,7 +42,7 @@ def begin(client: Both, *arguments: Argument) -> None:
     for one in (client.redis, client.meridian):
         before = _blocked(one)
         one.send(*arguments)
-        wait_until(partial(_has_begun, one, before), 5, str(arguments))
+        wait_until(partial(_has_begun, one, before), DEADLINE_S, str(arguments))
 
 
 def _has_begun(client: RawClient, before: int) -> bool:
@@ -224,7 +224,7 @@ def test_a_client_that_goes_away_takes_nothing(both: Both, later: bytes) -> None
     before = [_blocked(one) for one in (both.redis, both.meridian)]
     gone.close()
     for one, count in zip((both.redis, both.meridian), before, strict=True):
-        wait_until(partial(_has_fewer, one, count), 5, "the end of a client")
+        wait_until(partial(_has_fewer, one, count), DEADLINE_S, "the end of a client")
     both.do("RPUSH", "k", "a")
     assert waiting.reply() == [b"k", b"a"]
 
@@ -276,7 +276,7 @@ def test_pause(both: Both) -> None:
     """CLIENT PAUSE WRITE delays blocking pops."""
     waiting = both.another()
     both.do("RPUSH", "k", "a")
-    both.do("CLIENT", "PAUSE", 5000, "WRITE")
+    both.do("CLIENT", "PAUSE", 60_000, "WRITE")
     block(waiting, "BLPOP", "k", 0)
     both.do("LLEN", "k")
     both.do("CLIENT", "UNPAUSE")

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from compat_tests.both import wait_until
-from compat_tests.raw_client import ConnectionClosedError, RawClient
+from compat_tests.raw_client import DEADLINE_S, ConnectionClosedError, RawClient
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
-    from compat_tests.raw_client import Argument
+    from compat_tests.raw_client import DEADLINE_S, Argument
 
 #: Fields whose values do not depend on process, time or memory.
 SAME_FIELDS = (
@@ -127,7 +127,7 @@ def test_a_client_that_hangs_up_during_a_pause(both: Both) -> None:
     writer.send_bytes(b"SET key 1\r\n")
     writer.close()
     for client in (both.redis, both.meridian):
-        wait_until(lambda client=client: b"writer" not in client.do("CLIENT", "LIST"), 5, "it")
+        wait_until(lambda one=client: b"writer" not in one.do("CLIENT", "LIST"), DEADLINE_S, "it")
     both.do("CLIENT", "UNPAUSE")
     both.do("GET", "key")
 
@@ -256,7 +256,7 @@ def test_reply_off_skip_on(both: Both) -> None:
 def test_pause_of_writes(both2: Both) -> None:
     """Paused writes wait until UNPAUSE and are answered then; reads go on."""
     other = both2.another()
-    both2.do("CLIENT", "PAUSE", "20000", "WRITE")
+    both2.do("CLIENT", "PAUSE", "60000", "WRITE")
     try:
         other.do("GET", "key")
         for client in (other.redis, other.meridian):

@@ -24,12 +24,11 @@ import redis.asyncio
 from redis.exceptions import ResponseError, WatchError
 
 from compat_tests.both import wait_until
-from compat_tests.raw_client import encode_command
+from compat_tests.raw_client import DEADLINE_S, encode_command
 
 if TYPE_CHECKING:
     from compat_tests.servers import Server
 
-PROGRAM_DEADLINE_S = 50
 MODULES = Path(__file__).resolve().parents[1] / ".venv" / "node" / "node_modules"
 NODE_PROGRAM = Path(__file__).with_name("node") / "queue_and_channels.js"
 
@@ -50,7 +49,7 @@ def _program(name: str, server: Server, *arguments: str, data: bytes = b"", code
         pytest.skip(f"{name} is not installed")
     command = [program, "-h", server.address.host, "-p", str(server.address.port), *arguments]
     finished = subprocess.run(
-        command, input=data, capture_output=True, timeout=PROGRAM_DEADLINE_S, check=False
+        command, input=data, capture_output=True, timeout=DEADLINE_S, check=False
     )
     output = finished.stdout.decode(errors="replace")
     assert finished.returncode == code, output + finished.stderr.decode(errors="replace")
@@ -63,8 +62,8 @@ def test_strings(client: Any) -> None:
     assert client.get("key") == b"value"
     assert client.set("key", "other", nx=True) is None
     assert client.set("key", "third", get=True) == b"value"
-    assert client.getex("key", ex=100) == b"third"
-    assert 90 < client.ttl("key") <= 100
+    assert client.getex("key", ex=1000) == b"third"
+    assert 900 < client.ttl("key") <= 1000
     assert client.getdel("key") == b"third"
     assert client.get("key") is None
     assert client.incr("counter", 5) == 5
@@ -221,7 +220,7 @@ def test_queues(client: Any) -> None:
     """BRPOP as Celery and others use it: a worker waits, then gets the job."""
     assert client.brpop(["high", "low"], timeout=0.01) is None
     with ThreadPoolExecutor() as pool:
-        waiting = pool.submit(client.brpop, ["high", "low"], timeout=20)
+        waiting = pool.submit(client.brpop, ["high", "low"], timeout=DEADLINE_S)
         client.lpush("low", "job")
         assert list(waiting.result()) == [b"low", b"job"]
     client.zadd("delayed", {"a": 1, "b": 2})
@@ -237,9 +236,9 @@ def test_publish_and_subscribe(client: Any) -> None:
         listener.subscribe(news=received.put)
         listener.psubscribe(**{"n*": received.put})
         thread = listener.run_in_thread(sleep_time=0.01)
-        wait_until(lambda: client.pubsub_numpat() > 0, 20, "the subscription")
+        wait_until(lambda: client.pubsub_numpat() > 0, DEADLINE_S, "the subscription")
         assert client.publish("news", "text") == 2
-        assert [received.get(timeout=20)["data"] for _ in range(2)] == [b"text", b"text"]
+        assert [received.get(timeout=DEADLINE_S)["data"] for _ in range(2)] == [b"text", b"text"]
         thread.stop()
         thread.join()
 
@@ -254,7 +253,7 @@ def test_ioredis(meridian_process: Server) -> None:
         capture_output=True,
         env={**os.environ, "NODE_PATH": str(MODULES)},
         text=True,
-        timeout=PROGRAM_DEADLINE_S,
+        timeout=DEADLINE_S,
         check=False,
     )
     assert finished.stdout.splitlines() == [
@@ -369,13 +368,13 @@ def test_redis_benchmark(meridian_process: Server) -> None:
 
 def test_locks(client: Any) -> None:
     """redis-py's Lock, whose extend, reacquire and release are scripts."""
-    lock = client.lock("lock", timeout=10)
+    lock = client.lock("lock", timeout=1000)
     assert lock.acquire()
     assert not client.lock("lock").acquire(blocking=False)
-    assert lock.extend(20)
-    assert 25 < client.ttl("lock") <= 30
+    assert lock.extend(2000)
+    assert 2900 < client.ttl("lock") <= 3000
     assert lock.reacquire()
-    assert client.ttl("lock") <= 10
+    assert client.ttl("lock") <= 1000
     lock.release()
     assert client.exists("lock") == 0
     with pytest.raises(redis.exceptions.LockError):

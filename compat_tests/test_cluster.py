@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from compat_tests.both import Both, Pair, wait_until
-from compat_tests.raw_client import RawClient, as_map
+from compat_tests.raw_client import DEADLINE_S, RawClient, as_map
 from compat_tests.servers import (
     Server,
     free_port,
@@ -19,10 +19,9 @@ from compat_tests.servers import (
 )
 
 if TYPE_CHECKING:
-    from compat_tests.raw_client import Argument
+    from compat_tests.raw_client import DEADLINE_S, Argument
 
 ALL_SLOTS = ("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
-READY_WITHIN_S = 15.0
 
 
 def _start(server: Server) -> RawClient:
@@ -49,13 +48,14 @@ def cluster_pair(
     else:
         # Without redirects, MGET, MSET and DEL also accept keys of several slots.
         options += ("--cluster-bootstrap", "yes", "--cluster-redirects", "yes")
+        options += ("--quorum-timeout", "60000", "--cluster-forward-timeout", "60000")
     meridian = meridian_server(tmp_path_factory.mktemp("meridian-cluster"), *options)
     try:
         for server in (redis, meridian):
             client = _start(server)
             if server is redis or is_redis_under_test():
                 assert client.do(*ALL_SLOTS) == b"+OK\r\n"
-            wait_until(partial(_is_ok, client), READY_WITHIN_S, server.name)
+            wait_until(partial(_is_ok, client), DEADLINE_S, server.name)
             client.close()
         yield Pair(redis, meridian)
     finally:

@@ -12,7 +12,7 @@ import pytest
 
 from compat_tests.both import Both, Pair, wait_until
 from compat_tests.grammar import GROUPS, Generator
-from compat_tests.raw_client import RawClient, parse
+from compat_tests.raw_client import DEADLINE_S, RawClient, parse
 from compat_tests.sequences import Runner, contents
 from compat_tests.servers import (
     Server,
@@ -25,7 +25,7 @@ from compat_tests.servers import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from compat_tests.raw_client import Argument
+    from compat_tests.raw_client import DEADLINE_S, Argument
 
 #: Opens a connection that the test need not close.
 Connect = Callable[[], RawClient]
@@ -182,12 +182,12 @@ def test_deleted_keys_do_not_return_after_a_kill(server: Server, connect: Connec
     client.pipeline([["SET", key, "old"] for key in ("saved", "changed", "deleted")])
     assert client.do("SAVE") == client.do("CONFIG", "SET", "appendfsync", "always") == b"+OK\r\n"
     client.pipeline([["SET", "changed", "new"], ["DEL", "deleted"], ["PSETEX", "before", 1, 1]])
-    wait_until(lambda: not client.value("EXISTS", "before"), 5, "expiry")
+    wait_until(lambda: not client.value("EXISTS", "before"), DEADLINE_S, "expiry")
     client.do("PSETEX", "during", 200, 1)
     server.kill()
     server.start()
     client = connect()
-    wait_until(lambda: not client.value("EXISTS", "during"), 5, "expiry")
+    wait_until(lambda: not client.value("EXISTS", "during"), DEADLINE_S, "expiry")
     assert sorted(client.value("KEYS", "*")) == [b"changed", b"saved"]
     assert client.value("MGET", "changed", "saved") == [b"new", b"old"]
 
@@ -198,7 +198,7 @@ def test_a_second_process_is_refused(server: Server, connect: Connect) -> None:
         pytest.skip("redis-server does not lock its directory")
     assert shutil.which(server.command[0])
     other = meridian_server(server.directory)
-    finished = subprocess.run(other.command, capture_output=True, timeout=30, check=False)
+    finished = subprocess.run(other.command, capture_output=True, timeout=DEADLINE_S, check=False)
     assert finished.returncode != 0
     client = connect()
     assert client.do("SET", "key", "1") == b"+OK\r\n"

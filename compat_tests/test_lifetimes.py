@@ -31,7 +31,7 @@ def test_conditions(
     both2: Both, setter: str, condition: tuple[str, ...], before_s: int | None
 ) -> None:
     """NX, XX, GT and LT compare with the present lifetime; none counts as infinite."""
-    for seconds in (10, 5000, 500_000, -1):
+    for seconds in (100, 5000, 500_000, -1):
         both2.do("SET", "key", "value")
         if before_s is not None:
             both2.do("EXPIRE", "key", before_s)
@@ -178,7 +178,7 @@ def test_keys_expire_without_being_read(both2: Both) -> None:
         both2.do("SET", "stays", "value")
     for database in (0, 1, 9):
         both2.do("SELECT", database)
-        both2.eventually(1, "DBSIZE", within_s=10)
+        both2.eventually(1, "DBSIZE")
         both2.do("KEYS", "*")
     for client in (both2.redis, both2.meridian):
         assert b"expired_keys:0\r" not in client.do("INFO", "stats")

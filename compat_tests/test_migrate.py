@@ -37,8 +37,8 @@ def test_keys_arrive_with_their_expiry(both2: Both, pair: Pair, options: list[st
     keys = [command[1] for command in FILL]
     both2.pipeline(*FILL)
     digests = both2.do("DEBUG", "DIGEST-VALUE", *keys)
-    assert migrate(pair, "text", 3, 5000, *options) == b"OK"
-    assert migrate(pair, "", 3, 5000, *options, "KEYS", "missing", *keys[1:]) == b"OK"
+    assert migrate(pair, "text", 3, 60_000, *options) == b"OK"
+    assert migrate(pair, "", 3, 60_000, *options, "KEYS", "missing", *keys[1:]) == b"OK"
     assert both2.do("EXISTS", *keys) == (len(keys) if options else 0)
     both2.do("SELECT", 3)
     assert both2.do("DEBUG", "DIGEST-VALUE", *keys) == digests
@@ -47,9 +47,9 @@ def test_keys_arrive_with_their_expiry(both2: Both, pair: Pair, options: list[st
 
 def test_a_key_that_the_target_refuses_stays(both2: Both, pair: Pair) -> None:
     both2.pipeline(["MSET", "a", 1, "b", 2], ["SELECT", 3], ["SET", "a", "old"], ["SELECT", 0])
-    assert "BUSYKEY" in str(migrate(pair, "", 3, 5000, "KEYS", "a", "b"))
+    assert "BUSYKEY" in str(migrate(pair, "", 3, 60_000, "KEYS", "a", "b"))
     assert both2.do("MGET", "a", "b") == [b"1", None]
-    assert migrate(pair, "a", 3, 0, "REPLACE") == b"OK"
+    assert migrate(pair, "a", 3, 60_000, "REPLACE") == b"OK"
     assert migrate(pair, "a", 3, 0) == b"NOKEY"
     both2.do("SELECT", 3)
     assert both2.do("MGET", "a", "b") == [b"1", b"2"]

@@ -213,19 +213,23 @@ def test_blocked_commands_expiry_and_functions_arrive(linked: Linked) -> None:
         for wait in waits:
             stack.enter_context(closing(RawClient(linked.master.address))).send(*wait.split())
         blocked = str(len(waits))
-        wait_until(lambda: information(writer, "clients")["blocked_clients"] == blocked, 8, "all")
+        wait_until(
+            lambda: information(writer, "clients")["blocked_clients"] == blocked, WITHIN_S, "all"
+        )
         writer.do("RPUSH", "l", *range(10))
         writer.do("ZADD", "z", *[number // 2 for number in range(20)])
         writer.do("XADD", "s", "*", "f", "v")
     writer.do("FUNCTION", "LOAD", "REPLACE", LIBRARY % ("old", "new"))
     writer.do("SET", "short", 5, "PX", 1)
-    wait_until(lambda: writer.value("INCR", "short") == 1, 8, "the expiry")
+    wait_until(lambda: writer.value("INCR", "short") == 1, WITHIN_S, "the expiry")
     linked.assert_equal()
     listing = "FUNCTION", "LIST", "WITHCODE"
     assert sorted(linked.reader.value(*listing)) == sorted(writer.value(*listing))
     port = b"%d" % linked.replica.address.port
     offset = writer.value("ROLE")[1]
-    wait_until(lambda: int(writer.value("ROLE")[2][0][2]) >= offset, 8, "the acknowledgement")
+    wait_until(
+        lambda: int(writer.value("ROLE")[2][0][2]) >= offset, WITHIN_S, "the acknowledgement"
+    )
     assert [replica[:2] for replica in writer.value("ROLE")[2]] == [[b"127.0.0.1", port]]
     assert writer.pipeline([["SET", "waited", 1], ["WAIT", 1, 0]])[1] == b":1\r\n"
 
@@ -276,13 +280,15 @@ def test_the_handshake_has_the_replies_of_redis(both2: Both, command: str) -> No
 def test_a_replica_with_too_few_databases_does_not_run(linked: Linked, tmp_path: Path) -> None:
     command = ["redis-server", "--port", str(free_port()), "--databases", "4"]
     command += ["--replicaof", "127.0.0.1", str(linked.master.address.port)]
-    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=20, check=False)
+    ended = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, timeout=WITHIN_S, check=False
+    )
     assert b"more than 4 databases" in ended.stdout
 
 
 def test_a_slow_replica_gets_the_last_writes_of_a_stopping_server(tmp_path: Path) -> None:
     """An acknowledgement that arrives after the close would reset the connection."""
-    master = meridian_server(tmp_path)
+    master = meridian_server(tmp_path, "--shutdown-timeout", "600")
     master.start()
     with ExitStack() as stack:
         stack.callback(master.kill)
@@ -292,7 +298,7 @@ def test_a_slow_replica_gets_the_last_writes_of_a_stopping_server(tmp_path: Path
         replica.settimeout(WITHIN_S)
         replica.connect(("127.0.0.1", master.address.port))
         replica.sendall(b"PSYNC ? -1\r\n")
-        wait_until(lambda: "online" in information(writer).get("slave0", ""), 20, "the file")
+        wait_until(lambda: "online" in information(writer).get("slave0", ""), WITHIN_S, "the file")
         writer.pipeline([["SET", "long", "x" * 200_000], ["SET", "last", "write"]])
         offset = int(information(writer)["master_repl_offset"])
         with socket.create_connection(replica.getpeername(), WITHIN_S) as stopping:
@@ -303,6 +309,5 @@ def test_a_slow_replica_gets_the_last_writes_of_a_stopping_server(tmp_path: Path
             replica.sendall(b"REPLCONF ACK 0\r\n")
             data += replica.recv(4096) or pytest.fail("the stream has ended early")
         replica.sendall(b"REPLCONF ACK %d\r\n" % offset)
-        replica.settimeout(8)  # less than shutdown-timeout
-        while replica.recv(4096):
+        while replica.recv(4096):  # times out long before shutdown-timeout
             pass

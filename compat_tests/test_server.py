@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from compat_tests.both import wait_until
-from compat_tests.raw_client import ErrorReply, RawClient, as_map
+from compat_tests.raw_client import DEADLINE_S, ErrorReply, RawClient, as_map
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
-    from compat_tests.raw_client import Argument
+    from compat_tests.raw_client import DEADLINE_S, Argument
 
 INTEGER = r"-?\d+"
 DECIMAL = r"-?\d+\.\d+"
@@ -290,7 +290,7 @@ def test_save(both: Both) -> None:
     replies = both.shape("save", "BGSAVE")
     assert all(reply.startswith(b"Background saving") for reply in replies)
     for client in (both.redis, both.meridian):
-        wait_until(partial(_is_saved, client), 10, "BGSAVE")
+        wait_until(partial(_is_saved, client), DEADLINE_S, "BGSAVE")
     both.do("BGSAVE", "foo")
     both.do("SAVE", "x")
     both.do("GET", "key")

@@ -8,7 +8,7 @@ import pytest
 
 from compat_tests.both import wait_until
 from compat_tests.known_differences import reason_for
-from compat_tests.raw_client import Push, parse
+from compat_tests.raw_client import DEADLINE_S, Push, parse
 from compat_tests.servers import is_redis_under_test
 from compat_tests.test_blocking import block
 
@@ -194,7 +194,7 @@ def test_the_table_is_counted_and_limited(both2: Both, cache: Both) -> None:
     run(cache, "CLIENT TRACKING ON; MGET a b c")
     run(both2, "CLIENT TRACKING ON; GET a")
     run(both2.another(), "CLIENT TRACKING ON BCAST PREFIX x PREFIX y")
-    wait_until(lambda: counts() == [[3, 3, 4, 2]] * 2, 5, "INFO")
+    wait_until(lambda: counts() == [[3, 3, 4, 2]] * 2, DEADLINE_S, "INFO")
     try:
         run(both2, "CONFIG SET tracking-table-max-keys 1; PING")
         for client in (cache.redis, cache.meridian):

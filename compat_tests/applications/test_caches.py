@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from compat_tests.raw_client import DEADLINE_S
+
 pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
 
 
@@ -66,7 +68,8 @@ def test_flask_caching(client: Any) -> None:
 async def _aiocache(host: str, port: int) -> None:
     aiocache = pytest.importorskip("aiocache")
     lock = pytest.importorskip("aiocache.lock")
-    async with aiocache.RedisCache(endpoint=host, port=port, namespace="test:") as cache:
+    options = {"namespace": "test:", "timeout": DEADLINE_S}
+    async with aiocache.RedisCache(endpoint=host, port=port, **options) as cache:
         assert await cache.set("a", "1", ttl=100)
         assert await cache.add("b", "2")
         with pytest.raises(ValueError, match="already exists"):
@@ -75,7 +78,7 @@ async def _aiocache(host: str, port: int) -> None:
         assert await cache.multi_set([("c", "3"), ("d", "4")], ttl=100)
         assert await cache.increment("counter", 5) == 5
         assert await cache.expire("b", 100)
-        async with lock.RedLock(cache, "a", lease=10):
+        async with lock.RedLock(cache, "a", lease=100):
             assert await cache.exists("a-lock")
         assert not await cache.exists("a-lock")
         assert await cache.delete("a") == 1
@@ -91,7 +94,7 @@ def test_aiocache(client: Any) -> None:
 async def _cashews(url: str) -> None:
     cashews = pytest.importorskip("cashews")
     cache = cashews.Cache()
-    cache.setup(url, client_side=False)
+    cache.setup(url, client_side=False, socket_timeout=DEADLINE_S)
     calls = []
 
     @cache(ttl="1m", key="double:{number}", tags=["numbers"])
@@ -104,7 +107,7 @@ async def _cashews(url: str) -> None:
     await cache.delete_tags("numbers")
     assert await double(2) == 4
     assert calls == [2, 3, 2]
-    async with cache.lock("lock", expire=10):
+    async with cache.lock("lock", expire=100):
         assert await cache.is_locked("lock")
     await cache.delete_match("double:*")
     assert await cache.get("double:2") is None

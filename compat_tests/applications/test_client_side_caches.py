@@ -49,7 +49,8 @@ async def _cashews(url: str, client: Any) -> None:
     cashews = pytest.importorskip("cashews")
     reader, writer = cashews.Cache(), cashews.Cache()
     for cache in (reader, writer):
-        cache.setup(f"{url}?protocol=2", client_side=True)  # it ignores pushes of RESP3
+        # It ignores pushes of RESP3, and by default any reply that takes more than a second.
+        cache.setup(f"{url}?protocol=2", client_side=True, socket_timeout=WITHIN_S)
         await cache.init()
 
     async def wait_for(price: int | None) -> None:

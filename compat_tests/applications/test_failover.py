@@ -28,12 +28,11 @@ from compat_tests.applications import (
     test_search,
 )
 from compat_tests.both import wait_until
-from compat_tests.raw_client import RawClient
+from compat_tests.raw_client import DEADLINE_S, RawClient
 from compat_tests.servers import Server, is_redis_under_test, meridian_address, meridian_server
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.slow, pytest.mark.timeout(180)]
 
-DEADLINE_S = 60
 OPTIONS = (
     "--cluster-enabled", "yes", "--busy-reply-threshold", "2500",
     "--quorum-timeout", "20000", "--cluster-forward-timeout", "30000",

@@ -10,6 +10,7 @@ import pytest
 import redis
 
 from compat_tests.both import wait_until
+from compat_tests.raw_client import DEADLINE_S
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
 
@@ -25,7 +26,7 @@ def test_redis_om(url: str, failover: Callable[[], None]) -> None:
             database = redis.Redis.from_url(url, decode_responses=True)
 
     customer = Customer(name="Ada", age=36).save()
-    customer.expire(100)
+    customer.expire(1000)
     failover()
     assert Customer.get(customer.pk).age == 36
     assert list(Customer.all_pks()) == [customer.pk]
@@ -42,10 +43,10 @@ async def _socketio(client: Any, url: str) -> Any:
     server.manager.initialize()
     await server.manager.connect("browser", "/")
     await asyncio.to_thread(
-        wait_until, lambda: client.pubsub_numsub("socketio")[0][1], 10, "the subscription"
+        wait_until, lambda: client.pubsub_numsub("socketio")[0][1], DEADLINE_S, "the subscription"
     )
     socketio.RedisManager(url, write_only=True).emit("hello", "world")
-    return await asyncio.wait_for(received.get(), 10)
+    return await asyncio.wait_for(received.get(), DEADLINE_S)
 
 
 def test_python_socketio(client: Any, url: str) -> None:

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from compat_tests.raw_client import DEADLINE_S
+
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = ROOT / ".venv" / "node" / "node_modules"
 PROGRAM = ROOT / "compat_tests" / "node" / "applications.js"
@@ -40,6 +42,7 @@ def test_applications(url: str, failover: Callable[[], None]) -> None:
         try:
             assert process.stdout.readline() == "waiting\n"
             failover()
-            assert json.loads(process.communicate("continue\n", timeout=30)[0]) == RESULTS
+            output, _ = process.communicate("continue\n", timeout=DEADLINE_S)
+            assert json.loads(output) == RESULTS
         finally:
             process.kill()

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
+from compat_tests.raw_client import DEADLINE_S
 
-DEADLINE_S = 10
+pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
 
 
 def test_celery(url: str, failover: Callable[[], None]) -> None:
@@ -27,7 +27,9 @@ def test_celery(url: str, failover: Callable[[], None]) -> None:
     def add(a: int, b: int) -> int:
         return a + b
 
-    with testing.start_worker(app, pool="solo", perform_ping_check=False):
+    with testing.start_worker(
+        app, pool="solo", perform_ping_check=False, shutdown_timeout=DEADLINE_S
+    ):
         assert add.delay(2, 3).get(timeout=DEADLINE_S) == 5
         failover()
         chord = celery.chord([add.s(1, 1), add.s(2, 2)], add.s(0, 0).set(immutable=True))

@@ -6,7 +6,7 @@ async function main() {
   const client = new Redis({ host, port });
   const worker = client.duplicate();
   const listener = client.duplicate();
-  const waiting = worker.brpop("js:queue", 5);
+  const waiting = worker.brpop("js:queue", 50);
   await client.lpush("js:queue", "job");
   console.log((await waiting).join(" "));
   console.log(await worker.brpop("js:queue", 0.05));
