@@ -81,6 +81,7 @@ class Both:
         self.protocol = protocol
         self._others: list[Both] = []
         self._history: deque[Sequence[Argument]] = deque(maxlen=HISTORY_LENGTH)
+        self._flushed_s = time.monotonic()
         self._open()
 
     def reopen(self) -> None:
@@ -100,7 +101,7 @@ class Both:
     def another(self, protocol: int | None = None) -> Both:
         """Return a further pair of connections to the same servers; closed with this one."""
         other = Both(self.pair, protocol or self.protocol)
-        other._history = self._history
+        other._history, other._flushed_s = self._history, self._flushed_s
         self._others.append(other)
         return other
 
@@ -110,6 +111,19 @@ class Both:
             other.close()
         self.redis.close()
         self.meridian.close()
+
+    def flush(self) -> None:
+        """Deletes all keys."""
+        self._flushed_s = time.monotonic()
+        self.do("FLUSHALL")
+
+    @property
+    def clock_tolerance_ms(self) -> float:
+        """How far the times of a key may differ between the servers.
+
+        Either server may run a command later than the other, but both run it after `flush`.
+        """
+        return CLOCK_TOLERANCE_MS + (time.monotonic() - self._flushed_s) * 1000
 
     # --- exact -----------------------------------------------------------------------------
 
@@ -151,11 +165,12 @@ class Both:
 
     # --- what cannot be equal --------------------------------------------------------------
 
-    def approx(self, *arguments: Argument, tolerance: float = CLOCK_TOLERANCE_MS) -> Any:
-        """Send a command; numbers in the replies may differ by `tolerance`, nothing else."""
+    def approx(self, *arguments: Argument, unit_ms: int = 1) -> Any:
+        """Sends a command; its times may differ by `clock_tolerance_ms`, and nothing else."""
         redis, meridian = self.send(*arguments)
+        tolerance = self.clock_tolerance_ms / unit_ms
         if not is_close(parse(redis), parse(meridian), tolerance):
-            self.fail(f"the replies differ by more than {tolerance}", redis, meridian)
+            self.fail(f"the replies differ by more than {tolerance:.0f}", redis, meridian)
         return parse(redis)
 
     def unordered(self, *arguments: Argument) -> list[Any]:

@@ -77,7 +77,7 @@ def pair(redis_process: Server, meridian_process: Server) -> Pair:
 def _opened(pair: Pair, protocol: int) -> Iterator[Both]:
     both = Both(pair, protocol)
     try:
-        both.do("FLUSHALL")
+        both.flush()
         yield both
     finally:
         both.close()

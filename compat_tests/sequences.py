@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
-from compat_tests.both import CLOCK_TOLERANCE_MS, Both, is_close, shown
+from compat_tests.both import Both, is_close, shown
 from compat_tests.grammar import CONNECTIONS, Step
 from compat_tests.known_differences import reason_for
 from compat_tests.raw_client import Argument, RawClient, parse, split_elements
@@ -18,7 +18,7 @@ _UNORDERED = frozenset(
     {"KEYS", "HKEYS", "HVALS", "HRANDFIELD"}
     | {"SMEMBERS", "SPOP", "SRANDMEMBER", "SUNION", "SINTER", "SDIFF"}
 )
-_TOLERANCES = {"TTL": 3, "EXPIRETIME": 3, "PTTL": 3000, "PEXPIRETIME": 3000}
+_UNITS_MS = {"TTL": 1000, "EXPIRETIME": 1000, "PTTL": 1, "PEXPIRETIME": 1}
 
 
 #: The reply of Redis to SORT if any earlier command had a number out of range.
@@ -31,7 +31,9 @@ def _without_signed_zeros(reply: bytes) -> bytes:
     return reply.replace(b"$2\r\n-0\r\n", b"$1\r\n0\r\n").replace(b",-0\r\n", b",0\r\n")
 
 
-def agree(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
+def agree(
+    command: Sequence[bytes], redis: bytes, meridian: bytes, tolerance_ms: float = 0
+) -> bool:
     """Return whether two raw replies to a command agree as far as they can."""
     name = command[0].decode().upper()
     if name.startswith("Z"):
@@ -47,8 +49,8 @@ def agree(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
     if redis[:1] != meridian[:1] or redis.startswith(b"-"):
         return False
     one, other = parse(redis), parse(meridian)
-    if name in _TOLERANCES:
-        return is_close(one, other, _TOLERANCES[name])
+    if name in _UNITS_MS:
+        return is_close(one, other, tolerance_ms / _UNITS_MS[name])
     if (
         name in ("SORT", "SORT_RO")
         and isinstance(one, list)
@@ -56,7 +58,7 @@ def agree(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
     ):
         return _up_to_zero_bytes(one) == _up_to_zero_bytes(other)
     if name in ("XINFO", "XPENDING"):
-        return _agree_up_to_times(_stream_facts(one), _stream_facts(other), name)
+        return _agree_up_to_times(_stream_facts(one), _stream_facts(other), name, tolerance_ms)
     if name == "RANDOMKEY":
         return (one is None) == (other is None)
     if name == "SCAN":
@@ -93,15 +95,17 @@ def _stream_facts(reply: Any) -> Any:
     return [*map(_stream_facts, reply)]
 
 
-def _agree_up_to_times(one: Any, other: Any, name: str = "") -> bool:
+def _agree_up_to_times(one: Any, other: Any, name: str, tolerance_ms: float) -> bool:
     """Unix times, and the idle times in XPENDING and XINFO CONSUMERS, may differ a little."""
     if not (isinstance(one, list) and isinstance(other, list)):
         is_time = isinstance(one, int) and one > 10**12
-        return is_close(one, other, CLOCK_TOLERANCE_MS * is_time)
+        return is_close(one, other, tolerance_ms * is_time)
     is_pending = name == "XPENDING" and [*map(type, one)] == [bytes, bytes, int, int]
     idle_at = 2 if is_pending else 5 if one[4:5] == [b"idle"] else None
     return len(one) == len(other) and all(
-        is_close(*pair, CLOCK_TOLERANCE_MS) if at == idle_at else _agree_up_to_times(*pair, name)
+        is_close(*pair, tolerance_ms)
+        if at == idle_at
+        else _agree_up_to_times(*pair, name, tolerance_ms)
         for at, pair in enumerate(zip(one, other, strict=True))
     )
 
@@ -179,7 +183,7 @@ class Runner:
         if name == "EXEC":
             is_right = self._agree_exec(queued, redis, meridian)
         else:
-            is_right = agree(step.command, redis, meridian)
+            is_right = agree(step.command, redis, meridian, connection.clock_tolerance_ms)
         if not is_right:
             connection.fail(f"connection {index}: the replies to {name} differ", redis, meridian)
         if redis == b"+QUEUED\r\n":
@@ -187,8 +191,7 @@ class Runner:
         elif name in ("EXEC", "DISCARD", "RESET", "MULTI") and not redis.startswith(b"-ERR"):
             queued.clear()
 
-    @staticmethod
-    def _agree_exec(queued: list[Sequence[bytes]], redis: bytes, meridian: bytes) -> bool:
+    def _agree_exec(self, queued: list[Sequence[bytes]], redis: bytes, meridian: bytes) -> bool:
         if redis == meridian:
             return True
         if not (redis.startswith(b"*") and meridian.startswith(b"*")) or b"*-1\r\n" in (
@@ -196,9 +199,10 @@ class Runner:
             meridian,
         ):
             return False
+        tolerance_ms = self._inspector.clock_tolerance_ms
         pairs = list(zip(split_elements(redis), split_elements(meridian), strict=False))
         return len(pairs) == len(queued) == len(split_elements(meridian)) and all(
-            agree(command, one, other) or _are_references(command, one, other)
+            agree(command, one, other, tolerance_ms) or _are_references(command, one, other)
             for command, (one, other) in zip(queued, pairs, strict=True)
         )
 
@@ -207,10 +211,13 @@ class Runner:
         redis = contents(self._inspector.redis)
         meridian = contents(self._inspector.meridian)
         assert redis.keys() == meridian.keys(), "the keys differ"
+        tolerance_ms = self._inspector.clock_tolerance_ms
         for key, (value, kind, expiry) in redis.items():
             other_value, other_kind, other_expiry = meridian[key]
             assert (value, kind) == (other_value, other_kind), f"{key}: the values differ"
-            assert is_close(expiry, other_expiry, 3000), f"{key}: {expiry} and {other_expiry}"
+            assert is_close(expiry, other_expiry, tolerance_ms), (
+                f"{key}: {expiry} and {other_expiry}"
+            )
 
 
 #: The command that reads a whole value of each type.
@@ -258,7 +265,7 @@ def contents(client: RawClient) -> dict[tuple[int, bytes], tuple[Any, Any, int]]
 def run_sequence(both: Both, sequence: list[Step], *, pipelined: bool = False) -> None:
     """Run one sequence on empty databases, step by step or in one write."""
     both.do("SELECT", 0)
-    both.do("FLUSHALL")
+    both.flush()
     with closing(Runner(both)) as runner:
         (runner.run_pipelined if pipelined else runner.run)(sequence)
 

@@ -177,7 +177,7 @@ def test_object(both: Both) -> None:
         ("OBJECT", "ENCODING", "a", "b"),
     ):
         both.do(*command)
-    both.approx("OBJECT", "IDLETIME", "key", tolerance=2)
+    both.approx("OBJECT", "IDLETIME", "key", unit_ms=1000)
 
 
 def test_object_encoding_after_changes(both: Both) -> None:

@@ -37,7 +37,7 @@ def test_conditions(
             both2.do("EXPIRE", "key", before_s)
         both2.do(setter, "key", number_for(setter, seconds), *condition)
         for getter in GETTERS:
-            both2.approx(getter, "key", tolerance=2000 if getter.startswith("P") else 2)
+            both2.approx(getter, "key", unit_ms=1 if getter.startswith("P") else 1000)
         both2.do("EXISTS", "key")
     both2.do(setter, "missing", number_for(setter, 100), *condition)
 
@@ -112,7 +112,7 @@ def test_absolute_times_are_exact(both: Both) -> None:
         both.do(setter, "key", number)
         both.do("EXPIRETIME", "key")
         both.do("PEXPIRETIME", "key")
-        both.approx("TTL", "key", tolerance=2)
+        both.approx("TTL", "key", unit_ms=1000)
 
 
 def test_persist_and_missing(both: Both) -> None:

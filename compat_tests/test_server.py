@@ -267,9 +267,10 @@ def test_config_get_by_pattern(both: Both) -> None:
 
 
 def test_time_and_lastsave(both: Both) -> None:
+    before = int(time.time())
     redis, meridian = both.shape("clock", "TIME")
     for seconds, microseconds in (redis, meridian):
-        assert abs(int(seconds) - time.time()) < 5
+        assert before <= int(seconds) <= time.time()
         assert 0 <= int(microseconds) < 1_000_000
     for moment in both.shape("clock", "LASTSAVE"):
         assert 0 < moment <= time.time() + 1
@@ -284,9 +285,10 @@ def _is_saved(client: RawClient) -> bool:
 def test_save(both: Both) -> None:
     """SAVE answers OK once data are on disk; BGSAVE starts; LASTSAVE moves."""
     both.do("SET", "key", "1")
+    before = int(time.time())
     both.do("SAVE")
     after = both.values("LASTSAVE")
-    assert all(abs(moment - time.time()) < 10 for moment in after)
+    assert all(before <= moment <= time.time() for moment in after)
     replies = both.shape("save", "BGSAVE")
     assert all(reply.startswith(b"Background saving") for reply in replies)
     for client in (both.redis, both.meridian):

@@ -27,13 +27,14 @@ def fill(both: Both, count: int) -> None:
 def compare(both: Both, *arguments: Argument) -> None:
     """Compares replies that contain times."""
     redis, meridian = both.send(*arguments)
-    if not agree([str(word).encode() for word in arguments], redis, meridian):
+    command = [str(word).encode() for word in arguments]
+    if not agree(command, redis, meridian, both.clock_tolerance_ms):
         both.fail("the replies differ", redis, meridian)
 
 
 def test_automatic_ids_follow_the_clock_and_never_fall(both2: Both) -> None:
     redis, meridian = both2.values("XADD", "clock", "*", "f", "v")
-    assert abs(int(redis.split(b"-")[0]) - int(meridian.split(b"-")[0])) < 2000
+    assert abs(int(redis.split(b"-")[0]) - int(meridian.split(b"-")[0])) < both2.clock_tolerance_ms
     both2.do("XADD", "k", f"{PART_MAX - 1}-{PART_MAX - 1}", "f", "v")
     for _ in range(3):
         both2.do("XADD", "k", "*", "f", "v")

@@ -173,7 +173,7 @@ def test_set_syntax_errors(both: Both, tail: tuple[Argument, ...]) -> None:
     both.do("SET", "key", "old")
     both.do("SET", "key", "new", *tail)
     both.do("GET", "key")
-    both.do("TTL", "key")
+    both.approx("TTL", "key", unit_ms=1000)
 
 
 def test_set_keeps_or_drops_the_lifetime(both: Both) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 
-from compat_tests.raw_client import ErrorReply, encode_command
+from compat_tests.both import wait_until
+from compat_tests.raw_client import DEADLINE_S, ErrorReply, RawClient, encode_command
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
@@ -222,19 +224,26 @@ def test_watch(
         both2.do("EXISTS", "done")
 
 
+def _watch_before_expiry(client: RawClient) -> bool:
+    """Watches a short-lived key; returns False if a stalled server let it expire before that."""
+    commands = "UNWATCH", "SET key 1 PX 200", "WATCH key", "EXISTS key"
+    return client.pipeline([[*command.split()] for command in commands])[-1] == b":1\r\n"
+
+
 def test_watched_key_that_expires(both2: Both) -> None:
     """A watched key that expires before EXEC makes it fail; one that had expired does not."""
     other = both2.another()
-    both2.pipeline(["SET", "key", "1", "PX", "200"], ["WATCH", "key"])  # read in one piece
+    for client in (both2.redis, both2.meridian):
+        wait_until(partial(_watch_before_expiry, client), DEADLINE_S, "WATCH")
     other.do("SET", "probe", "1", "PX", "205")
     other.eventually(0, "EXISTS", "probe")
     both2.do("MULTI")
     both2.do("PING")
-    both2.do("EXEC")
+    assert both2.do("EXEC") is None
     both2.do("WATCH", "key")
     both2.do("MULTI")
     both2.do("PING")
-    both2.do("EXEC")
+    assert both2.do("EXEC") == [b"PONG"]
 
 
 def test_watch_ends_with_exec_unwatch_and_the_connection(both: Both) -> None:

@@ -112,7 +112,8 @@ def test_spring_session(both2: Both) -> None:
         run(listener, "PSUBSCRIBE event:created:*")
         run(both2, SPRING_SESSION)
         assert listener.reply()[2] == b"event:created:old"
-        both2.do("PEXPIRE", "expires:new", 20)
+        # Not PEXPIRE: if the time is up before it ends, Redis reports `del`, not `expired`.
+        both2.do("GETEX", "expires:new", "PX", 20)
         both2.eventually(0, "EXISTS", "expires:new")
         assert listener.reply()[1:] == [b"__keyevent@0__:expired", b"expires:new"]
         both2.do("DEL", "sessions:new")
