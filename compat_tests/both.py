@@ -237,6 +237,12 @@ class Both:
         self._history.append(arguments)
 
 
+def close_other_clients(*clients: RawClient) -> None:
+    """Closes the connections of earlier tests, whose end a server may not have noticed yet."""
+    for client in clients:
+        assert isinstance(client.value("CLIENT", "KILL", "USER", "default"), int)
+
+
 def _answers(client: RawClient, arguments: Sequence[Argument], expected: Any) -> bool:
     return bool(client.value(*arguments) == expected)
 

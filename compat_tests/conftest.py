@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from compat_tests.both import Both, Pair
+from compat_tests.both import Both, Pair, close_other_clients
 from compat_tests.servers import (
     REFERENCE_VERSION,
     Server,
@@ -77,6 +77,7 @@ def pair(redis_process: Server, meridian_process: Server) -> Pair:
 def _opened(pair: Pair, protocol: int) -> Iterator[Both]:
     both = Both(pair, protocol)
     try:
+        close_other_clients(both.redis, both.meridian)
         both.flush()
         yield both
     finally:

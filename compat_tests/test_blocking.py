@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from compat_tests.both import wait_until
+from compat_tests.both import close_other_clients, wait_until
 from compat_tests.known_differences import reason_for
 from compat_tests.raw_client import DEADLINE_S, ErrorReply, RawClient, encode_command, parse
 
@@ -339,6 +339,7 @@ CHANGES = st.one_of(
 @settings(suppress_health_check=list(HealthCheck))  # each example resets the servers itself
 def test_random_histories(both: Both, steps: list[tuple[int, tuple[Argument, ...]]]) -> None:
     """After each command the same clients have got the same replies. Each waits for one key."""
+    close_other_clients(both.redis, both.meridian)
     both.do("FLUSHALL")
     clients = [both.another() for _ in range(5)]
     try:

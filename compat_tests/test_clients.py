@@ -38,6 +38,7 @@ def client(meridian_process: Server, request: pytest.FixtureRequest) -> Iterator
     """A redis-py client of the server under test, on an empty database."""
     address = meridian_process.address
     with closing(redis.Redis(address.host, address.port, protocol=request.param)) as found:
+        found.client_kill_filter(user="default")  # the subscribers of earlier tests
         found.flushall()
         yield found
 
@@ -128,6 +129,7 @@ def test_server_methods(client: Any) -> None:
     assert client.lastsave() is not None
     assert client.save() is True
     assert client.config_resetstat() is True
+    client.latency_reset()
     assert client.latency_latest() == []
     assert client.flushdb() is True
 

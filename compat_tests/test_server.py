@@ -342,7 +342,7 @@ def test_slowlog_keeps_the_newest(both: Both) -> None:
 
 def test_latency(both: Both) -> None:
     """LATENCY reports the event `command` after a slow command, in the same form."""
-    both.do("LATENCY", "RESET")
+    both.shape("clock", "LATENCY", "RESET")  # a slow command of an earlier test may count
     both.do("LATENCY", "LATEST")
     # On a busy machine any command may be slow, so no others run while the monitor is on.
     threshold, started = ("CONFIG", "SET", "latency-monitor-threshold"), time.monotonic()

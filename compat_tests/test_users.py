@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -38,11 +39,11 @@ PUBLISHING = [
 
 @pytest.fixture(autouse=True)
 def _without_users(pair: Pair) -> Iterator[None]:
+    with closing(Both(pair)) as both:
+        both.do("ACL", "LOG", "RESET")  # tests of other files also fail to log in
     yield
-    both = Both(pair)
-    both.values("ACL", "DELUSER", "alice", "bob")
-    both.do("ACL", "LOG", "RESET")
-    both.close()
+    with closing(Both(pair)) as both:
+        both.values("ACL", "DELUSER", "alice", "bob")
 
 
 def alice(both: Both, rules: str) -> Both:

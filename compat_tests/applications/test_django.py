@@ -8,13 +8,16 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from compat_tests.both import wait_until
+from compat_tests.raw_client import DEADLINE_S
+
 if TYPE_CHECKING:
     from compat_tests.servers import Server
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def django(meridian_process: Server) -> Any:
     """Django with the server under test as its caches; it can be set up once in a process."""
     module = pytest.importorskip("django")
@@ -121,13 +124,15 @@ def test_cacheops(client: Any, django: Any) -> None:
     invalidate_all()
 
 
-async def _channel_layer(name: str, url: str) -> None:
+async def _channel_layer(client: Any, name: str, url: str) -> None:
     core = pytest.importorskip(f"channels_redis.{name}")
     layer = core.RedisChannelLayer if name == "core" else core.RedisPubSubChannelLayer
     channels = layer(hosts=[url])
     first, second = await channels.new_channel(), await channels.new_channel()
     for channel in (first, second):
         await channels.group_add("room", channel)
+    if name == "pubsub":  # it does not wait for the reply to SUBSCRIBE
+        wait_until(lambda: client.pubsub_channels("*room"), DEADLINE_S, "the subscription")
     await channels.group_send("room", {"type": "chat", "text": "hello"})
     for channel in (first, second):
         assert (await channels.receive(channel))["text"] == "hello"
@@ -140,5 +145,5 @@ async def _channel_layer(name: str, url: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["core", "pubsub"])
-def test_channels_redis(url: str, name: str) -> None:
-    asyncio.run(_channel_layer(name, url))
+def test_channels_redis(client: Any, url: str, name: str) -> None:
+    asyncio.run(_channel_layer(client, name, url))
