@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -53,6 +55,16 @@ def test_a_key_that_the_target_refuses_stays(both2: Both, pair: Pair) -> None:
     assert migrate(pair, "a", 3, 0) == b"NOKEY"
     both2.do("SELECT", 3)
     assert both2.do("MGET", "a", "b") == [b"1", b"2"]
+
+
+def test_a_timeout_of_zero_is_one_second(both2: Both) -> None:
+    both2.do("SET", "a", 1)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        for client in (both2.redis, both2.meridian):
+            started = time.monotonic()
+            assert client.do("MIGRATE", *silent.getsockname(), "a", 0, 0).startswith(b"-IOERR")
+            assert time.monotonic() - started > 0.9
+    assert both2.do("GET", "a") == b"1"
 
 
 def test_invalid_arguments(both: Both) -> None:
