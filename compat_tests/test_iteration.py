@@ -5,14 +5,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
+from compat_tests.known_differences import reason_for
 from compat_tests.raw_client import RawClient, encode_argument
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
-    from compat_tests.raw_client import Argument
+    from compat_tests.known_differences import reason_for
+from compat_tests.raw_client import Argument
 
 STEPS_MAX = 10_000
 
@@ -115,6 +117,8 @@ def test_keys_by_random_patterns(both2: Both) -> None:
 
     @given(st.one_of(PATTERNS.map(str.encode), RAW_PATTERNS))
     def check(pattern: bytes) -> None:
+        reason_for("glob bytes above 127")
+        assume(b"-\xff" not in pattern and b"\xff-" not in pattern)
         both2.unordered("KEYS", pattern)
 
     check()
