@@ -33,8 +33,9 @@ from compat_tests.servers import Server, is_redis_under_test, meridian_address, 
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.slow, pytest.mark.timeout(180)]
 
+#: A node that only stalls must keep its partitions, because an election can fail requests.
 OPTIONS = (
-    "--cluster-enabled", "yes", "--busy-reply-threshold", "2500",
+    "--cluster-enabled", "yes", "--election-timeout", "4000", "--busy-reply-threshold", "5500",
     "--quorum-timeout", "20000", "--cluster-forward-timeout", "30000",
 )  # fmt: skip
 JOBS: list[Callable[..., None]] = [
