@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from compat_tests.both import wait_until
+from compat_tests.both import shape_of, wait_until
 from compat_tests.raw_client import DEADLINE_S, ErrorReply, RawClient, as_map
 
 if TYPE_CHECKING:
@@ -350,8 +350,10 @@ def test_latency(both: Both) -> None:
     took_ms = (time.monotonic() - started) * 1000
     for reply in both.shape("clock", "LATENCY", "LATEST"):
         assert b"command" in [entry[0] for entry in reply]
-    for reply in both.shape("clock", "LATENCY", "HISTORY", "command"):
-        assert all(105 <= milliseconds < took_ms for _, milliseconds in reply)
+    for reply in both.values("LATENCY", "HISTORY", "command"):
+        assert 1 <= len(reply) <= 2  # the first CONFIG SET may also have been slow
+        assert shape_of(reply[-1]) == ["list", "int", "int"]
+        assert 105 <= reply[-1][1] < took_ms
     for arguments in (
         ("HISTORY", "nothing"),
         ("RESET", "nothing"),
