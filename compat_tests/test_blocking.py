@@ -15,7 +15,7 @@ from compat_tests.raw_client import DEADLINE_S, ErrorReply, RawClient, encode_co
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
-    from compat_tests.raw_client import DEADLINE_S, Argument
+    from compat_tests.raw_client import Argument
 
 #: Each blocking command on the source `k`, with a deadline that no test reaches.
 CALLS: dict[str, tuple[Argument, ...]] = {

@@ -12,7 +12,7 @@ from compat_tests.raw_client import DEADLINE_S, ConnectionClosedError, RawClient
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
-    from compat_tests.raw_client import DEADLINE_S, Argument
+    from compat_tests.raw_client import Argument
 
 #: Fields whose values do not depend on process, time or memory.
 SAME_FIELDS = (

@@ -19,7 +19,7 @@ from compat_tests.servers import (
 )
 
 if TYPE_CHECKING:
-    from compat_tests.raw_client import DEADLINE_S, Argument
+    from compat_tests.raw_client import Argument
 
 ALL_SLOTS = ("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
 

@@ -25,7 +25,7 @@ from compat_tests.servers import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from compat_tests.raw_client import DEADLINE_S, Argument
+    from compat_tests.raw_client import Argument
 
 #: Opens a connection that the test need not close.
 Connect = Callable[[], RawClient]

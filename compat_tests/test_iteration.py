@@ -13,8 +13,7 @@ from compat_tests.raw_client import RawClient, encode_argument
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
-    from compat_tests.known_differences import reason_for
-from compat_tests.raw_client import Argument
+    from compat_tests.raw_client import Argument
 
 STEPS_MAX = 10_000
 

@@ -14,7 +14,7 @@ from compat_tests.raw_client import DEADLINE_S, ErrorReply, RawClient, as_map
 
 if TYPE_CHECKING:
     from compat_tests.both import Both
-    from compat_tests.raw_client import DEADLINE_S, Argument
+    from compat_tests.raw_client import Argument
 
 INTEGER = r"-?\d+"
 DECIMAL = r"-?\d+\.\d+"
