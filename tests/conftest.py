@@ -2,14 +2,20 @@
 
 Hypothesis tries the same examples in each run, so that only a change makes a test fail.
 `HYPOTHESIS_PROFILE=ci` and `HYPOTHESIS_PROFILE=deep` try more, and new ones each time.
+The same holds for the order of Trio's tasks and for the salts of the storage engine.
 """
 
 from __future__ import annotations
 
 import gc
 import os
+import secrets
+from random import Random
 
+import pytest
+import trio
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.harness.effort import effort
 
@@ -26,6 +32,11 @@ settings.register_profile("default", settings.get_profile("ci"), max_examples=40
 PROFILE = os.environ.get("HYPOTHESIS_PROFILE", effort("default", "ci"))
 settings.load_profile(PROFILE)
 
+if PROFILE == "default":
+    # Hypothesis draws constants from the source of all imported modules, so its examples would
+    # depend on which tests a worker has run before.
+    providers.is_local_module_file = lambda path: False
+
 
 def pytest_configure() -> None:
     if PROFILE != "default":
@@ -37,3 +48,21 @@ def pytest_configure() -> None:
 def pytest_collection_finish() -> None:
     """Keeps the garbage collector from visiting ten thousand test items again and again."""
     gc.freeze()
+
+
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object]) -> None:
+    if fixturedef.scope != "function":
+        _seed(fixturedef.argname)
+
+
+@pytest.fixture(autouse=True)
+def _seeded(request: pytest.FixtureRequest) -> None:
+    _seed(request.node.nodeid)
+
+
+def _seed(name: str) -> None:
+    """Makes a test or a shared fixture independent of chance and of the tests before it."""
+    if PROFILE == "default":
+        # Trio shuffles the runnable tasks. pytest-trio makes that depend on this generator alone.
+        trio._core._run._r.seed(name)
+        secrets.randbits = Random(name).getrandbits
