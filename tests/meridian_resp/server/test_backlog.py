@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-async def server(autojump_clock: MockClock) -> AsyncIterator[SimulatedServer]:
+async def server() -> AsyncIterator[SimulatedServer]:
     async with serving(repl_ping_replica_period_s=3600) as running:
         yield running
 
@@ -79,7 +79,7 @@ def test_the_backlog_has_the_last_bytes(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 async def test_a_replica_gets_exactly_the_writes_that_it_has_missed(
-    server: SimulatedServer,
+    server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
     client, psync = connect(server), await has_left(server)
     await client.ask("INCR a", "SELECT 2", "INCR b")
@@ -95,14 +95,18 @@ async def test_a_replica_gets_exactly_the_writes_that_it_has_missed(
     assert await client.ask("WAIT 1 0") == b":1\r\n"
 
 
-async def test_other_positions_get_a_snapshot(server: SimulatedServer) -> None:
+async def test_other_positions_get_a_snapshot(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
     _, identifier, offset = (await has_left(server)).split()
     for position in (f"{'0' * 40} {offset}", f"{identifier} 0", f"{identifier} {int(offset) + 1}"):
         assert (await returning(server, f"PSYNC {position}")).head == b"+FULLRESYNC"
     assert (await information(server))["sync_partial_err"] == "3"
 
 
-async def test_a_file_without_a_stream_is_no_position(server: SimulatedServer) -> None:
+async def test_a_file_without_a_stream_is_no_position(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
     copier = Replica(server.io.connect())
     await copier.ask("REPLCONF rdb-only 1")
     copier.send("PSYNC ? -1")
@@ -115,7 +119,7 @@ async def test_a_file_without_a_stream_is_no_position(server: SimulatedServer) -
 
 
 async def test_the_backlog_costs_nothing_before_a_replica_and_after_its_time(
-    server: SimulatedServer,
+    server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
     client, state = connect(server), server.node.keyspace.state
     await client.ask("CONFIG SET repl-backlog-ttl 0", "SET a 1")
@@ -135,7 +139,9 @@ async def test_the_backlog_costs_nothing_before_a_replica_and_after_its_time(
     assert (await returning(server, psync)).head == b"+FULLRESYNC"
 
 
-async def test_the_backlog_has_no_write_that_was_undone(server: SimulatedServer) -> None:
+async def test_the_backlog_has_no_write_that_was_undone(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
     client, psync = connect(server), await has_left(server)
     server.files.on_call = FailWhile(errno.ENOSPC, lambda _, name: name.endswith(".wal"))
     assert b"cannot write to its log" in await client.ask("INCR lost")
@@ -146,7 +152,7 @@ async def test_the_backlog_has_no_write_that_was_undone(server: SimulatedServer)
 
 
 async def test_with_appendfsync_always_the_backlog_waits_for_the_fsync(
-    server: SimulatedServer,
+    server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
     client, psync = connect(server), await has_left(server)
     await client.ask("CONFIG SET appendfsync always")
@@ -159,7 +165,7 @@ async def test_with_appendfsync_always_the_backlog_waits_for_the_fsync(
 
 
 async def test_no_replica_continues_across_a_write_that_cannot_be_described(
-    server: SimulatedServer, monkeypatch: pytest.MonkeyPatch
+    server: SimulatedServer, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     psync = await has_left(server)
     monkeypatch.setattr(command_stream, "describe", None)
@@ -168,7 +174,9 @@ async def test_no_replica_continues_across_a_write_that_cannot_be_described(
     assert (await returning(server, psync)).head == b"+FULLRESYNC"
 
 
-async def test_the_backlog_may_be_larger_than_the_output_limit(server: SimulatedServer) -> None:
+async def test_the_backlog_may_be_larger_than_the_output_limit(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
     client, psync = connect(server), await has_left(server)
     await client.ask(request("CONFIG", "SET", "client-output-buffer-limit", "replica 100000 0 0"))
     for _ in range(6):
@@ -177,7 +185,7 @@ async def test_the_backlog_may_be_larger_than_the_output_limit(server: Simulated
 
 
 async def test_redis_continues_with_newer_types_only_after_a_file_with_them(
-    server: SimulatedServer,
+    server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
     client, without = connect(server), await has_left(server)
     continued = await returning(server, without)

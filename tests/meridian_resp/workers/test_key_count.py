@@ -14,8 +14,6 @@ from meridian_resp.workers.channel import Result, Results, Run
 from meridian_resp.workers.main_process import MainProcess, _Call
 from meridian_resp.workers.shared_commands import RULES
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 INFO = "# Server\r\nrun_id:a\r\n\r\n# Keyspace\r\ndb0:keys=%d\r\n"
 
 
@@ -60,7 +58,9 @@ async def ask(name: str, wanted: int, *slots: list[range], is_estimate: bool = F
     ],
     ids=["halves", "all on one", "other machines", "missing at first", "twice at first"],
 )
-async def test_keys_are_added_up(first: list[range], second: list[range], wanted: int) -> None:
+async def test_keys_are_added_up(
+    first: list[range], second: list[range], wanted: int, autojump_clock: object
+) -> None:
     assert await ask("dbsize", wanted, first, second) == integer(20)
     information = await ask("info", wanted, first, second)
     assert b"db0:keys=20\r" in information and b"meridian_keyspace_exact:1" in information
@@ -71,13 +71,15 @@ async def test_keys_are_added_up(first: list[range], second: list[range], wanted
     [(range(10), range(10, 15)), (range(15), range(10, 20)), (range(10), range(5, 15))],
     ids=["missing", "twice", "as many missing as twice"],
 )
-async def test_each_slot_must_be_counted_once(first: range, second: range) -> None:
+async def test_each_slot_must_be_counted_once(
+    first: range, second: range, autojump_clock: object
+) -> None:
     with pytest.raises(CommandError, match="TRYAGAIN"):
         await ask("dbsize", 20, [first], [second])
     assert b"meridian_keyspace_exact:0" in await ask("info", 20, [first], [second])
 
 
-async def test_an_estimate_is_given_but_not_called_exact() -> None:
+async def test_an_estimate_is_given_but_not_called_exact(autojump_clock: object) -> None:
     halves = [range(10)], [range(10, 20)]
     assert await ask("dbsize", 20, *halves, is_estimate=True) == integer(20)
     assert b"meridian_keyspace_exact:0" in await ask("info", 20, *halves, is_estimate=True)
