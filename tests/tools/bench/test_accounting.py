@@ -52,21 +52,24 @@ def test_own_cpu_time_agrees_with_the_interpreter() -> None:
 
 
 def test_cpu_time_grows_with_work() -> None:
+    start = time.process_time_ns()
     before = cpu_time(os.getpid())
     begin = time.process_time_ns()
     while time.process_time_ns() - begin < 20_000_000:
         pass
     used = cpu_time(os.getpid()).since(before)
-    assert 20_000_000 <= used.own_ns < 60_000_000
+    assert 20_000_000 <= used.own_ns <= time.process_time_ns() - start
 
 
 @pytest.mark.process
 def test_children_are_found_and_counted_apart(family: tuple[int, int]) -> None:
     parent, child = family
     assert descendants(parent) == [child]
+    # Both may still be on their way from `print` to `input`.
+    parent_ns, child_ns = process_clock_ns(parent), process_clock_ns(child)
     reading = cpu_time(parent)
-    assert reading.own_ns == process_clock_ns(parent)
-    assert reading.children_ns >= process_clock_ns(child) > 0
+    assert parent_ns <= reading.own_ns <= process_clock_ns(parent)
+    assert reading.children_ns >= child_ns > 0
 
 
 def test_difference_of_readings() -> None:

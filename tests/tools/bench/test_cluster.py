@@ -25,10 +25,14 @@ pytestmark = [
 
 
 @pytest.mark.extended
-def test_both_clusters_are_measured_and_stopped(capsys: pytest.CaptureFixture[str]) -> None:
+def test_both_clusters_are_measured_and_stopped(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ETCD_ELECTION_TIMEOUT", "4000")  # an election fails requests
     before = set(descendants(os.getpid()))
     size = ["--seconds", "0.03", "--keys", "50", "--clients", "2", "--pipeline", "2"]
-    assert main(["cluster", *size, "--levels", "one,quorum"]) == 0
+    patient = ["--option", "quorum-timeout=10000", "--option", "cluster-forward-timeout=15000"]
+    assert main(["cluster", *size, *patient, "--levels", "one,quorum"]) == 0
     rows = [line.split() for line in capsys.readouterr().out.splitlines()[-7:]]
     assert [" ".join(row[:3]) for row in rows] == [
         "meridian ONE SET", "meridian ONE GET", "meridian QUORUM SET", "meridian QUORUM GET",

@@ -15,6 +15,9 @@ from tests.tools.answering_server import answering_server, like_redis
 from tools.bench.disturbances import DISTURBANCES
 from tools.bench.workload import key
 
+#: The noisy clients have the lowest priority, so a busy machine gives them a hundredth of a core.
+PATIENCE_S = 80
+
 
 class Watcher:
     """Counts commands and says when enough have come."""
@@ -48,10 +51,10 @@ def run_until_reached(
             text=True,
         ) as process:
             try:
-                assert watcher.reached.wait(20)
+                assert watcher.reached.wait(PATIENCE_S)
                 if not ends_itself:
                     process.send_signal(signal.SIGTERM)
-                output, _ = process.communicate(timeout=20)
+                output, _ = process.communicate(timeout=PATIENCE_S)
             finally:
                 process.kill()
     assert process.returncode == 0
@@ -84,7 +87,7 @@ def test_all_keys_asks_again_and_again() -> None:
 
 @pytest.mark.process
 def test_slow_reader_asks_for_more_than_it_reads() -> None:
-    watcher = Watcher(2000)
+    watcher = Watcher(1 + 2000)  # a SET comes first
     assert run_until_reached("slow-reader", watcher) < 200
     assert watcher.names[b"GET"] == 2000
 

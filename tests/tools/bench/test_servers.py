@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from compat_tests.ports import free_port
 from tests.tools.answering_server import answering_server
 from tools.bench.machine import cores_for_measuring
 from tools.bench.servers import (
@@ -31,8 +32,9 @@ NEEDS_REDIS = pytest.mark.skipif(
 
 ABANDONED = """
 import sys
-from tools.bench.servers import at_rest, redis_server
-with redis_server("redis-server", None) as server, at_rest(server):
+from tools.bench import servers
+servers.free_ports = lambda count: [int(sys.argv[1])]
+with servers.redis_server("redis-server", None) as server, servers.at_rest(server):
     print(server.pid, flush=True)
     sys.stdin.read()
 """
@@ -41,8 +43,8 @@ with redis_server("redis-server", None) as server, at_rest(server):
 def is_alive(pid: int) -> bool:
     """Whether a process exists that is not only waiting to be collected."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except FileNotFoundError:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
+    except (FileNotFoundError, ProcessLookupError):
         return False
 
 
@@ -63,7 +65,7 @@ def test_running_server_is_taken_as_it_is() -> None:
 
 
 def test_missing_server_is_reported() -> None:
-    (port,) = free_ports(1)
+    port = free_port()
     with pytest.raises(BenchmarkError, match=f"127.0.0.1:{port}"):
         with meridian_server(f"127.0.0.1:{port}", None):
             pytest.fail("there is no such server")
@@ -119,9 +121,8 @@ def test_server_is_ended_when_the_measurement_fails() -> None:
 @pytest.mark.redis
 @NEEDS_REDIS
 def test_server_is_ended_when_the_benchmark_is_killed() -> None:
-    with subprocess.Popen(
-        [sys.executable, "-c", ABANDONED], stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    ) as benchmark:
+    command = [sys.executable, "-c", ABANDONED, str(free_port())]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as benchmark:
         assert benchmark.stdout is not None
         pid = int(benchmark.stdout.readline())
         ending = os.pidfd_open(pid)

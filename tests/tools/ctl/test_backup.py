@@ -9,6 +9,7 @@ import re
 import resource
 import shutil
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -323,8 +324,11 @@ def test_databases_that_were_added_to_the_configuration(
 
 
 def test_expired_keys_are_counted_and_left_out(
-    source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture
-) -> None:
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:  # fmt: skip
+    # The tool's estimate of the server's clock is late by the time that the reply to TIME took.
+    monkeypatch.setattr(Server, "now_ms", lambda _: time.time_ns() // 1_000_000)
     source.execute_command("DEBUG SET-ACTIVE-EXPIRE 0")
     source.rpush("long", *range(2000))
     source.pexpire("long", 1)

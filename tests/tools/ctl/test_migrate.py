@@ -55,7 +55,7 @@ def test_a_write_during_migrate_is_kept(new: redis.Redis, tag: str) -> None:
 @pytest.mark.parametrize("answer", [b"", b"+QUEUED\r\n", b"+OK", b"x" * 9000])
 def test_migrate_deletes_only_acknowledged_keys(single: redis.Redis, answer: bytes) -> None:
     single.mset({"first": 1, "last": 2})
-    with migrating(single, "first last", 300) as (client, target):
+    with migrating(single, "first last", 5000) as (client, target):
         target.sendall(b"+OK\r\n" + answer)
         assert client.reply() == b"-IOERR error or timeout reading to target instance"
     assert single.keys() == [b"last"]

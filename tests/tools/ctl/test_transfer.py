@@ -66,7 +66,7 @@ def test_keys_that_are_not_imported_are_listed(
 ) -> None:
     old.execute_command("DEBUG SET-ACTIVE-EXPIRE 0")
     old.mset({"kept": 1, "large": bytes(2 << 20), "k" * 600: 1})
-    old.set("expired", 1, px=1)
+    old.set("expired", 1, pxat=1000)
     old.select(5)
     old.set("elsewhere", 1)
     old.save()

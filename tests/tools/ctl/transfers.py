@@ -17,7 +17,10 @@ FUTURE_MS = 4_000_000_000_000
 
 
 def client_of(port: int, **options: Any) -> redis.Redis:
-    client = redis.Redis(port=port, protocol=2, single_connection_client=True, **options)
+    # By default, redis-py 8 sends a command again if its reply takes five seconds.
+    client = redis.Redis(
+        port=port, protocol=2, single_connection_client=True, socket_timeout=60, **options
+    )
     client.response_callbacks.clear()
     return client
 
