@@ -25,6 +25,7 @@ from cluster.transport.datagrams import bind_datagrams
 from cluster.transport.messages import MapReply, MapRequest, NodeStateRequest, ProposalRequest
 from cluster.transport.network import listen
 from cluster.versions import PROTOCOL_MAX
+from compat_tests.ports import free_port
 from meridian_resp.server.io import SystemIo
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
@@ -34,8 +35,7 @@ HOST = "127.0.0.1"
 
 
 def options_for(directory: Path, **limits: float) -> ClusterOptions:
-    with closing(listen(HOST, 0)) as probe:
-        endpoint = Endpoint(HOST, probe.port)
+    endpoint = Endpoint(HOST, free_port())
     return ClusterOptions(
         data_directory=str(directory),
         listening=endpoint,
@@ -106,7 +106,7 @@ async def test_only_a_seed_that_does_not_answer_is_logged(
         return {text for text in caplog.messages if text.startswith("No node answers")}
 
     first = options_for(tmp_path / "1")
-    swim = evolve(first.control.swim, join_retry_s=0.1, join_attempts_max=4)
+    swim = evolve(first.control.swim, join_retry_s=0.25, join_attempts_max=4)
     first = evolve(first, control=evolve(first.control, swim=swim))
     async with running(first) as one, running(options_for(tmp_path / "2")) as other:
         # Like a host name, this form of the address needs the resolver.

@@ -8,6 +8,7 @@ import logging
 import resource
 import signal
 import socket
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import cast
@@ -36,8 +37,9 @@ def _restored_process() -> Iterator[None]:
     root = logging.getLogger()
     handlers, level, thresholds = list(root.handlers), root.level, gc.get_threshold()
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    hangup = signal.getsignal(signal.SIGHUP)
+    hangup, switch_interval_s = signal.getsignal(signal.SIGHUP), sys.getswitchinterval()
     yield
+    sys.setswitchinterval(switch_interval_s)
     signal.signal(signal.SIGHUP, hangup)
     root.handlers[:] = handlers
     root.setLevel(level)

@@ -23,6 +23,7 @@ from storage.errors import (
 from storage.keys import metadata_key
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string, version_of
+from storage.wakeup import Wakeup
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 
@@ -272,10 +273,11 @@ async def test_directory_is_locked(tmp_path: Path) -> None:
 
 @pytest.mark.process
 async def test_worker_processes_flush_and_compact(tmp_path: Path) -> None:
+    archive = tmp_path / "archive"
     given = StorageOptions(
         str(tmp_path / "data"),
         segment_bytes_override=1 << 16,
-        wal_archive_dir=str(tmp_path / "archive"),
+        wal_archive_dir=str(archive),
         workers=1,
     )
     async with trio.open_nursery() as nursery:
@@ -289,5 +291,7 @@ async def test_worker_processes_flush_and_compact(tmp_path: Path) -> None:
         found = versions(engine)
         assert {4000 + number for number in range(200)} == set(found.values())
         assert engine.statistics().flushes >= 5
+        with trio.fail_after(30):
+            while not any(path.name.endswith(".wal.gz") for path in archive.iterdir()):
+                await Wakeup().wait(0.01)
         nursery.cancel_scope.cancel()
-    assert any(path.name.endswith(".wal.gz") for path in (tmp_path / "archive").iterdir())

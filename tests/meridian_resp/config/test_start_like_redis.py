@@ -59,7 +59,7 @@ FILES = [
     'save 900 1\nsave ""\nsave "60 2"\n',
     "requirepass 'it\\'s'\nrename-command FLUSHALL \"\"\nrename-command KEYS K\n",
     "latency-tracking-info-percentiles 50 99 99.9\nuser default on nopass ~* &* +@all\n",
-    "include common*.conf\ninclude none*.conf\ntimeout 7\n",
+    "include common*.conf\ninclude none*.conf\ntimeout 700\n",
     "maxclients 10 # comment\n",
     "requirepass=secret\n",
     "requirepas secret\n",
@@ -132,6 +132,6 @@ def test_command_lines(
 @pytest.mark.parametrize("text", FILES)
 def test_files(tmp_path: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Lines are read in the same way, and included files too."""
-    (tmp_path / "common.conf").write_text("maxclients 77\ntimeout 1\n")
+    (tmp_path / "common.conf").write_text("maxclients 77\ntimeout 100\n")
     (tmp_path / "redis.conf").write_text(text, encoding="utf-8")
     assert_equal(tmp_path, ["redis.conf"], monkeypatch)

@@ -22,7 +22,8 @@ WRITES = [f"{name} {KEY} {ELEMENTS}" for name in ("SADD", "RPUSH", "HSET", "ZADD
 
 @contextmanager
 def no_dropped_cycles() -> Iterator[None]:
-    gc.collect()
+    while gc.collect():  # freeing the garbage of earlier tests can leave more of it
+        pass
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
         yield

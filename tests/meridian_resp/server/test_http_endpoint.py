@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 import logging
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 
 import attrs
 import h11
@@ -87,19 +88,28 @@ async def receive_all(stream: trio.abc.ReceiveStream) -> bytes:
     return received
 
 
+@contextmanager
+def lingering() -> Iterator[None]:
+    """Lets a refused peer finish sending, however slow the machine is."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("meridian_resp.server.http_endpoint._LINGER_S", 60.0)
+        yield
+
+
 async def talk(
     *chunks: bytes, given_sources: HttpSources | None = None, connections_max: int = 64
 ) -> bytes:
     """What a peer receives that sends the chunks and then ends its side."""
     endpoint = HttpEndpoint(given_sources or sources(), connections_max=connections_max)
     client, server = trio.testing.memory_stream_pair()
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(endpoint.answer, server)
-        for chunk in chunks:
-            await client.send_all(chunk)
-            await trio.testing.wait_all_tasks_blocked()
-        await client.send_eof()
-        received = await receive_all(client)
+    with lingering():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(endpoint.answer, server)
+            for chunk in chunks:
+                await client.send_all(chunk)
+                await trio.testing.wait_all_tasks_blocked()
+            await client.send_eof()
+            received = await receive_all(client)
     assert endpoint.connections == 0
     return received
 
@@ -389,7 +399,8 @@ async def test_refusal_reaches_a_peer_that_goes_on_sending() -> None:
         assert (await receive_all(stream)).startswith(b"HTTP/1.1 4")
         await stream.aclose()
 
-    await served(act)
+    with lingering():
+        await served(act)
 
 
 async def test_abortive_close_is_survived() -> None:
