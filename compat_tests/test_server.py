@@ -285,7 +285,7 @@ def _is_saved(client: RawClient) -> bool:
 def test_save(both: Both) -> None:
     """SAVE answers OK once data are on disk; BGSAVE starts; LASTSAVE moves."""
     both.do("SET", "key", "1")
-    before = int(time.time())
+    before = int(time.time()) - 1  # Redis reads a coarse clock, which lags by milliseconds
     both.do("SAVE")
     after = both.values("LASTSAVE")
     assert all(before <= moment <= time.time() for moment in after)
