@@ -78,6 +78,7 @@ def _opened(pair: Pair, protocol: int) -> Iterator[Both]:
     both = Both(pair, protocol)
     try:
         close_other_clients(both.redis, both.meridian)
+        both.do("CLIENT", "UNPAUSE")  # a test that fails may leave its pause behind
         both.flush()
         yield both
     finally:

@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 #: Each blocking command on the source `k`, with a deadline that no test reaches.
 CALLS: dict[str, tuple[Argument, ...]] = {
-    "blpop": ("k", 60),
-    "brpop": ("k", 60),
-    "blmove": ("k", "other", "LEFT", "RIGHT", 60),
-    "brpoplpush": ("k", "other", 60),
-    "blmpop": (60, 1, "k", "RIGHT", "COUNT", 2),
-    "bzpopmin": ("k", 60),
-    "bzpopmax": ("k", 60),
-    "bzmpop": (60, 1, "k", "MIN", "COUNT", 2),
+    "blpop": ("k", 600),
+    "brpop": ("k", 600),
+    "blmove": ("k", "other", "LEFT", "RIGHT", 600),
+    "brpoplpush": ("k", "other", 600),
+    "blmpop": (600, 1, "k", "RIGHT", "COUNT", 2),
+    "bzpopmin": ("k", 600),
+    "bzpopmax": ("k", 600),
+    "bzmpop": (600, 1, "k", "MIN", "COUNT", 2),
 }
 
 
@@ -96,7 +96,7 @@ def test_refused_timeouts(both: Both, timeout: str) -> None:
 
 @pytest.mark.parametrize("name", CALLS)
 def test_timeout(both: Both, name: str) -> None:
-    call = [0.01 if argument == 60 else argument for argument in CALLS[name]]
+    call = [0.01 if argument == 600 else argument for argument in CALLS[name]]
     both.send_bytes(encode_command(name, *call) + encode_command("PING"))
     assert [both.reply(), both.reply()] == [None, b"PONG"]
 
@@ -276,7 +276,7 @@ def test_pause(both: Both) -> None:
     """CLIENT PAUSE WRITE delays blocking pops."""
     waiting = both.another()
     both.do("RPUSH", "k", "a")
-    both.do("CLIENT", "PAUSE", 60_000, "WRITE")
+    both.do("CLIENT", "PAUSE", 600_000, "WRITE")
     block(waiting, "BLPOP", "k", 0)
     both.do("LLEN", "k")
     both.do("CLIENT", "UNPAUSE")

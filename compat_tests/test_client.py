@@ -121,7 +121,7 @@ def test_replies_and_errors(both: Both, command: tuple[Argument, ...]) -> None:
 
 def test_a_client_that_hangs_up_during_a_pause(both: Both) -> None:
     """Its connection is closed before the pause ends, and its write is dropped."""
-    both.do("CLIENT", "PAUSE", "60000", "WRITE")
+    both.do("CLIENT", "PAUSE", "600000", "WRITE")
     writer = both.another()
     writer.do("CLIENT", "SETNAME", "writer")
     writer.send_bytes(b"SET key 1\r\n")
@@ -256,7 +256,7 @@ def test_reply_off_skip_on(both: Both) -> None:
 def test_pause_of_writes(both2: Both) -> None:
     """Paused writes wait until UNPAUSE and are answered then; reads go on."""
     other = both2.another()
-    both2.do("CLIENT", "PAUSE", "60000", "WRITE")
+    both2.do("CLIENT", "PAUSE", "600000", "WRITE")
     try:
         other.do("GET", "key")
         for client in (other.redis, other.meridian):

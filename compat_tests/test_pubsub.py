@@ -67,7 +67,7 @@ def test_commands_of_subscribers(both: Both) -> None:
 
 
 def test_a_pause_of_writes_holds_messages_up(both: Both) -> None:
-    both.do("CLIENT", "PAUSE", 60_000, "WRITE")
+    both.do("CLIENT", "PAUSE", 600_000, "WRITE")
     publisher = both.another()
     block(publisher, "PUBLISH", "a", "x")
     both.do("CLIENT", "UNPAUSE")

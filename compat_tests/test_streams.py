@@ -47,7 +47,7 @@ def test_all_readers_get_the_entries_after_their_ids(both: Both) -> None:
     early, same, late = (both.another() for _ in range(3))
     block(early, "XREAD", "BLOCK", 0, "STREAMS", "other", "k", 0, "$")
     block(late, "XREAD", "BLOCK", 0, "STREAMS", "k", 5)
-    block(same, "XREAD", "COUNT", 1, "BLOCK", 60_000, "STREAMS", "k", "$")
+    block(same, "XREAD", "COUNT", 1, "BLOCK", 600_000, "STREAMS", "k", "$")
     both.pipeline(["MULTI"], ["XADD", "k", 2, "f", "a"], ["XADD", "k", 3, "f", "b"], ["EXEC"])
     early.reply()
     same.reply()
