@@ -167,7 +167,8 @@ def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _He
         if old is None or copy.configuration <= old.configuration:
             continue
         if copy.parent is not None:
-            # A waiting split passes on the parent's voters, which may be unknown and lost.
+            # A waiting split passes on the parent's voters. They may be unknown and lost only if
+            # the parent has no leader, and its configuration is newer than the one in the map.
             parent = current.partitions.get(copy.parent) if copy.parent in leaderless else None
             if not lost or parent is None or copy.configuration <= parent.configuration:
                 continue
