@@ -104,17 +104,37 @@ def _with_missed_parts(current: ClusterMap, lost: Sequence[NodeId], held: _Held)
         if missed and missed != partition.slots:
             _split(partitions, partition, next_partition, missed)
             next_partition += 1
+    current = replace(current, partitions=partitions, next_partition=next_partition)
+    return _with_holders(current, lost, held, best)
+
+
+def _with_holders(
+    current: ClusterMap, lost: Sequence[NodeId], held: _Held, best: Mapping[int, CopyReport]
+) -> ClusterMap:
+    """Continues the groups without a copy from the nodes that have not applied their split.
+
+    These nodes make remainders once the lost ones are removed. A split that waits in a log is no
+    copy if another node is past it, because a snapshot of the parent may replace that log.
+    """
     by_slot = defaultdict(list)
+    by_number: dict[int, dict[NodeId, CopyReport]] = defaultdict(dict)
     for node, copy in held:
+        by_number[copy.number][node] = copy
         for slot in copy.slots:
             by_slot[slot].append((node, copy))
-    for number, part in partitions.items():
+    partitions = dict(current.partitions)
+    for number, part in current.partitions.items():
         parent = None if part.parent is None else best.get(part.parent)
-        if parent and not (part.voters or number in best or part.slots & parent.slots):
-            # A holder has missed the split, and makes a remainder when the others are removed.
+        if part.voters or parent is None or part.slots & parent.slots:
+            continue
+        copies, parents = by_number[number], by_number[parent.number]
+        is_passed = any(n not in copies and not part.slots & it.slots for n, it in parents.items())
+        if is_passed and all(copy.parent is not None for copy in copies.values()):
             holders = [n for n, copy in by_slot[min(part.slots)] if not part.slots - copy.slots]
-            partitions[number] = replace(part, voters=(*dict.fromkeys(holders), *lost))
-    return replace(current, partitions=partitions, next_partition=next_partition)
+            newest = max([copy.configuration + 1 for copy in copies.values()], default=0)
+            voters = _as_minority(list(dict.fromkeys(holders)), lost)
+            partitions[number] = replace(part, voters=voters, configuration=newest)
+    return _with_placeholders_removed(current, partitions)
 
 
 def _split(
@@ -160,7 +180,7 @@ def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _He
     then agree, so the longest log wins. That takes as many removed voters as remaining ones, so
     placeholders make up the number.
     """
-    partitions, added = dict(current.partitions), set()
+    partitions = dict(current.partitions)
     leaderless = {copy.number for _, copy in held}
     for _, copy in held:
         old = current.partitions.get(copy.number)
@@ -174,14 +194,24 @@ def _with_voters_outdated(current: ClusterMap, lost: Sequence[NodeId], held: _He
                 continue
         left = [node for node in current.voters_of(old) if node not in lost]
         if left and lost:
-            gone = placeholders(len(left) - len(lost))
-            added.update(gone)
             newest = max(copy.configuration + 1, partitions[old.number].configuration)
             partitions[old.number] = replace(
-                old, voters=(*left, *lost, *gone), configuration=newest
+                old, voters=_as_minority(left, lost), configuration=newest
             )
         elif not old.voters:
             # An unfinished split would count as served by the leader of its parent.
             partitions[old.number] = replace(old, voters=current.voters_of(old))
-    removed = (*current.removed, *sorted(added.difference(current.removed)))
-    return replace(current, partitions=partitions, removed=removed)
+    return _with_placeholders_removed(current, partitions)
+
+
+def _as_minority(left: Sequence[NodeId], lost: Sequence[NodeId]) -> tuple[NodeId, ...]:
+    """Returns voters among which the remaining nodes have no majority."""
+    return (*left, *lost, *placeholders(len(left) - len(lost)))
+
+
+def _with_placeholders_removed(
+    current: ClusterMap, partitions: dict[int, MapPartition]
+) -> ClusterMap:
+    voters = {node for partition in partitions.values() for node in partition.voters}
+    added = voters.intersection(placeholders(len(voters))).difference(current.removed)
+    return replace(current, partitions=partitions, removed=(*current.removed, *sorted(added)))

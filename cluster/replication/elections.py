@@ -19,6 +19,7 @@ from cluster.replication.messages import (
     Vote,
     VoteRequest,
 )
+from cluster.replication.remainders import has_later_records
 from cluster.replication.state import NodeState
 from cluster.slots import SLOT_COUNT
 from storage.errors import CorruptionError
@@ -122,6 +123,8 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
     if not request.is_hand_over and _has_leader(state, group):
         return
     is_granted = (request.last_term, request.last) >= group.end
+    if request.last_term == 0 < request.last and has_later_records(state, group, request.last):
+        is_granted = False  # the candidate has a remainder, and this node will get a better copy
     if request.is_pre_vote:
         if is_granted:
             if group.role is Role.PRE_CANDIDATE and _outranks(state, group, link.peer, request):

@@ -11,6 +11,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cluster.replication.configuration import Configuration, Quorum, encode_configuration
+from cluster.replication.group import Group
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
 from storage.group_log import GroupLog
@@ -26,6 +27,21 @@ def needs_remainder(state: NodeState, slots: SlotSet) -> bool:
         for part in layout.own
         if part.slots & slots and state.name in part.voters
         if not state.groups[part.number].has_copy and state.groups[part.number].leader is None
+    )
+
+
+def has_later_records(state: NodeState, group: Group, index: int) -> bool:
+    """Whether this voter has a group's slots in an older group's copy, with entries after `index`.
+
+    That copy has yet to apply the split or to leave a remainder.
+    """
+    if group.has_copy or state.name not in group.target.reported:
+        return False
+    assert state.layout is not None
+    slots = state.layout.partitions[group.number].slots
+    return any(
+        number <= group.number and log.last > index and not slots - SlotSet(log.slots)
+        for number, log in state.store.logs.items()
     )
 
 

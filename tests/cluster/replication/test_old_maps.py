@@ -84,6 +84,52 @@ def test_a_waiting_split_with_unknown_lost_voters_is_served(seed: int) -> None:
     run_seed(seed, has_old_maps=True)
 
 
+@pytest.mark.parametrize("voters", ["ACD", "CDE"], ids=["parent without majority", "with one"])
+def test_a_split_that_only_a_lagging_log_has_is_served(voters: str) -> None:
+    """B has logged the split. D has the parent after it, and no copy of the new partition."""
+    script = OldMap("BDE", "AC", unknown="")
+    script.write(b"2", need=3)
+    script.elect("C")
+    script.stores["B"].write_committed()
+    script.maps.split(1)
+    log = script.stores["B"].logs[1]
+    assert script.run_ticks(until=lambda: bool(list(log.waiting_splits())))
+    script.stop("B")
+    assert script.run_ticks(until=lambda: not script.maps.newest.splitting())
+    script.move_to(voters)
+    script.isolate("B")
+    script.start("B")
+    script.recover()
+    assert script.is_healed(), script.find_difference()
+    assert script.read(7, b"k") == b"2"
+
+
+def test_the_newest_remainder_wins_although_an_older_one_is_made_first() -> None:
+    """A and B have missed a split, and A also a write before it."""
+    script = OldMap("ABD", "CXY", unknown="")
+    script.elect("C")
+    script.stop("A")
+    script.move_to("BCX")
+    script.write(b"2", need=3)
+    script.run_ticks(seconds=0.3)
+    script.stop("B")
+    script.maps.split(1)
+    assert script.run_ticks(until=lambda: not script.maps.newest.splitting())
+    script.move_to("CDX")
+    for name in "AB":
+        script.isolate(name)
+        script.start(name)
+    script.recover()
+    script.trim("D", "")
+    assert script.run_ticks(until=lambda: script.group("D").leader == "D")
+    script.cut("DB")  # B makes its remainder only when D's snapshot arrives
+    script.run_ticks()
+    assert script.group("A", 2).has_copy and not script.group("B", 2).has_copy
+    script.stalled.clear()
+    assert script.is_healed()
+    assert script.read(7, b"k") == b"2"
+
+
 @pytest.mark.parametrize("seed", [1926, 2890, 341219])
 def test_a_copy_whose_voters_have_moved_on_is_served(seed: int) -> None:
     run_seed(seed, has_old_maps=True)

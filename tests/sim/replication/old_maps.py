@@ -120,6 +120,36 @@ class OldMapWorld(MissedSplitWorld):
         """Only the end is checked."""
 
 
+class LaggingWorld(OldMapWorld):
+    """Some of the remaining nodes stop during the changes, most with a split in their log."""
+
+    stopping: frozenset[str] = frozenset()
+    """These nodes stop when they have logged a split and not yet applied it."""
+
+    def _change_partitions(self, count: int) -> None:
+        if not self.behind:
+            super()._change_partitions(count)
+            return
+        random = self.random
+        away = random.sample(self.behind, random.randint(1, len(self.behind)))
+        self.stopping = frozenset(name for name in away if random.random() < 0.7)
+        others = [name for name in away if name not in self.stopping]
+        for _ in range(count):
+            self._keep_down([name for name in others if random.random() < 0.4])
+            super()._change_partitions(1)
+        self.stopping = frozenset()
+        self.absent -= set(away)
+        self._is_trimmed = random.random() < 0.8
+        for name in self.names if self._is_trimmed else ():
+            self.trim(name, "")
+
+    def step(self) -> None:
+        super().step()
+        for name in sorted(self.stopping & self.processes.keys()):
+            if any(list(log.waiting_splits()) for log in self.stores[name].logs.values()):
+                self._keep_down([name])
+
+
 class SwitchoverWorld(OldMapWorld):
     """The home changes too, before or after the remaining map. Any nodes may remain."""
 

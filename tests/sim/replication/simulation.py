@@ -14,7 +14,7 @@ from tests.sim.replication.datacenters import DatacenterWorld
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
 from tests.sim.replication.missed_splits import MissedSplitWorld
-from tests.sim.replication.old_maps import OldCopyWorld, OldMapWorld, SwitchoverWorld
+from tests.sim.replication.old_maps import LaggingWorld, OldCopyWorld, OldMapWorld, SwitchoverWorld
 from tests.sim.replication.world import World
 
 #: One of so many histories has voters that miss splits.
@@ -42,7 +42,8 @@ def run_seed(
     if seed % MISSED_SPLITS_EVERY == 1:
         kind, changes = MissedSplitWorld, {"has_datacenters": has_datacenters}
     if has_old_maps:
-        kind = SwitchoverWorld if has_datacenters and seed % 2 == 0 else OldMapWorld
+        kind = LaggingWorld if seed % 4 == 1 else OldMapWorld
+        kind = SwitchoverWorld if has_datacenters and seed % 2 == 0 else kind
         changes = {"has_datacenters": has_datacenters}
     if has_old_copies:
         kind, changes = OldCopyWorld, {"has_datacenters": has_datacenters}
