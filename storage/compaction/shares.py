@@ -10,6 +10,7 @@ from __future__ import annotations
 import mmap
 import os
 import struct
+import tempfile
 
 from storage.compaction.job import FlushJob, Job
 
@@ -52,8 +53,7 @@ class Shares:
 
     def open(self) -> None:
         """Moves the numbers to memory that workers can share. Raises OSError."""
-        descriptor = os.memfd_create("meridian-shares")
-        os.ftruncate(descriptor, mmap.PAGESIZE)
+        descriptor = _create_page()
         page = mmap.mmap(descriptor, mmap.PAGESIZE)
         page[: _LAYOUT.size] = self._page[: _LAYOUT.size]
         self._page, self.descriptor = page, descriptor
@@ -118,3 +118,18 @@ class Throttle:
         self._now = now
         wait_s = self._ahead / rate
         return min(WAIT_S_MAX, wait_s) if wait_s >= _WAIT_S_MIN else 0.0
+
+
+def _create_page() -> int:
+    """Returns the descriptor of a file without a name that holds one page of zeros."""
+    if hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create("meridian-shares")
+        os.ftruncate(descriptor, mmap.PAGESIZE)
+        return descriptor
+    # Python lacks that function if it was built for glibc before 2.27, as in conda. /dev/shm also
+    # works when the root file system is full or read-only.
+    directory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+    with tempfile.TemporaryFile(dir=directory) as file:
+        # In a sparse file, a lack of space would cause SIGBUS instead of an error.
+        os.posix_fallocate(file.fileno(), 0, mmap.PAGESIZE)
+        return os.dup(file.fileno())

@@ -16,7 +16,10 @@ FLUSH = FlushJob("sim", (), 1, TableOptions())
 COMPACTION = CompactionJob("sim", (), 1, TableOptions(), 1 << 20)
 
 
-def test_a_worker_sees_each_change() -> None:
+@pytest.mark.parametrize("lacks_memfd", [False, True])
+def test_a_worker_sees_each_change(lacks_memfd: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if lacks_memfd:
+        monkeypatch.delattr(os, "memfd_create", raising=False)
     shares = Shares()
     shares.set(20, 30)
     shares.set_throughput(1 << 40)
