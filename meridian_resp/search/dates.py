@@ -13,6 +13,7 @@ from typing import Final
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _TEXT_BYTES_MAX: Final = 256
 _DIRECTIVE: Final = re.compile(r"%.")
+_YEARS: Final = frozenset(["%Y", "%y", "%G", "%c", "%x"])
 #: What the C library reads, but Python does not.
 _SHORTHANDS: Final = {
     "%F": "%Y-%m-%d", "%T": "%H:%M:%S", "%R": "%H:%M", "%D": "%m/%d/%y", "%e": "%d", "%h": "%b",
@@ -55,9 +56,11 @@ def parse_time(given: bytes, layout: bytes) -> float | None:
         return None
     text = given[:_TEXT_BYTES_MAX].decode("utf-8", "replace")
     try:
-        return (
-            datetime.strptime(text, _replaced(layout, _SHORTHANDS)).replace(tzinfo=UTC).timestamp()
-        )
+        pattern, year = _replaced(layout, _SHORTHANDS), ""
+        if _YEARS.isdisjoint(_DIRECTIVE.findall(pattern)):
+            # Python 3.13 deprecates a day without a year, and 3.15 refuses it.
+            pattern, year = "%Y;" + pattern, "1900;"
+        return datetime.strptime(year + text, pattern).replace(tzinfo=UTC).timestamp()
     except (ValueError, re.error) as failure:
         if not str(failure).startswith(_REST):
             return None

@@ -360,6 +360,7 @@ def test_errors_of_aggregation(shop: Searcher, stages: str, error: str) -> None:
         ("timefmt(1e99)", None), ("timefmt(1/0)", None), ("timefmt(0, '%999999999Y')", None),
         ("parsetime(timefmt(@t), '%FT%TZ')", "1709211909"),
         ("parsetime('1970-01-02 and more', '%F')", "86400"), ("parsetime('x', '%Y')", None),
+        ("parsetime('01-02 and more', '%m-%d')", "-2208902400"),
         ("parsetime('1 1', '%d %d')", None), ("geodistance(@place, 13.4, 52.6)", "11122.63"),
         ("geodistance('13.4,52.6', @place)", "11122.63"), ("geodistance(1, 2, 3)", "nan"),
         ("geodistance('x', @place)", "nan"), ("parsetime(1, 'unconverted data remains: ')", None),
