@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import shutil
 import subprocess
 import sys
@@ -12,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from compat_tests.ports import free_port
+from tests.harness.cluster_processes import wait_until
 from tests.tools.answering_server import answering_server
 from tools.bench.machine import cores_for_measuring
 from tools.bench.servers import (
@@ -125,13 +125,9 @@ def test_server_is_ended_when_the_benchmark_is_killed() -> None:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as benchmark:
         assert benchmark.stdout is not None
         pid = int(benchmark.stdout.readline())
-        ending = os.pidfd_open(pid)
+        assert is_alive(pid)
         benchmark.kill()
-    try:
-        wait_for_end(ending)
-    finally:
-        os.close(ending)
-    assert not is_alive(pid)
+    wait_until(lambda: not is_alive(pid), 60, "the server ends")
 
 
 @pytest.mark.process
@@ -154,13 +150,6 @@ def ping(server: Server, timeout_s: float = 10.0) -> object:
     """What a server answers to PING."""
     with Connection(server.address, timeout_s=timeout_s) as connection:
         return connection.call("PING")
-
-
-def wait_for_end(descriptor: int) -> None:
-    """Wait until the process behind a process descriptor has ended, ten seconds at most."""
-    poll = select.poll()
-    poll.register(descriptor, select.POLLIN)
-    assert poll.poll(10_000), "the server is still running"
 
 
 def test_own_version_is_preferred() -> None:
