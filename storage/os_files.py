@@ -119,6 +119,26 @@ def release_pages(data: Mapped, start: int, end: int) -> None:
             data.madvise(mmap.MADV_DONTNEED, first, length)
 
 
+def sync_directory(directory: str) -> None:
+    """Makes the names in a directory durable. Raises OSError."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def make_directory(directory: str) -> None:
+    """Durably creates a directory and its parents, unless they exist. Raises OSError."""
+    path, changed = os.path.abspath(directory), []
+    while not os.path.exists(path):
+        path = os.path.dirname(path)
+        changed.append(path)
+    os.makedirs(directory, mode=0o750, exist_ok=True)
+    for parent in changed:
+        sync_directory(parent)
+
+
 class OsDirectoryLock:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -137,7 +157,7 @@ class OsFileSystem:
 
     def __init__(self, directory: str) -> None:
         self.directory = os.path.abspath(directory)
-        os.makedirs(self.directory, mode=0o750, exist_ok=True)
+        make_directory(self.directory)
 
     def _path(self, name: str) -> str:
         assert "/" not in name, name
@@ -186,11 +206,7 @@ class OsFileSystem:
         os.unlink(self._path(name))
 
     def sync_dir(self) -> None:
-        descriptor = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        sync_directory(self.directory)
 
     def free_bytes(self) -> int:
         """Returns the free space for an unprivileged process."""

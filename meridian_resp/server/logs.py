@@ -10,6 +10,7 @@ from typing import Final, TextIO
 from meridian_resp.config.choices import LogLevel
 from meridian_resp.config.settings import Settings
 from meridian_resp.config.workers import worker_name
+from storage.os_files import make_directory
 
 _LEVELS: Final = {
     LogLevel.DEBUG: logging.DEBUG,
@@ -81,7 +82,7 @@ def set_up_logging(settings: Settings) -> Log:
     """Configures logging from the settings and follows `loglevel`. Raises OSError."""
     path = settings.located(settings.logfile)
     if path != settings.logfile:
-        os.makedirs(settings.server_dir, exist_ok=True)
+        make_directory(settings.server_dir)
     log = Log(path)
     worker = f"{worker_name(settings.worker)} " if settings.worker else ""
     line = f"%(process)d %(asctime)s.%(msecs)03d %(levelname)-7s {worker}%(name)s: %(message)s"

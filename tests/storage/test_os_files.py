@@ -148,3 +148,14 @@ def test_an_error_of_close_is_logged_and_not_raised(
 
 def test_a_file_system_without_a_size_is_not_full() -> None:
     assert OsFileSystem("/proc").free_bytes() > 1 << 40
+
+
+def test_new_directories_survive_a_power_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A name is durable only after an fsync of the directory that contains it."""
+    durable: list[str] = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: durable.extend(os.listdir(descriptor)))
+    for _ in range(2):
+        OsFileSystem(str(tmp_path / "outer" / "data"))
+        assert sorted(durable) == ["data", "outer"]

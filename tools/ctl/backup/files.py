@@ -24,6 +24,7 @@ from storage.codec import checksum
 from storage.errors import CorruptionError
 from storage.group_state import Slots, other_slots
 from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
+from storage.os_files import sync_directory
 from storage.read_view import Entry
 from storage.records import HEADER_BYTES, RecordType, generation_of
 from tools.ctl.output import Failure, Line, quoted, readable
@@ -203,14 +204,6 @@ def _check_coverage(manifest: Manifest) -> None:
 def create(path: str) -> BinaryIO:
     """Creates a file that only its owner can read."""
     return open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
-
-
-def sync_directory(directory: str) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 # --- parts ---

@@ -10,13 +10,13 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from storage.os_files import sync_directory
 from tools.connection import as_list
 from tools.ctl.backup.fetching import Fetching
 from tools.ctl.backup.files import (
     Manifest,
     read_blocks,
     read_manifest,
-    sync_directory,
     write_manifest,
 )
 from tools.ctl.backup.restoring import Restoring, check, check_fit

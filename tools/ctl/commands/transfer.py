@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, BinaryIO
 
 from meridian_resp.transfer.psync import Backlog, Source
+from storage.os_files import sync_directory
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, plural
@@ -174,11 +175,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
         except BaseException:
             os.unlink(temporary)
             raise
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    sync_directory(directory)
     yield summary
 
 

@@ -20,7 +20,7 @@ from storage.entry_format import EntryKind, decode_committed, decode_effects, de
 from storage.errors import CorruptionError, DirectoryLockedError, LogGapError, StorageError
 from storage.filenames import CURRENT, LOCK, FileKind
 from storage.group_logs import has_entries
-from storage.os_files import OsFileSystem
+from storage.os_files import OsFileSystem, sync_directory
 from storage.roll_forward import (
     BackedUp,
     GatheredLog,
@@ -32,7 +32,7 @@ from storage.roll_forward import (
 from storage.wal.log_state import LogState
 from storage.wal.reader import SegmentReader
 from tools.ctl.backup.continuing import Continuing
-from tools.ctl.backup.files import is_backup, sync_directory
+from tools.ctl.backup.files import is_backup
 from tools.ctl.commands import add_command, add_group
 from tools.ctl.commands.verify import check
 from tools.ctl.data_files import open_directory, open_file
